@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// The files of the public schema, which gRPC reflection also serves.
-const PUBLIC: [&str; 8] = [
+const PUBLIC_PROTOS: [&str; 8] = [
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
     "altair/v1/admin.proto",
@@ -16,7 +16,7 @@ const PUBLIC: [&str; 8] = [
     "altair/v1/transaction.proto",
 ];
 /// The files of the inter-broker schema, which gRPC reflection never exposes.
-const INTERNAL: [&str; 1] = ["altair/internal/v1/query.proto"];
+const INTERNAL_PROTOS: [&str; 1] = ["altair/internal/v1/query.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
@@ -28,11 +28,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = protox::Compiler::new(["proto"])?
         .include_imports(true)
         .include_source_info(true)
-        .open_files(PUBLIC)?
+        .open_files(PUBLIC_PROTOS)?
         .file_descriptor_set();
     std::fs::write(out.join("altair.v1.bin"), encode_without_comments(public.clone()))?;
     generate(public, &out)?;
-    generate(protox::compile(INTERNAL, ["proto"])?, &out)
+    generate(protox::compile(INTERNAL_PROTOS, ["proto"])?, &out)
 }
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {

@@ -6,7 +6,7 @@ use client::{Client, ClientConfig, ClientError};
 
 /// The clients for one cluster, and the timeout for operations that make no progress.
 #[derive(Debug, Clone)]
-pub struct Cluster {
+pub struct ClusterClients {
     /// For requests that any broker serves. The SDK retries them.
     pub client: Client,
     /// For requests to partition leaders. They carry megabytes, so one attempt may take the whole timeout.
@@ -14,7 +14,7 @@ pub struct Cluster {
     pub(crate) timeout: Duration,
 }
 
-impl Cluster {
+impl ClusterClients {
     /// Starts the clients. A backup or restore fails if a partition makes no progress for `timeout`.
     ///
     /// # Errors

@@ -7,62 +7,62 @@ use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use crate::cut::fillers;
-use crate::exclusions::Exclusions;
+use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::{FileCopy, PartitionCopy};
-use crate::partition::Partition;
-use crate::progress::Progress;
-use crate::store::Store;
+use crate::manifest::{PartitionBackup, RecordFile};
+use crate::partition::PartitionClient;
+use crate::progress::CopyProgress;
+use crate::store::BackupStore;
 
 /// A record file is closed once it reaches this size. Each partition that is being copied buffers one file in
 /// memory.
-const FILE_BYTES: usize = 32 << 20;
+const TARGET_FILE_BYTES: usize = 32 << 20;
 /// Maximum size of one fetch.
 pub(crate) const FETCH_BYTES: u32 = 4 << 20;
 
 /// Destination and options for the backup of one partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Target<'a> {
-    pub(crate) store: &'a dyn Store,
+pub(crate) struct BackupTarget<'a> {
+    pub(crate) store: &'a dyn BackupStore,
     /// The topic's directory in the store.
-    pub(crate) folder: &'a str,
+    pub(crate) topic_dir: &'a str,
     pub(crate) topic_id: &'a str,
     pub(crate) index: u32,
-    pub(crate) progress: &'a Progress,
+    pub(crate) progress: &'a CopyProgress,
     /// The last stable offset. Files from this offset on are provisional.
-    pub(crate) stable: u64,
-    pub(crate) exclusions: &'a Exclusions,
+    pub(crate) stable_offset: u64,
+    pub(crate) exclusions: &'a ExcludedBatches,
 }
 
 /// Copies the records between the end of `chain` and the partition's end offset into new files.
-pub(crate) async fn copy(
-    target: Target<'_>,
-    partition: &mut Partition,
-    mut chain: Vec<FileCopy>,
+pub(crate) async fn backup_partition(
+    target: BackupTarget<'_>,
+    partition: &mut PartitionClient,
+    mut chain: Vec<RecordFile>,
     (start, end): (u64, u64),
-) -> Result<PartitionCopy, ApiError> {
-    let mut copy = PartitionCopy { start, end, ..PartitionCopy::default() };
-    let mut at = chain.last().map_or(start, |file| file.end);
-    let mut open = Open::default();
-    let mut moved = Instant::now();
-    while at < end {
-        if moved.elapsed() >= partition.timeout() {
+) -> Result<PartitionBackup, ApiError> {
+    let mut backup = PartitionBackup { start, end, ..PartitionBackup::default() };
+    let mut offset = chain.last().map_or(start, |file| file.end);
+    let mut builder = RecordFileBuilder::default();
+    let mut last_progress = Instant::now();
+    while offset < end {
+        if last_progress.elapsed() >= partition.timeout() {
             return Err(partition
-                .stalled()
-                .reason(format!("the leader returns no records from offset {at}")));
+                .stalled_error()
+                .reason(format!("the leader returns no records from offset {offset}")));
         }
-        let fetched = match partition.fetch(at, FETCH_BYTES).await {
+        let fetched = match partition.fetch(offset, FETCH_BYTES).await {
             Ok(fetched) => fetched,
             Err(error) if error.code == ErrorCode::OffsetOutOfRange => {
                 // Retention deleted the next records, and therefore all earlier ones. Restart at the new log
                 // start offset.
-                let now = partition.start().await?;
-                if now <= at {
+                let log_start = partition.start_offset().await?;
+                if log_start <= offset {
                     return Err(error);
                 }
-                (copy.start, copy.end) = (now, end.max(now));
-                target.progress.add(now.min(end) - at, 0);
-                (at, open) = (now, Open::default());
+                (backup.start, backup.end) = (log_start, end.max(log_start));
+                target.progress.add(log_start.min(end) - offset, 0);
+                (offset, builder) = (log_start, RecordFileBuilder::default());
                 chain.clear();
                 continue;
             }
@@ -73,42 +73,46 @@ pub(crate) async fn copy(
                 format!("the topic of partition {} was deleted during the backup", partition.name());
             return Err(ApiError::new(ErrorCode::UnknownTopic, message));
         }
-        let limit = if at < target.stable { target.stable } else { end };
+        let limit = if offset < target.stable_offset { target.stable_offset } else { end };
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch?;
             validate_batch(&batch)?;
             // The leader skips only offsets that have no record to copy: compacted records and, in a
             // read-committed fetch, transaction markers and aborted records. It reports corruption as an
             // error. Empty filler batches keep the offsets contiguous.
-            let before = at;
+            let previous_offset = offset;
             let is_empty = header.record_count == 0 || target.exclusions.contains(&header);
             let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(limit);
-            for (header, filler) in fillers(at..gap_end)? {
-                at = open.add(&header, &filler, at).ok_or_else(|| gap(partition, at, &header))?;
+            for (header, filler) in fillers(offset..gap_end)? {
+                offset = builder
+                    .add(&header, &filler, offset)
+                    .ok_or_else(|| offset_gap_error(partition, offset, &header))?;
             }
-            if !is_empty && at < limit {
-                at = open.add(&header, &batch, at).ok_or_else(|| gap(partition, at, &header))?;
+            if !is_empty && offset < limit {
+                offset = builder
+                    .add(&header, &batch, offset)
+                    .ok_or_else(|| offset_gap_error(partition, offset, &header))?;
             }
-            target.progress.add(at - before, batch.len());
-            if open.content.len() >= FILE_BYTES || at >= limit {
-                chain.extend(std::mem::take(&mut open).close(target).await?);
+            target.progress.add(offset - previous_offset, batch.len());
+            if builder.content.len() >= TARGET_FILE_BYTES || offset >= limit {
+                chain.extend(std::mem::take(&mut builder).finish(target).await?);
             }
-            if at > before {
-                moved = Instant::now();
+            if offset > previous_offset {
+                last_progress = Instant::now();
             }
-            if at >= limit {
+            if offset >= limit {
                 break;
             }
         }
     }
-    copy.end = copy.end.max(at);
-    copy.files = chain;
-    Ok(copy)
+    backup.end = backup.end.max(offset);
+    backup.files = chain;
+    Ok(backup)
 }
 
-fn gap(partition: &Partition, at: u64, found: &BatchHeader) -> ApiError {
+fn offset_gap_error(partition: &PartitionClient, offset: u64, found: &BatchHeader) -> ApiError {
     let message = format!(
-        "partition {} returned a batch at offset {}, expected offset {at}",
+        "partition {} returned a batch at offset {}, expected offset {offset}",
         partition.name(),
         found.base_offset
     );
@@ -117,36 +121,37 @@ fn gap(partition: &Partition, at: u64, found: &BatchHeader) -> ApiError {
 
 /// Buffers the batches of the record file that is being built.
 #[derive(Debug, Default)]
-struct Open {
+struct RecordFileBuilder {
     content: BytesMut,
     range: Option<(u64, u64)>,
-    tail: u32,
+    last_batch_crc: u32,
 }
 
-impl Open {
+impl RecordFileBuilder {
     /// Appends a batch and returns the offset after it, or `None` if the batch does not continue the file at
     /// `offset`.
-    fn add(&mut self, header: &BatchHeader, batch: &Bytes, at: u64) -> Option<u64> {
+    fn add(&mut self, header: &BatchHeader, batch: &Bytes, offset: u64) -> Option<u64> {
         let next = header.next_offset().0;
         // Only the first batch may start before the requested offset.
-        let fits = if self.range.is_none() { header.base_offset <= at } else { header.base_offset == at };
-        if !fits || next <= at {
+        let is_contiguous =
+            if self.range.is_none() { header.base_offset <= offset } else { header.base_offset == offset };
+        if !is_contiguous || next <= offset {
             return None;
         }
         let first = self.range.map_or(header.base_offset, |(first, _)| first);
         self.range = Some((first, next));
-        self.tail = header.crc;
+        self.last_batch_crc = header.crc;
         self.content.extend_from_slice(batch);
         Some(next)
     }
 
-    async fn close(self, target: Target<'_>) -> Result<Option<FileCopy>, ApiError> {
+    async fn finish(self, target: BackupTarget<'_>) -> Result<Option<RecordFile>, ApiError> {
         let Some((first, end)) = self.range else { return Ok(None) };
         let content = self.content.freeze();
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        let tail = if end > target.stable { FileCopy::PROVISIONAL } else { self.tail };
-        let file = FileCopy { first, end, bytes, crc: crc32c::crc32c(&content), tail };
-        let name = format!("{}/{}", target.folder, layout::records(target.index, &file));
+        let tail = if end > target.stable_offset { RecordFile::PROVISIONAL } else { self.last_batch_crc };
+        let file = RecordFile { first, end, bytes, crc: crc32c::crc32c(&content), tail };
+        let name = format!("{}/{}", target.topic_dir, layout::record_file_name(target.index, &file));
         target.store.put(name, content).await?;
         Ok(Some(file))
     }

@@ -12,54 +12,58 @@ use wire::record::{
 };
 
 /// Producer sequence numbers have 31 bits and wrap around at this value.
-const SEQUENCES: u64 = 1 << 31;
+const SEQUENCE_MODULUS: u64 = 1 << 31;
 /// Maximum number of offsets that one filler (an empty batch) covers.
-const FILLER_MAX: u64 = 1 << 31;
+const MAX_FILLER_OFFSETS: u64 = 1 << 31;
 
 /// Batches with their headers, each starting where the previous one ends.
-pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
+pub(crate) type ContiguousBatches = Vec<(BatchHeader, Bytes)>;
 
 /// Empty batches that cover `offsets`.
-pub(crate) fn fillers(offsets: Range<u64>) -> Result<Batches, RecordError> {
-    let (mut at, mut batches) = (offsets.start, Vec::new());
-    while at < offsets.end {
-        let end = offsets.end.min(at + FILLER_MAX);
-        let batch = filler(at..end, LeaderEpoch(0));
+pub(crate) fn fillers(offsets: Range<u64>) -> Result<ContiguousBatches, RecordError> {
+    let (mut next_offset, mut batches) = (offsets.start, Vec::new());
+    while next_offset < offsets.end {
+        let end = offsets.end.min(next_offset + MAX_FILLER_OFFSETS);
+        let batch = filler(next_offset..end, LeaderEpoch(0));
         batches.push((BatchHeader::parse(&batch)?, batch));
-        at = end;
+        next_offset = end;
     }
     Ok(batches)
 }
 
 /// Returns batches that cover exactly the offsets of `batch` that lie within `offsets`. Records keep their
 /// offsets, and fillers cover the gaps.
-pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Result<Batches, RecordError> {
+pub(crate) fn slice_batch(
+    batch: Bytes,
+    header: &BatchHeader,
+    offsets: Range<u64>,
+) -> Result<ContiguousBatches, RecordError> {
     let covered = header.base_offset..header.next_offset().0;
-    let meant = meant.start.max(covered.start)..meant.end.min(covered.end);
-    if meant.is_empty() || header.record_count == 0 {
-        return fillers(meant);
+    let offsets = offsets.start.max(covered.start)..offsets.end.min(covered.end);
+    if offsets.is_empty() || header.record_count == 0 {
+        return fillers(offsets);
     }
-    if meant == covered {
+    if offsets == covered {
         return Ok(vec![(*header, batch)]);
     }
     let mut records = decode_records(&batch, INFLATED_BYTES_MAX)?;
-    records.retain(|record| meant.contains(&record.offset.0));
-    let (mut at, mut batches) = (meant.start, Vec::new());
-    for run in records.chunk_by(|one, next| one.offset.0 + 1 == next.offset.0) {
-        batches.extend(fillers(at..run[0].offset.0)?);
+    records.retain(|record| offsets.contains(&record.offset.0));
+    let (mut next_offset, mut batches) = (offsets.start, Vec::new());
+    for consecutive in records.chunk_by(|previous, next| previous.offset.0 + 1 == next.offset.0) {
+        batches.extend(fillers(next_offset..consecutive[0].offset.0)?);
         let mut builder = RecordBatchBuilder::new(header.compression()?);
-        for OwnedRecord { timestamp_ms, key, value, headers, .. } in run {
+        for OwnedRecord { timestamp_ms, key, value, headers, .. } in consecutive {
             let headers: Vec<(&str, &[u8])> =
                 headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
             builder.push(*timestamp_ms, key.as_deref(), value.as_deref(), &headers);
         }
         let mut batch = Vec::from(builder.build()?);
-        stamp(&mut batch, run[0].offset, LeaderEpoch(0));
+        stamp(&mut batch, consecutive[0].offset, LeaderEpoch(0));
         let header = BatchHeader::parse(&batch)?;
-        at = header.next_offset().0;
+        next_offset = header.next_offset().0;
         batches.push((header, batch.into()));
     }
-    batches.extend(fillers(at..meant.end)?);
+    batches.extend(fillers(next_offset..offsets.end)?);
     Ok(batches)
 }
 
@@ -67,15 +71,19 @@ pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Res
 ///
 /// # Errors
 /// Fails if a batch cannot be decoded.
-pub(crate) fn first_since(batches: Bytes, from: u64, time_ms: i64) -> Result<Option<u64>, RecordError> {
+pub(crate) fn first_offset_at_timestamp(
+    batches: Bytes,
+    from: u64,
+    time_ms: i64,
+) -> Result<Option<u64>, RecordError> {
     for batch in split_batches(batches) {
         let (header, batch) = batch?;
         if header.next_offset().0 <= from || header.max_timestamp < time_ms {
             continue;
         }
         let records = decode_records(&batch, INFLATED_BYTES_MAX)?;
-        let late = records.iter().find(|record| record.offset.0 >= from && record.timestamp_ms >= time_ms);
-        if let Some(record) = late {
+        let found = records.iter().find(|record| record.offset.0 >= from && record.timestamp_ms >= time_ms);
+        if let Some(record) = found {
             return Ok(Some(record.offset.0));
         }
     }
@@ -86,9 +94,13 @@ pub(crate) fn first_since(batches: Bytes, from: u64, time_ms: i64) -> Result<Opt
 ///
 /// Producer IDs from the source cluster must not be restored, because the target cluster assigns the same IDs
 /// to other producers.
-pub(crate) fn adopt(batch: Bytes, base: u64, (producer, since): (ProducerId, u64)) -> Bytes {
+pub(crate) fn reassign_producer(
+    batch: Bytes,
+    base: u64,
+    (producer, first_offset): (ProducerId, u64),
+) -> Bytes {
     let mut batch = batch.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
-    let sequence = u32::try_from((base - since) % SEQUENCES).unwrap_or_default();
+    let sequence = u32::try_from((base - first_offset) % SEQUENCE_MODULUS).unwrap_or_default();
     set_producer(&mut batch, producer, 0, sequence);
     batch.freeze()
 }
@@ -111,37 +123,44 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_batch_has_the_same_records_and_no_producer() {
+    fn sliced_batch_keeps_records_and_drops_producer() {
         for compression in Compression::ALL {
-            let whole = batch(compression);
-            let header = BatchHeader::parse(&whole).unwrap();
-            assert_eq!(part(whole.clone(), &header, 90..110).unwrap(), [(header, whole.clone())]);
-            let plain = |batch: &[u8]| {
+            let original = batch(compression);
+            let header = BatchHeader::parse(&original).unwrap();
+            assert_eq!(
+                slice_batch(original.clone(), &header, 90..110).unwrap(),
+                [(header, original.clone())]
+            );
+            let decode = |batch: &[u8]| {
                 let records = decode_records(batch, INFLATED_BYTES_MAX).unwrap();
                 records
                     .into_iter()
-                    .map(|one| (one.timestamp_ms, one.key, one.value, one.headers))
+                    .map(|record| (record.timestamp_ms, record.key, record.value, record.headers))
                     .collect::<Vec<_>>()
             };
-            for (meant, range) in [(90..104, 0..4), (103..200, 3..10), (102..108, 2..8)] {
-                let (_, cut) = part(whole.clone(), &header, meant).unwrap().remove(0);
-                let cut_header = validate_batch(&cut).unwrap();
+            for (offsets, range) in [(90..104, 0..4), (103..200, 3..10), (102..108, 2..8)] {
+                let (_, sliced) = slice_batch(original.clone(), &header, offsets).unwrap().remove(0);
+                let sliced_header = validate_batch(&sliced).unwrap();
                 assert_eq!(
-                    (cut_header.record_count, cut_header.producer()),
+                    (sliced_header.record_count, sliced_header.producer()),
                     (i32::try_from(range.len()).unwrap(), None)
                 );
-                assert_eq!(cut_header.compression().unwrap(), compression);
-                assert_eq!(plain(&cut), plain(&whole)[range]);
+                assert_eq!(sliced_header.compression().unwrap(), compression);
+                assert_eq!(decode(&sliced), decode(&original)[range]);
             }
         }
     }
 
     #[test]
-    fn a_part_of_a_compacted_batch_keeps_its_offsets() {
-        let keeps = [101, 103, 104, 107, 109];
-        let thin = thinned(&batch(Compression::Lz4), |offset| keeps.contains(&offset.0)).unwrap().unwrap();
-        let parts = part(thin.clone(), &BatchHeader::parse(&thin).unwrap(), 102..109).unwrap();
-        let shapes = parts.iter().map(|(one, _)| (one.base_offset, one.next_offset().0, one.record_count));
+    fn sliced_compacted_batch_keeps_offsets() {
+        let retained_offsets = [101, 103, 104, 107, 109];
+        let compacted = thinned(&batch(Compression::Lz4), |offset| retained_offsets.contains(&offset.0))
+            .unwrap()
+            .unwrap();
+        let parts =
+            slice_batch(compacted.clone(), &BatchHeader::parse(&compacted).unwrap(), 102..109).unwrap();
+        let shapes =
+            parts.iter().map(|(header, _)| (header.base_offset, header.next_offset().0, header.record_count));
         assert_eq!(
             shapes.collect::<Vec<_>>(),
             [(102, 103, 0), (103, 105, 2), (105, 107, 0), (107, 108, 1), (108, 109, 0)]
@@ -149,19 +168,20 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_where_the_first_record_has_it() {
-        let whole = batch(Compression::Zstd);
-        assert_eq!(first_since(whole.clone(), 0, 3_500).unwrap(), Some(104));
-        assert_eq!(first_since(whole.clone(), 0, 3_000).unwrap(), Some(103));
-        assert_eq!(first_since(whole.clone(), 107, 3_000).unwrap(), Some(107));
-        assert_eq!(first_since(whole.clone(), 110, 3_000).unwrap(), None);
-        assert_eq!(first_since(whole, 0, 9_001).unwrap(), None);
+    fn timestamp_lookup_finds_first_record_at_or_after_it() {
+        let original = batch(Compression::Zstd);
+        assert_eq!(first_offset_at_timestamp(original.clone(), 0, 3_500).unwrap(), Some(104));
+        assert_eq!(first_offset_at_timestamp(original.clone(), 0, 3_000).unwrap(), Some(103));
+        assert_eq!(first_offset_at_timestamp(original.clone(), 107, 3_000).unwrap(), Some(107));
+        assert_eq!(first_offset_at_timestamp(original.clone(), 110, 3_000).unwrap(), None);
+        assert_eq!(first_offset_at_timestamp(original, 0, 9_001).unwrap(), None);
     }
 
     #[test]
-    fn a_batch_gets_another_producer_whose_sequence_goes_round() {
-        let adopted = adopt(batch(Compression::None), 100 + SEQUENCES, (ProducerId(9), 90));
-        let stamp = validate_batch(&adopted).unwrap().producer().unwrap();
+    fn reassigned_producer_sequence_wraps_around() {
+        let reassigned =
+            reassign_producer(batch(Compression::None), 100 + SEQUENCE_MODULUS, (ProducerId(9), 90));
+        let stamp = validate_batch(&reassigned).unwrap().producer().unwrap();
         assert_eq!((stamp.id, stamp.epoch, stamp.first_sequence), (ProducerId(9), 0, 10));
     }
 }

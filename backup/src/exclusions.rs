@@ -9,7 +9,7 @@ use wire::record::BatchHeader;
 ///
 /// A transaction is excluded until a marker includes it. Consecutive excluded transactions of a producer share one entry.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Exclusions {
+pub(crate) struct ExcludedBatches {
     /// For each producer, the range from its first batch after its last included marker to its last excluded
     /// marker.
     pending: BTreeMap<i64, Range<u64>>,
@@ -17,10 +17,10 @@ pub(crate) struct Exclusions {
     /// and first offset.
     closed: BTreeMap<(i64, u64), u64>,
     /// Non-transactional records are excluded from this offset on.
-    pub(crate) plain_end: Option<u64>,
+    pub(crate) non_transactional_end: Option<u64>,
 }
 
-impl Exclusions {
+impl ExcludedBatches {
     pub(crate) fn add_batch(&mut self, batch: &BatchHeader) {
         self.pending.entry(batch.producer_id).or_insert(batch.base_offset..batch.base_offset);
     }

@@ -11,13 +11,18 @@ use wire::pb;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::manifest::{GroupCopy, OffsetCopy, ProgressCopy, PushCopy, QueueCopy, QueueSettingsCopy};
+use crate::manifest::{
+    GroupBackup, OffsetBackup, QueueBackup, QueueProgressBackup, QueueSettingsBackup, WebhookBackup,
+};
 
 /// Fetches all consumer groups that have a committed offset in one of `topics`.
-pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<Vec<GroupCopy>, ApiError> {
+pub(crate) async fn fetch_groups(
+    client: &Client,
+    topics: &BTreeSet<&str>,
+) -> Result<Vec<GroupBackup>, ApiError> {
     let admin = client.groups();
     let listed = admin.list_groups(pb::ListGroupsRequest::default()).await.map_err(ClientError::into_api)?;
-    let mut copies = Vec::new();
+    let mut backups = Vec::new();
     for group in listed
         .groups
         .into_iter()
@@ -28,8 +33,8 @@ pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<V
             linearizable: true,
             ..Default::default()
         };
-        let found = match admin.fetch_offsets(request).await {
-            Ok(found) => found,
+        let fetched = match admin.fetch_offsets(request).await {
+            Ok(fetched) => fetched,
             // The group was deleted in the meantime, or it is a queue.
             Err(error) if [ErrorCode::UnknownGroup, ErrorCode::GroupModeDiffers].contains(&error.code()) => {
                 continue;
@@ -37,32 +42,37 @@ pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<V
             Err(error) => return Err(error.into_api()),
         };
         let mut offsets = Vec::new();
-        for found in found.partitions.into_iter().filter(|found| topics.contains(found.topic.as_str())) {
-            if let Some(error) = found.error {
+        for fetched in
+            fetched.partitions.into_iter().filter(|fetched| topics.contains(fetched.topic.as_str()))
+        {
+            if let Some(error) = fetched.error {
                 return Err(error.into());
             }
-            offsets.extend(offset_in(found));
+            offsets.extend(offset_from_proto(fetched));
         }
         if !offsets.is_empty() {
-            copies.push(GroupCopy { name: group.group_id, paused: group.paused, offsets });
+            backups.push(GroupBackup { name: group.group_id, paused: group.paused, offsets });
         }
     }
-    Ok(copies)
+    Ok(backups)
 }
 
-pub(crate) fn offset_in(committed: pb::CommittedOffset) -> Option<OffsetCopy> {
+pub(crate) fn offset_from_proto(committed: pb::CommittedOffset) -> Option<OffsetBackup> {
     let pb::CommittedOffset { topic, partition, offset, metadata, time_ms, .. } = committed;
-    Some(OffsetCopy { topic, partition, offset: offset?, metadata, committed_ms: time_ms })
+    Some(OffsetBackup { topic, partition, offset: offset?, metadata, committed_ms: time_ms })
 }
 
 /// Fetches all queues that consume one of `topics`.
-pub(crate) async fn queues(client: &Client, topics: &BTreeSet<&str>) -> Result<Vec<QueueCopy>, ApiError> {
+pub(crate) async fn fetch_queues(
+    client: &Client,
+    topics: &BTreeSet<&str>,
+) -> Result<Vec<QueueBackup>, ApiError> {
     let admin = client.queues();
     let listed = admin.list_queues(pb::ListQueuesRequest::default()).await.map_err(ClientError::into_api)?;
-    let mut copies = Vec::new();
+    let mut backups = Vec::new();
     for queue in listed.queues.into_iter().filter(|queue| !queue.name.starts_with(INTERNAL_PREFIX)) {
         let settings = queue.settings.unwrap_or_default();
-        if !topics.iter().any(|topic| reads(&settings.topics, topic)) {
+        if !topics.iter().any(|topic| subscribes_to(&settings.topics, topic)) {
             continue;
         }
         let request = pb::QueueProgressRequest { name: queue.name.clone() };
@@ -71,33 +81,39 @@ pub(crate) async fn queues(client: &Client, topics: &BTreeSet<&str>) -> Result<V
             Err(error) if error.code() == ErrorCode::UnknownGroup => continue,
             Err(error) => return Err(error.into_api()),
         };
-        let progress = progress.partitions.into_iter().filter(|one| topics.contains(one.topic.as_str()));
-        copies.push(QueueCopy {
+        let progress =
+            progress.partitions.into_iter().filter(|partition| topics.contains(partition.topic.as_str()));
+        backups.push(QueueBackup {
             name: queue.name,
             paused: !queue.paused.is_empty(),
-            settings: settings_in(settings),
-            progress: progress.map(progress_in).collect(),
+            settings: settings_from_proto(settings),
+            progress: progress.map(progress_from_proto).collect(),
         });
     }
-    Ok(copies)
+    Ok(backups)
 }
 
 /// Returns true if a queue with these topic names and patterns consumes `topic`.
-pub(crate) fn reads(wanted: &[String], topic: &str) -> bool {
-    wanted.iter().any(|text| match TopicPattern::is_pattern(text) {
+pub(crate) fn subscribes_to(patterns: &[String], topic: &str) -> bool {
+    patterns.iter().any(|text| match TopicPattern::is_pattern(text) {
         true => TopicPattern::parse(text).is_ok_and(|pattern| pattern.matches(topic)),
         false => text == topic,
     })
 }
 
-fn progress_in(progress: pb::PartitionProgress) -> ProgressCopy {
+fn progress_from_proto(progress: pb::PartitionProgress) -> QueueProgressBackup {
     let pb::PartitionProgress { topic, partition, floor, done } = progress;
     let (pairs, _) = done.as_chunks::<2>();
-    ProgressCopy { topic, partition, floor, done: pairs.iter().map(|[first, end]| (*first, *end)).collect() }
+    QueueProgressBackup {
+        topic,
+        partition,
+        floor,
+        done: pairs.iter().map(|[first, end]| (*first, *end)).collect(),
+    }
 }
 
-fn settings_in(settings: pb::QueueSettings) -> QueueSettingsCopy {
-    let push = settings.push.map(|push| PushCopy {
+fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
+    let push = settings.push.map(|push| WebhookBackup {
         url: push.url.unwrap_or_default(),
         // Only the header names are saved. The values may be secrets, and the broker does not return them.
         headers: push.headers.into_keys().collect(),
@@ -108,7 +124,7 @@ fn settings_in(settings: pb::QueueSettings) -> QueueSettingsCopy {
         connect_timeout_ms: push.connect_timeout_ms,
         probe_every_ms: push.probe_every_ms,
     });
-    QueueSettingsCopy {
+    QueueSettingsBackup {
         topics: settings.topics,
         mode: settings.mode,
         lease_ms: settings.lease_ms,
@@ -122,9 +138,9 @@ fn settings_in(settings: pb::QueueSettings) -> QueueSettingsCopy {
     }
 }
 
-pub(crate) fn settings_out(copy: &QueueSettingsCopy) -> pb::QueueSettings {
-    let copy = copy.clone();
-    let push = copy.push.map(|push| pb::PushSettings {
+pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettings {
+    let backup = backup.clone();
+    let push = backup.push.map(|push| pb::PushSettings {
         url: Some(push.url),
         headers: BTreeMap::new(),
         batch: push.batch,
@@ -136,18 +152,18 @@ pub(crate) fn settings_out(copy: &QueueSettingsCopy) -> pb::QueueSettings {
         probe_every_ms: push.probe_every_ms,
     });
     pb::QueueSettings {
-        topics: copy.topics,
-        mode: copy.mode,
+        topics: backup.topics,
+        mode: backup.mode,
         // Progress is restored separately for each partition. In its other topics, the queue starts like a
         // new queue.
         start: None,
-        lease_ms: copy.lease_ms,
-        max_attempts: copy.max_attempts,
-        backoff_first_ms: copy.backoff_first_ms,
-        backoff_most_ms: copy.backoff_most_ms,
-        ttl_ms: copy.ttl_ms,
-        dead_letters: copy.dead_letters,
-        filter: copy.filter,
+        lease_ms: backup.lease_ms,
+        max_attempts: backup.max_attempts,
+        backoff_first_ms: backup.backoff_first_ms,
+        backoff_most_ms: backup.backoff_most_ms,
+        ttl_ms: backup.ttl_ms,
+        dead_letters: backup.dead_letters,
+        filter: backup.filter,
         push,
     }
 }
@@ -157,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_comes_back_as_it_was_but_for_its_headers() {
+    fn webhook_settings_round_trip_except_headers() {
         let push = pb::PushSettings {
             url: Some("https://shop.example/hook".into()),
             headers: [("authorization".to_owned(), String::new())].into(),
@@ -170,9 +186,9 @@ mod tests {
             probe_every_ms: Some(0),
         };
         let settings = pb::QueueSettings { push: Some(push.clone()), ..Default::default() };
-        let copy = settings_in(settings);
-        assert_eq!(copy.push.as_ref().unwrap().headers, ["authorization"], "header names are saved");
-        let back = pb::PushSettings { headers: BTreeMap::new(), only_these_headers: false, ..push };
-        assert_eq!(settings_out(&copy).push, Some(back));
+        let backup = settings_from_proto(settings);
+        assert_eq!(backup.push.as_ref().unwrap().headers, ["authorization"], "header names are saved");
+        let expected = pb::PushSettings { headers: BTreeMap::new(), only_these_headers: false, ..push };
+        assert_eq!(settings_to_proto(&backup).push, Some(expected));
     }
 }

@@ -39,15 +39,15 @@ mod store;
 mod verify;
 mod write;
 
-pub use cluster::Cluster;
-pub use create::{CreateWish, Created, create};
+pub use cluster::ClusterClients;
+pub use create::{BackupOptions, BackupResult, create};
 pub use manifest::{
-    Compaction, DecidedTransactions, FileCopy, GroupCopy, OffsetCopy, PartitionCopy, ProgressCopy, PushCopy,
-    QueueCopy, QueueSettingsCopy, Run, TopicCopy,
+    CompactionState, DecidedTransactions, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
+    QueueProgressBackup, QueueSettingsBackup, RecordFile, RunManifest, TopicBackup, WebhookBackup,
 };
-pub use place::Place;
-pub use progress::Progress;
-pub use restore::{RestoreWish, Restored, restore};
-pub use runs::{KeptRun, Listed, list, runs};
-pub use store::{Store, StoreError, Stored};
-pub use verify::{Fault, Verified, verify};
+pub use place::BackupLocation;
+pub use progress::CopyProgress;
+pub use restore::{RestoreOptions, RestoredTopic, restore};
+pub use runs::{BackupSummary, StoredRun, list_backups, list_runs};
+pub use store::{BackupStore, FileEntry, StoreError};
+pub use verify::{FileFault, VerifyReport, verify};

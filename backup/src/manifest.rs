@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 /// Current manifest format. Increment it when older versions would restore a run incorrectly. Record files of
 /// format 2 may contain transactional batches and markers.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT_VERSION: u32 = 2;
 /// The format of a run without transactions, which older versions can restore.
 pub(crate) const FORMAT_WITHOUT_TRANSACTIONS: u32 = 1;
 
 /// The manifest of one backup run: the state of all its topics at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Run {
+pub struct RunManifest {
     /// Format version of the manifest and its record files.
     pub format: u32,
     /// Cluster time of the run, in Unix milliseconds. The run contains all records that were acknowledged
@@ -25,11 +25,11 @@ pub struct Run {
     /// Name of the source cluster.
     pub cluster_name: String,
     /// The topics in the run.
-    pub topics: Vec<TopicCopy>,
+    pub topics: Vec<TopicBackup>,
     /// Consumer groups that have committed offsets in these topics.
-    pub groups: Vec<GroupCopy>,
+    pub groups: Vec<GroupBackup>,
     /// Queues and subscriptions that consume these topics.
-    pub queues: Vec<QueueCopy>,
+    pub queues: Vec<QueueBackup>,
     /// The transactions whose records and offsets are in the run; `None` if the cluster could not report them.
     pub transactions: Option<DecidedTransactions>,
     /// Ways in which the run may be incomplete. They are shown when it is created and when it is restored.
@@ -55,19 +55,19 @@ impl DecidedTransactions {
 /// The saved state of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct GroupCopy {
+pub struct GroupBackup {
     /// The group ID.
     pub name: String,
     /// True if consumption was paused.
     pub paused: bool,
     /// Committed offsets in the topics of the run.
-    pub offsets: Vec<OffsetCopy>,
+    pub offsets: Vec<OffsetBackup>,
 }
 
 /// A committed offset.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OffsetCopy {
+pub struct OffsetBackup {
     /// Topic name.
     pub topic: String,
     /// Partition index.
@@ -84,21 +84,21 @@ pub struct OffsetCopy {
 /// The saved state of a queue. Secrets are not included.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct QueueCopy {
+pub struct QueueBackup {
     /// Queue name.
     pub name: String,
     /// True if delivery was paused.
     pub paused: bool,
     /// The queue's configuration.
-    pub settings: QueueSettingsCopy,
+    pub settings: QueueSettingsBackup,
     /// Delivery progress in each partition of the run's topics.
-    pub progress: Vec<ProgressCopy>,
+    pub progress: Vec<QueueProgressBackup>,
 }
 
 /// The saved settings of a queue. Mirrors `QueueSettings` in the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct QueueSettingsCopy {
+pub struct QueueSettingsBackup {
     /// Topic names or patterns.
     pub topics: Vec<String>,
     /// `queue` or `keyed-queue`.
@@ -118,13 +118,13 @@ pub struct QueueSettingsCopy {
     /// Only records that match this filter are delivered.
     pub filter: Option<String>,
     /// The webhook that receives the records, if the queue is a subscription.
-    pub push: Option<PushCopy>,
+    pub push: Option<WebhookBackup>,
 }
 
 /// The saved settings of a webhook. Secrets are not included.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PushCopy {
+pub struct WebhookBackup {
     /// URL of the endpoint.
     pub url: String,
     /// Names of the custom request headers. Their values are not saved.
@@ -146,7 +146,7 @@ pub struct PushCopy {
 /// The delivery progress of a queue in one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ProgressCopy {
+pub struct QueueProgressBackup {
     /// Topic name.
     pub topic: String,
     /// Partition index.
@@ -160,7 +160,7 @@ pub struct ProgressCopy {
 /// The saved state of a topic at the time of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TopicCopy {
+pub struct TopicBackup {
     /// Topic name.
     pub name: String,
     /// Topic ID, which distinguishes a recreated topic from an earlier one with the same name.
@@ -176,10 +176,10 @@ pub struct TopicCopy {
     /// True if the topic was protected from deletion.
     pub protected: bool,
     /// The partitions, ordered by index.
-    pub partitions: Vec<PartitionCopy>,
+    pub partitions: Vec<PartitionBackup>,
 }
 
-impl TopicCopy {
+impl TopicBackup {
     /// Number of offsets between start and end, summed over all partitions.
     #[must_use]
     pub fn records(&self) -> u64 {
@@ -196,22 +196,22 @@ impl TopicCopy {
 /// The saved state of a partition at the time of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PartitionCopy {
+pub struct PartitionBackup {
     /// Offset of the first record.
     pub start: u64,
     /// Offset after the last record.
     pub end: u64,
     /// The record files, in offset order. Each starts at the end offset of the previous one.
-    pub files: Vec<FileCopy>,
+    pub files: Vec<RecordFile>,
     /// True if a transaction has ever used the partition.
     pub transactional: bool,
     /// Compaction state when the copy finished; `None` if the cluster could not report it.
-    pub compaction: Option<Compaction>,
+    pub compaction: Option<CompactionState>,
 }
 
-impl PartitionCopy {
+impl PartitionBackup {
     /// The offset below which the files contain every committed transaction.
-    pub(crate) fn stable(&self) -> u64 {
+    pub(crate) fn stable_offset(&self) -> u64 {
         self.files.iter().find(|file| file.is_provisional()).map_or(self.end, |file| file.first)
     }
 }
@@ -219,7 +219,7 @@ impl PartitionCopy {
 /// The compaction progress of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Compaction {
+pub struct CompactionState {
     /// Superseded records below this offset may have been removed.
     pub offset: u64,
     /// Tombstones below this offset may have been removed.
@@ -235,7 +235,7 @@ pub(crate) fn is_compacted(config: &BTreeMap<String, String>) -> bool {
 
 /// Metadata of a record file, which holds batches in the brokers' storage format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileCopy {
+pub struct RecordFile {
     /// Offset of the first record.
     pub first: u64,
     /// Offset after the last record.
@@ -249,7 +249,7 @@ pub struct FileCopy {
     pub tail: u32,
 }
 
-impl FileCopy {
+impl RecordFile {
     /// The `tail` of a provisional file. It matches no batch, so older versions do not reuse the file either.
     pub(crate) const PROVISIONAL: u32 = 0;
 

@@ -9,50 +9,58 @@ use client::{Client, ClientError};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use crate::groups::{reads, settings_out};
-use crate::manifest::{GroupCopy, PartitionCopy, ProgressCopy, QueueCopy, Run};
+use crate::groups::{settings_to_proto, subscribes_to};
+use crate::manifest::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
 
 /// Maximum number of settled records above the floor that one request reports.
-const DONE_AT_ONCE: u64 = 100_000;
+const MAX_SETTLED_PER_REQUEST: u64 = 100_000;
 
 /// Restores the positions of the groups and queues that consume one restored topic.
-pub(crate) struct Places<'a> {
+pub(crate) struct OffsetRestorer<'a> {
     pub(crate) client: &'a Client,
     /// The manifest that holds the saved groups and queues.
-    pub(crate) run: &'a Run,
+    pub(crate) run: &'a RunManifest,
     /// The topic's name in the backup. `target_topic` is its name in the cluster.
-    pub(crate) was: &'a str,
-    pub(crate) is: &'a str,
-    pub(crate) partitions: &'a [PartitionCopy],
+    pub(crate) source_topic: &'a str,
+    pub(crate) target_topic: &'a str,
+    pub(crate) partitions: &'a [PartitionBackup],
     /// Whether to restore consumer groups too. A group that reads the topic under its original name would lag
     /// forever in a renamed copy.
-    pub(crate) has_groups: bool,
+    pub(crate) include_groups: bool,
 }
 
-impl Places<'_> {
+impl OffsetRestorer<'_> {
     /// Restores all groups and queues, and returns notes for the operator.
-    pub(crate) async fn put_back(&self) -> Result<Vec<String>, ApiError> {
+    pub(crate) async fn restore(&self) -> Result<Vec<String>, ApiError> {
         let mut notes = Vec::new();
         for (group, offsets) in self.groups() {
-            if !self.has_groups {
+            if !self.include_groups {
                 notes.push(format!(
                     "offsets of consumer groups such as {} were not restored; use --groups to restore \
                          them in {}",
-                    group.name, self.is
+                    group.name, self.target_topic
                 ));
                 break;
             }
             self.commit(group, offsets).await?;
         }
-        let live: BTreeSet<String> = self.live_queues().await?.into_iter().map(|queue| queue.name).collect();
-        for queue in self.run.queues.iter().filter(|queue| reads(&queue.settings.topics, self.was)) {
-            if self.is != self.was && !reads(&queue.settings.topics, self.is) {
-                notes.push(format!("queue {} does not consume {} and was not changed", queue.name, self.is));
+        let existing: BTreeSet<String> =
+            self.existing_queues().await?.into_iter().map(|queue| queue.name).collect();
+        for queue in
+            self.run.queues.iter().filter(|queue| subscribes_to(&queue.settings.topics, self.source_topic))
+        {
+            if self.target_topic != self.source_topic
+                && !subscribes_to(&queue.settings.topics, self.target_topic)
+            {
+                notes.push(format!(
+                    "queue {} does not consume {} and was not changed",
+                    queue.name, self.target_topic
+                ));
                 continue;
             }
-            let is_new = !live.contains(&queue.name);
+            let is_new = !existing.contains(&queue.name);
             if is_new {
-                match self.create(queue).await {
+                match self.create_paused_queue(queue).await {
                     Ok(()) => {}
                     Err(error) if !error.retriable() && error.definite() => {
                         notes.push(format!("queue {} was not restored: {error:#}", queue.name));
@@ -61,7 +69,7 @@ impl Places<'_> {
                     Err(error) => return Err(error),
                 }
             }
-            for progress in queue.progress.iter().filter(|progress| progress.topic == self.was) {
+            for progress in queue.progress.iter().filter(|progress| progress.topic == self.source_topic) {
                 self.set_progress(&queue.name, progress).await?;
             }
             match &queue.settings.push {
@@ -94,15 +102,15 @@ impl Places<'_> {
     }
 
     /// Returns the groups that had committed offsets in the topic, with those offsets.
-    fn groups(&self) -> impl Iterator<Item = (&GroupCopy, Vec<(u32, u64, &str)>)> {
+    fn groups(&self) -> impl Iterator<Item = (&GroupBackup, Vec<(u32, u64, &str)>)> {
         self.run.groups.iter().filter_map(|group| {
-            let offsets = group.offsets.iter().filter(|offset| offset.topic == self.was);
+            let offsets = group.offsets.iter().filter(|offset| offset.topic == self.source_topic);
             let offsets: Vec<_> = offsets
-                .filter_map(|one| {
+                .filter_map(|saved| {
                     Some((
-                        one.partition,
-                        one.offset.min(self.copy(one.partition)?.end),
-                        one.metadata.as_str(),
+                        saved.partition,
+                        saved.offset.min(self.partition_backup(saved.partition)?.end),
+                        saved.metadata.as_str(),
                     ))
                 })
                 .collect();
@@ -110,22 +118,23 @@ impl Places<'_> {
         })
     }
 
-    fn copy(&self, partition: u32) -> Option<&PartitionCopy> {
+    fn partition_backup(&self, partition: u32) -> Option<&PartitionBackup> {
         self.partitions.get(usize::try_from(partition).ok()?)
     }
 
     /// Lists the queues in the cluster that consume the target topic.
-    async fn live_queues(&self) -> Result<Vec<pb::QueueDescription>, ApiError> {
+    async fn existing_queues(&self) -> Result<Vec<pb::QueueDescription>, ApiError> {
         let listed = self.client.queues().list_queues(pb::ListQueuesRequest::default()).await;
         let mut queues = listed.map_err(ClientError::into_api)?.queues;
-        queues
-            .retain(|queue| queue.settings.as_ref().is_some_and(|settings| reads(&settings.topics, self.is)));
+        queues.retain(|queue| {
+            queue.settings.as_ref().is_some_and(|settings| subscribes_to(&settings.topics, self.target_topic))
+        });
         Ok(queues)
     }
 
-    async fn commit(&self, group: &GroupCopy, offsets: Vec<(u32, u64, &str)>) -> Result<(), ApiError> {
+    async fn commit(&self, group: &GroupBackup, offsets: Vec<(u32, u64, &str)>) -> Result<(), ApiError> {
         let commit = |(partition, offset, metadata): &(u32, u64, &str)| pb::PartitionCommit {
-            topic: self.is.to_owned(),
+            topic: self.target_topic.to_owned(),
             partition: *partition,
             offset: *offset,
             // The saved offsets belong to another cluster's leader epochs.
@@ -138,17 +147,17 @@ impl Places<'_> {
             ..Default::default()
         };
         let committed = self.client.groups().commit_offsets(request).await;
-        let is_refused = match committed {
-            Ok(answer) => !answer.refused.is_empty(),
+        let is_rejected = match committed {
+            Ok(response) => !response.refused.is_empty(),
             Err(error) if !error.code().retriable() => true,
             Err(error) => return Err(error.into_api()),
         };
-        if !is_refused {
+        if !is_rejected {
             return Ok(());
         }
         // The group has active members, and only they may commit. An offset reset is still allowed.
         for (partition, offset, _) in offsets {
-            let scope = pb::ResetScope { topic: self.is.to_owned(), partitions: vec![partition] };
+            let scope = pb::ResetScope { topic: self.target_topic.to_owned(), partitions: vec![partition] };
             let request = pb::ResetOffsetsRequest {
                 group_id: group.name.clone(),
                 scope: vec![scope],
@@ -161,19 +170,19 @@ impl Places<'_> {
     }
 
     /// Creates a queue in the paused state.
-    async fn create(&self, queue: &QueueCopy) -> Result<(), ApiError> {
-        let settings = Some(settings_out(&queue.settings));
+    async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<(), ApiError> {
+        let settings = Some(settings_to_proto(&queue.settings));
         let request = pb::CreateQueueRequest { name: queue.name.clone(), settings, dry_run: false };
         self.client.queues().create_paused(request).await.map(drop).map_err(ClientError::into_api)
     }
 
-    async fn set_progress(&self, queue: &str, progress: &ProgressCopy) -> Result<(), ApiError> {
-        let Some(copy) = self.copy(progress.partition) else { return Ok(()) };
-        let floor = progress.floor.clamp(copy.start, copy.end);
+    async fn set_progress(&self, queue: &str, progress: &QueueProgressBackup) -> Result<(), ApiError> {
+        let Some(backup) = self.partition_backup(progress.partition) else { return Ok(()) };
+        let floor = progress.floor.clamp(backup.start, backup.end);
         let mut add = false;
-        for done in pieces(&progress.done, (floor, copy.end)) {
+        for done in chunk_ranges(&progress.done, (floor, backup.end)) {
             let progress = pb::PartitionProgress {
-                topic: self.is.to_owned(),
+                topic: self.target_topic.to_owned(),
                 partition: progress.partition,
                 floor,
                 done: done.into_iter().flat_map(|(first, end)| [first, end]).collect(),
@@ -189,22 +198,22 @@ impl Places<'_> {
 
 /// Clips `ranges` to the bounds and splits them into chunks of at most [`MAX_SETTLED_PER_REQUEST`] records.
 /// Always returns at least one chunk.
-fn pieces(ranges: &[(u64, u64)], (floor, limit): (u64, u64)) -> Vec<Vec<(u64, u64)>> {
-    let (mut pieces, mut left) = (vec![Vec::new()], DONE_AT_ONCE);
+fn chunk_ranges(ranges: &[(u64, u64)], (floor, limit): (u64, u64)) -> Vec<Vec<(u64, u64)>> {
+    let (mut chunks, mut remaining) = (vec![Vec::new()], MAX_SETTLED_PER_REQUEST);
     for &(first, end) in ranges {
         let (mut first, end) = (first.max(floor), end.min(limit));
         while first < end {
-            if left == 0 {
-                pieces.push(Vec::new());
-                left = DONE_AT_ONCE;
+            if remaining == 0 {
+                chunks.push(Vec::new());
+                remaining = MAX_SETTLED_PER_REQUEST;
             }
-            let next = end.min(first + left);
-            pieces.last_mut().into_iter().for_each(|piece| piece.push((first, next)));
-            left -= next - first;
+            let next = end.min(first + remaining);
+            chunks.last_mut().into_iter().for_each(|chunk| chunk.push((first, next)));
+            remaining -= next - first;
             first = next;
         }
     }
-    pieces
+    chunks
 }
 
 #[cfg(test)]
@@ -212,10 +221,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_fits_into_requests() {
-        assert_eq!(pieces(&[], (0, 9)), [vec![]]);
-        assert_eq!(pieces(&[(2, 4), (6, 12), (20, 30)], (3, 10)), [vec![(3, 4), (6, 10)]]);
-        let many = pieces(&[(1, 5), (10, 250_000)], (0, u64::MAX));
-        assert_eq!(many, [vec![(1, 5), (10, 100_006)], vec![(100_006, 200_006)], vec![(200_006, 250_000)]]);
+    fn settled_ranges_are_split_to_fit_requests() {
+        assert_eq!(chunk_ranges(&[], (0, 9)), [vec![]]);
+        assert_eq!(chunk_ranges(&[(2, 4), (6, 12), (20, 30)], (3, 10)), [vec![(3, 4), (6, 10)]]);
+        let chunks = chunk_ranges(&[(1, 5), (10, 250_000)], (0, u64::MAX));
+        assert_eq!(chunks, [vec![(1, 5), (10, 100_006)], vec![(100_006, 200_006)], vec![(200_006, 250_000)]]);
     }
 }

@@ -15,122 +15,136 @@ use wire::api_error::ApiError;
 use wire::place::time_text;
 use wire::record::{BatchHeader, Marker, read_marker, split_batches};
 
-use crate::cut::first_since;
-use crate::exclusions::Exclusions;
+use crate::cut::first_offset_at_timestamp;
+use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::{OffsetCopy, PartitionCopy, Run, TopicCopy, is_compacted};
-use crate::progress::Progress;
-use crate::store::Store;
-use crate::write::Source;
+use crate::manifest::{OffsetBackup, PartitionBackup, RunManifest, TopicBackup, is_compacted};
+use crate::progress::CopyProgress;
+use crate::store::BackupStore;
+use crate::write::RecordFileReader;
 
-const COMPACTED: &str = "compaction removed later records before the next backup";
-const EXPIRED: &str = "later records were deleted before the next backup";
-const OFFSETS_UNKNOWN: &str = "later transactions may have committed group offsets that no backup has";
-const RECORDS_MISSING: &str =
+const REASON_COMPACTED: &str = "compaction removed later records before the next backup";
+const REASON_EXPIRED: &str = "later records were deleted before the next backup";
+const REASON_OFFSETS_UNKNOWN: &str = "later transactions may have committed group offsets that no backup has";
+const REASON_RECORDS_MISSING: &str =
     "later transactions may have records that were compacted or deleted before the next backup";
 
 /// The state of a topic that was selected for a restore.
 #[derive(Debug, Clone)]
-pub(crate) struct Picked {
+pub(crate) struct SelectedTopic {
     /// The topic, truncated at `time_ms`.
-    pub(crate) topic: TopicCopy,
+    pub(crate) topic: TopicBackup,
     /// The manifest that holds the groups and queues to restore with the topic.
-    pub(crate) run: Arc<Run>,
+    pub(crate) run: Arc<RunManifest>,
     /// The time up to which the topic is complete, in Unix milliseconds.
-    pub(crate) moment_ms: i64,
+    pub(crate) time_ms: i64,
     /// The batches in its files that are not restored, by partition.
-    pub(crate) exclusions: BTreeMap<u32, Exclusions>,
+    pub(crate) exclusions: BTreeMap<u32, ExcludedBatches>,
     /// Reasons why the topic is not complete up to the requested time.
     pub(crate) warnings: Vec<String>,
 }
 
 /// The latest time that can be restored, if it is before the requested time, and the reason.
-type Shortfall = (i64, &'static str);
+type RestoreLimit = (i64, &'static str);
 
 /// Two consecutive runs, and the requested time between them.
-pub(crate) struct Interval<'a> {
-    store: &'a dyn Store,
+pub(crate) struct RunInterval<'a> {
+    store: &'a dyn BackupStore,
     backup: &'a str,
-    previous: &'a Run,
-    next: &'a Run,
+    previous: &'a RunManifest,
+    next: &'a RunManifest,
     until_ms: i64,
     /// Why the transactions after `previous` cannot be restored.
-    obstacle: Option<&'static str>,
+    transaction_blocker: Option<&'static str>,
     /// The groups and queues that match the restored transactions.
-    positions: Arc<Run>,
+    positions: Arc<RunManifest>,
 }
 
-impl<'a> Interval<'a> {
+impl<'a> RunInterval<'a> {
     pub(crate) fn new(
-        (store, backup): (&'a dyn Store, &'a str),
-        previous: &'a Run,
-        next: &'a Run,
+        (store, backup): (&'a dyn BackupStore, &'a str),
+        previous: &'a RunManifest,
+        next: &'a RunManifest,
         until_ms: i64,
     ) -> Self {
-        let obstacle = if next.transactions.is_none() || !are_offsets_known(previous, next, until_ms) {
-            Some(OFFSETS_UNKNOWN)
-        } else {
-            (!are_transactions_complete(previous, next)).then_some(RECORDS_MISSING)
-        };
-        let groups = if obstacle.is_none() { &next.groups } else { &previous.groups }.clone();
-        let positions = Arc::new(Run { groups, queues: previous.queues.clone(), ..Run::default() });
-        Self { store, backup, previous, next, until_ms, obstacle, positions }
+        let transaction_blocker =
+            if next.transactions.is_none() || !are_offsets_known(previous, next, until_ms) {
+                Some(REASON_OFFSETS_UNKNOWN)
+            } else {
+                (!are_transactions_complete(previous, next)).then_some(REASON_RECORDS_MISSING)
+            };
+        let groups = if transaction_blocker.is_none() { &next.groups } else { &previous.groups }.clone();
+        let positions =
+            Arc::new(RunManifest { groups, queues: previous.queues.clone(), ..RunManifest::default() });
+        Self { store, backup, previous, next, until_ms, transaction_blocker, positions }
     }
 
     /// Extends a topic of the previous run; `None` if the next run does not have it.
-    pub(crate) async fn extend(&self, topic: &TopicCopy) -> Result<Option<Picked>, ApiError> {
+    pub(crate) async fn extend(&self, topic: &TopicBackup) -> Result<Option<SelectedTopic>, ApiError> {
         let Some(next) = self.next.topics.iter().find(|next| next.id == topic.id) else { return Ok(None) };
-        self.cut_topic(topic, next).await.map(Some)
+        self.truncate_topic(topic, next).await.map(Some)
     }
 
     /// Truncates a topic that only the next run has. Returns `None` if it had no records at the requested
     /// time.
-    pub(crate) async fn cut_new(&self, next: &TopicCopy) -> Result<Option<Picked>, ApiError> {
-        let empty = TopicCopy { partitions: next.partitions.iter().map(empty).collect(), ..next.clone() };
-        let picked = self.cut_topic(&empty, next).await?;
-        Ok((picked.topic.records() > 0 || picked.moment_ms < self.until_ms).then_some(picked))
+    pub(crate) async fn truncate_new_topic(
+        &self,
+        next: &TopicBackup,
+    ) -> Result<Option<SelectedTopic>, ApiError> {
+        let empty =
+            TopicBackup { partitions: next.partitions.iter().map(empty_partition).collect(), ..next.clone() };
+        let selected = self.truncate_topic(&empty, next).await?;
+        Ok((selected.topic.records() > 0 || selected.time_ms < self.until_ms).then_some(selected))
     }
 
-    async fn cut_topic(&self, previous: &TopicCopy, next: &TopicCopy) -> Result<Picked, ApiError> {
-        let (mut picked, shortfall) = self.cut_partitions(previous, next, self.until_ms).await?;
-        if let Some((reached_ms, reason)) = shortfall {
+    async fn truncate_topic(
+        &self,
+        previous: &TopicBackup,
+        next: &TopicBackup,
+    ) -> Result<SelectedTopic, ApiError> {
+        let (mut selected, limit) = self.truncate_partitions(previous, next, self.until_ms).await?;
+        if let Some((reached_ms, reason)) = limit {
             // Truncate the other partitions at the same time.
-            (picked, _) = self.cut_partitions(previous, next, reached_ms).await?;
+            (selected, _) = self.truncate_partitions(previous, next, reached_ms).await?;
             let (reached, until) = (time_text(reached_ms.max(0)), time_text(self.until_ms));
-            picked
+            selected
                 .warnings
                 .push(format!("{} is restored as of {reached}, not {until}: {reason}", previous.name));
         }
-        Ok(picked)
+        Ok(selected)
     }
 
     /// Truncates non-transactional records at `time_ms`, and transactions at the requested time.
-    async fn cut_partitions(
+    async fn truncate_partitions(
         &self,
-        previous: &TopicCopy,
-        next: &TopicCopy,
-        moment_ms: i64,
-    ) -> Result<(Picked, Option<Shortfall>), ApiError> {
-        let (folder, progress) = (layout::topic(self.backup, &next.id), Progress::default());
+        previous: &TopicBackup,
+        next: &TopicBackup,
+        time_ms: i64,
+    ) -> Result<(SelectedTopic, Option<RestoreLimit>), ApiError> {
+        let (topic_dir, progress) = (layout::topic_dir(self.backup, &next.id), CopyProgress::default());
         let may_be_compacted = is_compacted(&previous.config) || is_compacted(&next.config);
-        let (mut partitions, mut exclusions, mut shortfalls) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let (mut partitions, mut exclusions, mut limits) = (Vec::new(), BTreeMap::new(), Vec::new());
         for (index, later) in (0..).zip(&next.partitions) {
-            let earlier = previous.partitions.get(partitions.len()).cloned().unwrap_or_else(|| empty(later));
-            let unknown = if may_be_compacted { u64::MAX } else { 0 };
-            let mut scan = Scan {
+            let earlier =
+                previous.partitions.get(partitions.len()).cloned().unwrap_or_else(|| empty_partition(later));
+            let default_compacted_offset = if may_be_compacted { u64::MAX } else { 0 };
+            let mut scan = TruncationScan {
                 interval: self,
                 earlier: &earlier,
-                moment_ms,
-                compacted: later.compaction.map_or(unknown, |compaction| compaction.offset),
+                time_ms,
+                compacted_offset: later
+                    .compaction
+                    .map_or(default_compacted_offset, |compaction| compaction.offset),
                 end: earlier.end,
                 newest_ms: self.previous.moment_ms,
-                hole: None,
-                shortfall: None,
-                exclusions: Exclusions::default(),
+                first_gap: None,
+                limit: None,
+                exclusions: ExcludedBatches::default(),
             };
-            let source = Source { store: self.store, folder: &folder, index, progress: &progress };
+            let source =
+                RecordFileReader { store: self.store, topic_dir: &topic_dir, index, progress: &progress };
             partitions.push(scan.run(source, later).await?);
-            shortfalls.extend(scan.shortfall);
+            limits.extend(scan.limit);
             exclusions.insert(index, scan.exclusions);
         }
         // A partition that was added after the previous run is known to have existed at the requested time
@@ -140,41 +154,44 @@ impl<'a> Interval<'a> {
         {
             partitions.pop();
         }
-        let topic = TopicCopy { partitions, ..previous.clone() };
+        let topic = TopicBackup { partitions, ..previous.clone() };
         let warnings = [self.previous.warnings.as_slice(), self.next.warnings.as_slice()].concat();
-        let picked = Picked { topic, run: self.positions.clone(), moment_ms, exclusions, warnings };
-        let shortfall =
-            shortfalls.into_iter().map(|(ms, reason)| (ms.max(self.previous.moment_ms), reason)).min();
-        Ok((picked, shortfall.filter(|(reached_ms, _)| *reached_ms < self.until_ms)))
+        let selected = SelectedTopic { topic, run: self.positions.clone(), time_ms, exclusions, warnings };
+        let limit = limits.into_iter().map(|(ms, reason)| (ms.max(self.previous.moment_ms), reason)).min();
+        Ok((selected, limit.filter(|(reached_ms, _)| *reached_ms < self.until_ms)))
     }
 }
 
 /// Scans the batches that the next run adds to a partition, and finds the truncation point.
-struct Scan<'a> {
-    interval: &'a Interval<'a>,
+struct TruncationScan<'a> {
+    interval: &'a RunInterval<'a>,
     /// The partition in the previous run.
-    earlier: &'a PartitionCopy,
-    moment_ms: i64,
+    earlier: &'a PartitionBackup,
+    time_ms: i64,
     /// The next run may lack records below this offset.
-    compacted: u64,
+    compacted_offset: u64,
     /// The offset after the last batch to restore.
     end: u64,
     /// The largest timestamp so far.
     newest_ms: i64,
     /// The values of `end` and `newest_ms` at the first offset whose record compaction may have removed.
-    hole: Option<(u64, i64)>,
-    shortfall: Option<Shortfall>,
-    exclusions: Exclusions,
+    first_gap: Option<(u64, i64)>,
+    limit: Option<RestoreLimit>,
+    exclusions: ExcludedBatches,
 }
 
-impl Scan<'_> {
-    async fn run(&mut self, source: Source<'_>, later: &PartitionCopy) -> Result<PartitionCopy, ApiError> {
-        let mut copy = self.earlier.clone();
-        if !continues(&copy, later) {
-            self.record_shortfall((i64::MIN, EXPIRED));
-            return Ok(copy);
+impl TruncationScan<'_> {
+    async fn run(
+        &mut self,
+        source: RecordFileReader<'_>,
+        later: &PartitionBackup,
+    ) -> Result<PartitionBackup, ApiError> {
+        let mut backup = self.earlier.clone();
+        if !continues(&backup, later) {
+            self.record_limit((i64::MIN, REASON_EXPIRED));
+            return Ok(backup);
         }
-        let stable = copy.stable();
+        let stable = backup.stable_offset();
         for file in later.files.iter().filter(|file| file.end > stable) {
             for batch in split_batches(source.read(file).await?) {
                 let (header, batch) = batch?;
@@ -182,49 +199,51 @@ impl Scan<'_> {
                     self.add(&header, batch)?;
                 }
             }
-            if self.exclusions.plain_end.is_some() && !later.transactional {
+            if self.exclusions.non_transactional_end.is_some() && !later.transactional {
                 break;
             }
         }
-        let is_compacted_before = self.compacted <= self.exclusions.plain_end.unwrap_or(later.end);
-        match self.hole {
+        let is_compacted_before =
+            self.compacted_offset <= self.exclusions.non_transactional_end.unwrap_or(later.end);
+        match self.first_gap {
             // The records that superseded the missing ones are restored too. Use only the next run, because
             // the previous run may have keys that were deleted since.
-            Some(_) if is_compacted_before && !later.transactional => copy = later.clone(),
-            hole => {
-                if let Some((end, reached_ms)) = hole {
+            Some(_) if is_compacted_before && !later.transactional => backup = later.clone(),
+            first_gap => {
+                if let Some((end, reached_ms)) = first_gap {
                     self.end = end;
-                    self.record_shortfall((reached_ms, COMPACTED));
+                    self.record_limit((reached_ms, REASON_COMPACTED));
                 }
                 // The next run has the transactions that the provisional files lack.
-                let from = if self.interval.obstacle.is_none() { stable } else { copy.end };
-                copy.files.retain(|file| file.first < from);
-                copy.files.extend(later.files.iter().filter(|file| file.end > from));
+                let from = if self.interval.transaction_blocker.is_none() { stable } else { backup.end };
+                backup.files.retain(|file| file.first < from);
+                backup.files.extend(later.files.iter().filter(|file| file.end > from));
             }
         }
-        copy.end = self.end.max(copy.start);
-        copy.files.retain(|file| file.first < copy.end);
-        Ok(copy)
+        backup.end = self.end.max(backup.start);
+        backup.files.retain(|file| file.first < backup.end);
+        Ok(backup)
     }
 
     fn add(&mut self, header: &BatchHeader, batch: Bytes) -> Result<(), ApiError> {
-        let is_before_cut = self.exclusions.plain_end.is_none();
-        if is_before_cut && header.has_gaps() && header.base_offset < self.compacted {
-            self.hole.get_or_insert((self.end, self.newest_ms));
+        let is_before_cut = self.exclusions.non_transactional_end.is_none();
+        if is_before_cut && header.has_gaps() && header.base_offset < self.compacted_offset {
+            self.first_gap.get_or_insert((self.end, self.newest_ms));
         }
         if header.is_control() {
             return self.add_marker(header, &batch);
         }
         let is_new = header.next_offset().0 > self.earlier.end;
         if header.is_transactional() {
-            if is_new || self.interval.obstacle.is_none() {
+            if is_new || self.interval.transaction_blocker.is_none() {
                 self.exclusions.add_batch(header);
             }
         } else if is_before_cut && is_new && header.record_count > 0 {
             // Timestamps need not be monotonic, so truncate at the first record at or after `time_ms`.
-            self.exclusions.plain_end = first_since(batch, self.earlier.end, self.moment_ms)?;
-            if self.exclusions.plain_end != Some(header.base_offset) {
-                self.end = self.exclusions.plain_end.unwrap_or(header.next_offset().0);
+            self.exclusions.non_transactional_end =
+                first_offset_at_timestamp(batch, self.earlier.end, self.time_ms)?;
+            if self.exclusions.non_transactional_end != Some(header.base_offset) {
+                self.end = self.exclusions.non_transactional_end.unwrap_or(header.next_offset().0);
             }
         }
         if is_new && header.record_count > 0 {
@@ -236,16 +255,16 @@ impl Scan<'_> {
     fn add_marker(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), ApiError> {
         // Record files contain no aborted batches, so abort markers can be ignored.
         let Marker::Commit(stamp) = read_marker(batch)? else { return Ok(()) };
-        let Interval { previous, until_ms, obstacle, .. } = *self.interval;
+        let RunInterval { previous, until_ms, transaction_blocker, .. } = *self.interval;
         let is_in_previous = previous
             .transactions
             .as_ref()
             .zip(stamp)
             .is_some_and(|(decided, stamp)| decided.contains(stamp.number));
         let decided_ms = stamp.map_or(header.max_timestamp, |stamp| stamp.decided_ms);
-        match obstacle {
+        match transaction_blocker {
             Some(_) if is_in_previous => {}
-            Some(reason) => self.record_shortfall((decided_ms, reason)),
+            Some(reason) => self.record_limit((decided_ms, reason)),
             None => {
                 let is_included = is_in_previous || decided_ms < until_ms;
                 self.exclusions.add_marker(header, is_included);
@@ -257,48 +276,54 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn record_shortfall(&mut self, shortfall: Shortfall) {
-        self.shortfall = Some(self.shortfall.map_or(shortfall, |known| known.min(shortfall)));
+    fn record_limit(&mut self, limit: RestoreLimit) {
+        self.limit = Some(self.limit.map_or(limit, |current| current.min(limit)));
     }
 }
 
 /// Returns the state of the partition before its first record.
-fn empty(copy: &PartitionCopy) -> PartitionCopy {
-    PartitionCopy { start: copy.start, end: copy.start, ..PartitionCopy::default() }
+fn empty_partition(backup: &PartitionBackup) -> PartitionBackup {
+    PartitionBackup { start: backup.start, end: backup.start, ..PartitionBackup::default() }
 }
 
 /// True if `later` covers every offset that `earlier` lacks.
-fn continues(earlier: &PartitionCopy, later: &PartitionCopy) -> bool {
-    later.end >= earlier.end && later.files.first().map_or(later.end, |file| file.first) <= earlier.stable()
+fn continues(earlier: &PartitionBackup, later: &PartitionBackup) -> bool {
+    later.end >= earlier.end
+        && later.files.first().map_or(later.end, |file| file.first) <= earlier.stable_offset()
 }
 
 /// True if the offsets of `next` are also those at `until_ms`.
-fn are_offsets_known(previous: &Run, next: &Run, until_ms: i64) -> bool {
-    fn offsets(run: &Run) -> BTreeMap<(&str, &str, u32), &OffsetCopy> {
+fn are_offsets_known(previous: &RunManifest, next: &RunManifest, until_ms: i64) -> bool {
+    fn offsets(run: &RunManifest) -> BTreeMap<(&str, &str, u32), &OffsetBackup> {
         let all = run.groups.iter().flat_map(|group| {
-            group.offsets.iter().map(|one| ((group.name.as_str(), one.topic.as_str(), one.partition), one))
+            group
+                .offsets
+                .iter()
+                .map(|offset| ((group.name.as_str(), offset.topic.as_str(), offset.partition), offset))
         });
         all.collect()
     }
     let (earlier, later) = (offsets(previous), offsets(next));
     earlier.keys().all(|key| later.contains_key(key))
-        && later.iter().all(|(key, one)| {
-            one.committed_ms < until_ms || earlier.get(key).is_some_and(|before| before.offset == one.offset)
+        && later.iter().all(|(key, offset)| {
+            offset.committed_ms < until_ms
+                || earlier.get(key).is_some_and(|before| before.offset == offset.offset)
         })
 }
 
 /// True if `next` has all records and markers of the transactions after `previous`.
-fn are_transactions_complete(previous: &Run, next: &Run) -> bool {
-    let mut earlier: BTreeMap<&str, &TopicCopy> =
+fn are_transactions_complete(previous: &RunManifest, next: &RunManifest) -> bool {
+    let mut earlier: BTreeMap<&str, &TopicBackup> =
         previous.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
     let is_continued = next.topics.iter().all(|topic| {
         let earlier = earlier.remove(topic.id.as_str());
         topic.partitions.iter().enumerate().filter(|(_, later)| later.transactional).all(|(index, later)| {
-            let empty = empty(later);
+            let empty = empty_partition(later);
             let earlier = earlier.and_then(|topic| topic.partitions.get(index)).unwrap_or(&empty);
             continues(earlier, later)
-                && later.compaction.is_some_and(|compaction| compaction.offset <= earlier.stable())
+                && later.compaction.is_some_and(|compaction| compaction.offset <= earlier.stable_offset())
         })
     });
-    is_continued && !earlier.values().flat_map(|deleted| &deleted.partitions).any(|one| one.transactional)
+    is_continued
+        && !earlier.values().flat_map(|deleted| &deleted.partitions).any(|partition| partition.transactional)
 }

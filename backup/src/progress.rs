@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Progress counters of a running backup, restore or verification.
 #[derive(Debug, Default)]
-pub struct Progress {
-    wanted: AtomicU64,
+pub struct CopyProgress {
+    total_records: AtomicU64,
     records: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Progress {
+impl CopyProgress {
     /// Number of records to copy, as far as it is known yet.
-    pub fn wanted(&self) -> u64 {
-        self.wanted.load(Ordering::Relaxed)
+    pub fn total_records(&self) -> u64 {
+        self.total_records.load(Ordering::Relaxed)
     }
 
     /// Number of records copied so far.
@@ -26,8 +26,8 @@ impl Progress {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn want(&self, records: u64) {
-        self.wanted.fetch_add(records, Ordering::Relaxed);
+    pub(crate) fn add_to_total(&self, records: u64) {
+        self.total_records.fetch_add(records, Ordering::Relaxed);
     }
 
     pub(crate) fn add(&self, records: u64, bytes: usize) {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::api_error::ApiError;
 
 use crate::layout;
-use crate::manifest::Run;
-use crate::runs::{self, KeptRun};
-use crate::store::Store;
+use crate::manifest::RunManifest;
+use crate::runs::{self, StoredRun};
+use crate::store::BackupStore;
 
 /// Deletes the runs that are at least `retention_ms` older than `newest`, which is always kept. Returns the
 /// number of deleted runs.
@@ -20,57 +20,66 @@ use crate::store::Store;
 /// writing its manifest, and this function checks for new runs after deleting files, so at least one of them
 /// detects the conflict.
 pub(crate) async fn prune(
-    store: &dyn Store,
+    store: &dyn BackupStore,
     backup: &str,
-    newest: &KeptRun,
-    keep_ms: u64,
+    newest: &StoredRun,
+    retention_ms: u64,
 ) -> Result<usize, ApiError> {
-    let since_ms = newest.run.moment_ms.saturating_sub(i64::try_from(keep_ms).unwrap_or(i64::MAX));
-    let mut names = runs::names(store, backup).await?;
-    names
-        .retain(|name| !name.is_after(since_ms) && format!("{}/{name}", layout::runs(backup)) != newest.file);
+    let cutoff_ms = newest.run.moment_ms.saturating_sub(i64::try_from(retention_ms).unwrap_or(i64::MAX));
+    let mut names = runs::manifest_names(store, backup).await?;
+    names.retain(|name| {
+        !name.is_after(cutoff_ms) && format!("{}/{name}", layout::runs_dir(backup)) != newest.file
+    });
     if names.is_empty() {
         return Ok(0);
     }
     for name in &names {
-        store.remove(format!("{}/{name}", layout::runs(backup))).await?;
+        store.remove(format!("{}/{name}", layout::runs_dir(backup))).await?;
     }
-    let (mut known, mut needed) = (BTreeSet::new(), BTreeSet::new());
-    for kept in runs::runs(store, backup).await? {
-        known.insert(kept.file);
-        for topic in &kept.run.topics {
+    let (mut seen_manifests, mut referenced) = (BTreeSet::new(), BTreeSet::new());
+    for stored in runs::list_runs(store, backup).await? {
+        seen_manifests.insert(stored.file);
+        for topic in &stored.run.topics {
             for (index, partition) in (0..).zip(&topic.partitions) {
-                let names = partition.files.iter().map(|file| layout::records(index, file));
-                needed.extend(names.map(|name| (topic.id.clone(), name)));
+                let names = partition.files.iter().map(|file| layout::record_file_name(index, file));
+                referenced.extend(names.map(|name| (topic.id.clone(), name)));
             }
         }
     }
-    let ends = ends(&newest.run);
-    for topic in store.folders(layout::all_records(backup)).await? {
-        let folder = layout::topic(backup, &topic);
-        for file in store.files(folder.clone()).await? {
-            let Some((partition, copy)) = layout::read_records(&file.name, file.bytes) else { continue };
-            let is_new = ends.get(&(topic.as_str(), partition)).is_some_and(|end| copy.end > *end);
-            if !is_new && !needed.contains(&(topic.clone(), file.name.clone())) {
-                store.remove(format!("{folder}/{}", file.name)).await?;
+    let end_offsets = end_offsets(&newest.run);
+    for topic in store.list_dirs(layout::records_dir(backup)).await? {
+        let topic_dir = layout::topic_dir(backup, &topic);
+        for file in store.list_files(topic_dir.clone()).await? {
+            let Some((partition, record_file)) = layout::parse_record_file_name(&file.name, file.bytes)
+            else {
+                continue;
+            };
+            let is_new =
+                end_offsets.get(&(topic.as_str(), partition)).is_some_and(|end| record_file.end > *end);
+            if !is_new && !referenced.contains(&(topic.clone(), file.name.clone())) {
+                store.remove(format!("{topic_dir}/{}", file.name)).await?;
             }
         }
     }
-    for name in runs::names(store, backup).await? {
-        if !known.contains(&format!("{}/{name}", layout::runs(backup))) {
-            let made = runs::read(store, backup, name).await;
-            if !runs::is_damaged(&made) {
-                runs::all_there(store, backup, &made?.run).await?;
+    for name in runs::manifest_names(store, backup).await? {
+        if !seen_manifests.contains(&format!("{}/{name}", layout::runs_dir(backup))) {
+            let concurrent_run = runs::read_run(store, backup, name).await;
+            if !runs::is_corrupt(&concurrent_run) {
+                runs::check_files_exist(store, backup, &concurrent_run?.run).await?;
             }
         }
     }
     Ok(names.len())
 }
 
-fn ends(run: &Run) -> BTreeMap<(&str, u32), u64> {
-    let mut ends = BTreeMap::new();
+fn end_offsets(run: &RunManifest) -> BTreeMap<(&str, u32), u64> {
+    let mut end_offsets = BTreeMap::new();
     for topic in &run.topics {
-        ends.extend((0..).zip(&topic.partitions).map(|(index, copy)| ((topic.id.as_str(), index), copy.end)));
+        end_offsets.extend(
+            (0..)
+                .zip(&topic.partitions)
+                .map(|(index, partition)| ((topic.id.as_str(), index), partition.end)),
+        );
     }
-    ends
+    end_offsets
 }

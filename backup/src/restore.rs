@@ -16,31 +16,32 @@ use wire::pb;
 use wire::place::time_text;
 use wire::topic_name;
 
-use crate::cluster::Cluster;
-use crate::exclusions::Exclusions;
+use crate::cluster::ClusterClients;
+use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::TopicCopy;
-use crate::partition::Partition;
-use crate::pick::pick;
-use crate::places::Places;
-use crate::point_in_time::Picked;
-use crate::progress::Progress;
+use crate::manifest::TopicBackup;
+use crate::partition::PartitionClient;
+use crate::pick::select_topics;
+use crate::places::OffsetRestorer;
+use crate::point_in_time::SelectedTopic;
+use crate::progress::CopyProgress;
 use crate::runs;
-use crate::store::Store;
-use crate::write::{Source, write};
+use crate::store::BackupStore;
+use crate::write::{RecordFileReader, restore_partition};
 
 /// Number of partitions that are restored concurrently. Limits memory use.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_PARTITIONS: usize = 4;
 /// The topic setting that closes a topic to all clients except a restore.
-const RESTORING: &str = "restoring";
+const RESTORING_SETTING: &str = "restoring";
 /// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
-const LED_WITHIN_MS: u32 = 30_000;
+const LEADER_TIMEOUT_MS: u32 = 30_000;
 
-const EARLIER: &str = "restore to an earlier time, or recover the file from another copy of the backup";
+const MISSING_FILE_HINT: &str =
+    "restore to an earlier time, or recover the file from another copy of the backup";
 
 /// Options for a restore.
 #[derive(Debug, Clone, Default)]
-pub struct RestoreWish {
+pub struct RestoreOptions {
     /// Name of the backup.
     pub name: String,
     /// Topic names. Empty means all topics.
@@ -60,13 +61,13 @@ pub struct RestoreWish {
 
 /// The result of restoring one topic.
 #[derive(Debug, Clone)]
-pub struct Restored {
+pub struct RestoredTopic {
     /// The topic's name in the cluster.
     pub name: String,
     /// The topic as recorded in the backup.
-    pub from: TopicCopy,
+    pub source: TopicBackup,
     /// The point in time that was restored, in Unix milliseconds.
-    pub moment_ms: i64,
+    pub time_ms: i64,
     /// Notes for the operator, such as follow-up steps.
     pub notes: Vec<String>,
     /// Reasons why the topic may be incomplete, or older than requested.
@@ -80,90 +81,93 @@ pub struct Restored {
 /// `UnknownBackup`, `DamagedBackup`, `BackupStore`, `TopicExists` (before anything is changed), or any other
 /// error from the cluster.
 pub async fn restore(
-    cluster: &Cluster,
-    store: &dyn Store,
-    wish: &RestoreWish,
-    progress: &Progress,
-) -> Result<Vec<Restored>, ApiError> {
-    let picked = pick(store, &wish.name, &wish.topics, wish.until_ms).await?;
-    if let Some(name) = &wish.rename {
+    cluster: &ClusterClients,
+    store: &dyn BackupStore,
+    options: &RestoreOptions,
+    progress: &CopyProgress,
+) -> Result<Vec<RestoredTopic>, ApiError> {
+    let selected = select_topics(store, &options.name, &options.topics, options.until_ms).await?;
+    if let Some(name) = &options.rename {
         topic_name::validate(name)?;
-        if picked.len() != 1 {
-            let message = format!("cannot restore {} topics under a single new name", picked.len());
+        if selected.len() != 1 {
+            let message = format!("cannot restore {} topics under a single new name", selected.len());
             return Err(ApiError::new(ErrorCode::InvalidRequest, message).hint("restore one topic at a time"));
         }
     }
-    let mut topics = Vec::with_capacity(picked.len());
-    for picked in picked {
-        let name = wish.rename.clone().unwrap_or_else(|| picked.topic.name.clone());
-        let mark = format!(
+    let mut topics = Vec::with_capacity(selected.len());
+    for selected in selected {
+        let name = options.rename.clone().unwrap_or_else(|| selected.topic.name.clone());
+        let restore_description = format!(
             "being restored from backup {} of {}, and not whole yet",
-            wish.name,
-            time_text(picked.moment_ms)
+            options.name,
+            time_text(selected.time_ms)
         );
-        if let Some(unfit) = runs::unfit(store, &wish.name, &picked.topic).await? {
-            let file = format!("{}/{unfit}", layout::topic(&wish.name, &picked.topic.id));
-            return Err(runs::damaged(&file, "the file is missing or truncated").hint(EARLIER));
+        if let Some(bad_file) = runs::find_bad_file(store, &options.name, &selected.topic).await? {
+            let file = format!("{}/{bad_file}", layout::topic_dir(&options.name, &selected.topic.id));
+            return Err(
+                runs::corrupt_file_error(&file, "the file is missing or truncated").hint(MISSING_FILE_HINT)
+            );
         }
-        let topic = Topic { cluster, store, wish, progress, name, mark, picked };
-        let begun = topic.find().await?;
-        topics.push((topic, begun));
+        let topic = TopicRestore { cluster, store, options, progress, name, restore_description, selected };
+        let is_resumed = topic.check_target().await?;
+        topics.push((topic, is_resumed));
     }
     let mut notes = vec![Vec::new(); topics.len()];
-    if !wish.dry_run {
-        topics.iter().for_each(|(topic, _)| progress.want(topic.picked.topic.records()));
+    if !options.dry_run {
+        topics.iter().for_each(|(topic, _)| progress.add_to_total(topic.selected.topic.records()));
         // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
         let mut defaults = Vec::with_capacity(topics.len());
         for (topic, _) in &topics {
             defaults.push(topic.defaults().await?);
         }
-        for (topic, begun) in &topics {
-            topic.fill(*begun).await?;
+        for (topic, is_resumed) in &topics {
+            topic.restore_records(*is_resumed).await?;
         }
         // Restore queues after all topics exist, because a queue's dead-letter topic may be part of the same
         // restore.
         for ((topic, _), notes) in topics.iter().zip(&mut notes) {
-            notes.extend(topic.places().put_back().await?);
+            notes.extend(topic.offset_restorer().restore().await?);
         }
         for (((topic, _), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
-            notes.extend(topic.open(defaults).await?);
+            notes.extend(topic.finish(defaults).await?);
         }
     }
-    let told = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let Picked { topic: from, moment_ms, warnings, .. } = topic.picked;
-        Restored { name: topic.name, from, moment_ms, notes, warnings }
+    let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
+        let SelectedTopic { topic: source, time_ms, warnings, .. } = topic.selected;
+        RestoredTopic { name: topic.name, source, time_ms, notes, warnings }
     });
-    Ok(told.collect())
+    Ok(restored.collect())
 }
 
-struct Topic<'a> {
-    cluster: &'a Cluster,
-    store: &'a dyn Store,
-    wish: &'a RestoreWish,
-    progress: &'a Progress,
+struct TopicRestore<'a> {
+    cluster: &'a ClusterClients,
+    store: &'a dyn BackupStore,
+    options: &'a RestoreOptions,
+    progress: &'a CopyProgress,
     /// The name of the topic in the target cluster.
     name: String,
     /// The topic's description while the restore is incomplete. Identifies the restore when it is resumed.
-    mark: String,
-    picked: Picked,
+    restore_description: String,
+    selected: SelectedTopic,
 }
 
-impl Topic<'_> {
+impl TopicRestore<'_> {
     /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
     ///
     /// # Errors
     /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
-    async fn find(&self) -> Result<bool, ApiError> {
-        let Some(known) = self.describe().await? else {
-            let own = |key: &str| Some((key.to_owned(), self.picked.topic.config.get(key)?.clone()));
-            self.create(own("cleanup_policy").into_iter().collect(), true).await?;
+    async fn check_target(&self) -> Result<bool, ApiError> {
+        let Some(existing) = self.describe().await? else {
+            let saved_setting =
+                |key: &str| Some((key.to_owned(), self.selected.topic.config.get(key)?.clone()));
+            self.create(saved_setting("cleanup_policy").into_iter().collect(), true).await?;
             return Ok(false);
         };
-        let is_restoring = known.overridden.iter().any(|key| key == RESTORING);
-        let description = known.config.get("description").map(String::as_str).unwrap_or_default();
+        let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
+        let description = existing.config.get("description").map(String::as_str).unwrap_or_default();
         if is_restoring
-            && description == self.mark
-            && known.partitions.len() == self.picked.topic.partitions.len()
+            && description == self.restore_description
+            && existing.partitions.len() == self.selected.topic.partitions.len()
         {
             return Ok(true);
         }
@@ -179,9 +183,9 @@ impl Topic<'_> {
     /// Describes the existing topic with the target name, if there is one.
     async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
         let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
-        let known =
+        let response =
             self.cluster.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
-        match known.topics.into_iter().next().map(|mut topic| (topic.error.take(), topic)) {
+        match response.topics.into_iter().next().map(|mut topic| (topic.error.take(), topic)) {
             None => Ok(None),
             Some((None, topic)) => Ok(Some(topic)),
             Some((Some(error), _)) => match ApiError::from(error) {
@@ -196,14 +200,14 @@ impl Topic<'_> {
         config: BTreeMap<String, String>,
         dry_run: bool,
     ) -> Result<pb::TopicInfo, ApiError> {
-        let copy = &self.picked.topic;
+        let backup = &self.selected.topic;
         let request = pb::CreateTopicRequest {
             name: self.name.clone(),
-            partitions: u32::try_from(copy.partitions.len()).unwrap_or(u32::MAX),
-            replication_factor: self.wish.replication_factor.unwrap_or(copy.replication_factor),
+            partitions: u32::try_from(backup.partitions.len()).unwrap_or(u32::MAX),
+            replication_factor: self.options.replication_factor.unwrap_or(backup.replication_factor),
             config,
             dry_run,
-            wait_ms: if dry_run { 0 } else { LED_WITHIN_MS },
+            wait_ms: if dry_run { 0 } else { LEADER_TIMEOUT_MS },
             ..pb::CreateTopicRequest::default()
         };
         let created =
@@ -212,58 +216,75 @@ impl Topic<'_> {
     }
 
     /// Creates the topic, unless the restore is being resumed, and writes all records.
-    async fn fill(&self, begun: bool) -> Result<(), ApiError> {
-        let copy = &self.picked.topic;
-        if !begun {
+    async fn restore_records(&self, is_resumed: bool) -> Result<(), ApiError> {
+        let backup = &self.selected.topic;
+        if !is_resumed {
             let none = |key: &str| (key.to_owned(), "none".to_owned());
-            let meanwhile = BTreeMap::from([
+            let temporary_config = BTreeMap::from([
                 none("retention_ms"),
                 none("retention_bytes"),
-                (RESTORING.to_owned(), "true".to_owned()),
+                (RESTORING_SETTING.to_owned(), "true".to_owned()),
                 ("max_batch_bytes".to_owned(), BATCH_BYTES_MAX.to_string()),
-                ("description".to_owned(), self.mark.clone()),
+                ("description".to_owned(), self.restore_description.clone()),
             ]);
-            self.create(meanwhile, false).await?;
+            self.create(temporary_config, false).await?;
         }
-        let folder = layout::topic(&self.wish.name, &copy.id);
-        let producer = Partition::new(self.cluster, &self.name, 0).producer().await?;
-        let none = Exclusions::default();
-        let each = (0..).zip(&copy.partitions).map(|(index, partition)| {
-            let partition = (partition, self.picked.exclusions.get(&index).unwrap_or(&none));
-            let source = Source { store: self.store, folder: &folder, index, progress: self.progress };
+        let topic_dir = layout::topic_dir(&self.options.name, &backup.id);
+        let producer = PartitionClient::new(self.cluster, &self.name, 0).init_producer().await?;
+        let none = ExcludedBatches::default();
+        let tasks = (0..).zip(&backup.partitions).map(|(index, partition)| {
+            let partition = (partition, self.selected.exclusions.get(&index).unwrap_or(&none));
+            let source =
+                RecordFileReader { store: self.store, topic_dir: &topic_dir, index, progress: self.progress };
             async move {
-                write(source, &mut Partition::new(self.cluster, &self.name, index), partition, producer).await
+                restore_partition(
+                    source,
+                    &mut PartitionClient::new(self.cluster, &self.name, index),
+                    partition,
+                    producer,
+                )
+                .await
             }
         });
-        stream::iter(each).buffer_unordered(AT_ONCE).try_collect().await
+        stream::iter(tasks).buffer_unordered(MAX_CONCURRENT_PARTITIONS).try_collect().await
     }
 
-    fn places(&self) -> Places<'_> {
-        let TopicCopy { name, partitions, .. } = &self.picked.topic;
-        let (run, has_groups) = (&self.picked.run, self.wish.groups || *name == self.name);
-        Places { client: &self.cluster.client, run, was: name, is: &self.name, partitions, has_groups }
+    fn offset_restorer(&self) -> OffsetRestorer<'_> {
+        let TopicBackup { name, partitions, .. } = &self.selected.topic;
+        let (run, include_groups) = (&self.selected.run, self.options.groups || *name == self.name);
+        OffsetRestorer {
+            client: &self.cluster.client,
+            run,
+            source_topic: name,
+            target_topic: &self.name,
+            partitions,
+            include_groups,
+        }
     }
 
     /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
-    async fn open(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
-        let copy = &self.picked.topic;
+    async fn finish(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
+        let backup = &self.selected.topic;
         let mut notes = Vec::new();
-        let pb::TopicInfo { config: known, overridden, .. } = self.describe().await?.unwrap_or_default();
-        let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING.to_owned()]);
+        let pb::TopicInfo { config: current, overridden, .. } = self.describe().await?.unwrap_or_default();
+        let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING_SETTING.to_owned()]);
         // Skip settings from a newer version that this cluster does not support.
-        for (key, wanted) in copy.config.iter().filter(|(key, _)| known.contains_key(*key)) {
-            let inherited = known.get(key).filter(|_| !overridden.contains(key));
-            if defaults.get(key).or(inherited) == Some(wanted) && !copy.overridden.contains(key) {
+        for (key, value) in backup.config.iter().filter(|(key, _)| current.contains_key(*key)) {
+            let inherited = current.get(key).filter(|_| !overridden.contains(key));
+            if defaults.get(key).or(inherited) == Some(value) && !backup.overridden.contains(key) {
                 reset.push(key.clone());
             } else {
-                set.insert(key.clone(), wanted.clone());
+                set.insert(key.clone(), value.clone());
             }
         }
         // A restored partition has different segment boundaries, so size-based retention could delete its
         // oldest records immediately.
-        let largest =
-            copy.partitions.iter().map(|one| one.files.iter().map(|file| file.bytes).sum::<u64>()).max();
-        if let Some(limit) = copy.config.get("retention_bytes").and_then(|limit| limit.parse::<u64>().ok())
+        let largest = backup
+            .partitions
+            .iter()
+            .map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>())
+            .max();
+        if let Some(limit) = backup.config.get("retention_bytes").and_then(|limit| limit.parse::<u64>().ok())
             && largest > Some(limit)
         {
             reset.retain(|key| key != "retention_bytes");
@@ -279,8 +300,8 @@ impl Topic<'_> {
             name: self.name.clone(),
             set,
             reset,
-            labels: copy.labels.clone().into_iter().collect(),
-            protected: copy.protected.then_some(true),
+            labels: backup.labels.clone().into_iter().collect(),
+            protected: backup.protected.then_some(true),
             ..pb::UpdateTopicRequest::default()
         };
         self.cluster.client.admin().update_topic(request).await.map_err(ClientError::into_api)?;

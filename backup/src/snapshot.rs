@@ -17,58 +17,61 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::record::{Marker, read_marker, split_batches};
 
-use crate::cluster::Cluster;
+use crate::cluster::ClusterClients;
 use crate::copy::FETCH_BYTES;
-use crate::exclusions::Exclusions;
+use crate::exclusions::ExcludedBatches;
 use crate::groups;
-use crate::manifest::{DecidedTransactions, GroupCopy, QueueCopy};
-use crate::partition::Partition;
+use crate::manifest::{DecidedTransactions, GroupBackup, QueueBackup};
+use crate::partition::PartitionClient;
 
 /// Number of partitions whose offsets are requested concurrently.
 const CONCURRENT_REQUESTS: usize = 32;
 
 /// The state of the cluster that a run copies.
 #[derive(Debug)]
-pub(crate) struct Snapshot<'a> {
+pub(crate) struct ClusterSnapshot<'a> {
     pub(crate) transactions: Option<DecidedTransactions>,
-    pub(crate) groups: Vec<GroupCopy>,
-    pub(crate) queues: Vec<QueueCopy>,
+    pub(crate) groups: Vec<GroupBackup>,
+    pub(crate) queues: Vec<QueueBackup>,
     /// The last stable offset and the log end offset (steps 1 and 3), by topic and partition.
     pub(crate) ends: BTreeMap<(&'a str, u32), (u64, u64)>,
 }
 
-pub(crate) async fn take<'a>(
-    cluster: &Cluster,
+pub(crate) async fn take_snapshot<'a>(
+    cluster: &ClusterClients,
     topics: &'a [pb::TopicInfo],
-) -> Result<Snapshot<'a>, ApiError> {
+) -> Result<ClusterSnapshot<'a>, ApiError> {
     let client = &cluster.client;
     let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     // Queue positions are read before the end offsets, so that no position is beyond the copied records.
-    let queues = groups::queues(client, &names).await?;
-    let stable = each_partition(cluster, topics, async |mut partition| partition.end().await).await?;
+    let queues = groups::fetch_queues(client, &names).await?;
+    let stable =
+        query_each_partition(cluster, topics, async |mut partition| partition.end_offset().await).await?;
     let request =
         pb::SnapshotTransactionsRequest { topics: names.iter().map(|name| (*name).to_owned()).collect() };
     let response = match client.transactions().snapshot(request).await {
         Ok(response) => response,
         Err(error) if [ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) => {
-            let groups = groups::groups(client, &names).await?;
-            let ends = each_partition(cluster, topics, async |mut partition| partition.end().await).await?;
+            let groups = groups::fetch_groups(client, &names).await?;
+            let ends =
+                query_each_partition(cluster, topics, async |mut partition| partition.end_offset().await)
+                    .await?;
             let ends = ends.into_iter().map(|(key, end)| (key, (end, end))).collect();
-            return Ok(Snapshot { transactions: None, groups, queues, ends });
+            return Ok(ClusterSnapshot { transactions: None, groups, queues, ends });
         }
         Err(error) => return Err(error.into_api()),
     };
-    let states = each_partition(cluster, topics, async |mut partition| partition.state().await).await?;
+    let states = query_each_partition(cluster, topics, async |mut partition| partition.state().await).await?;
     let ends = states.into_iter().zip(stable.into_values()).map(|((key, state), stable)| {
         (key, (if state.transactional { stable.min(state.end) } else { state.end }, state.end))
     });
     let open = response.open.into_iter().collect();
-    let groups = response.groups.into_iter().map(|group| GroupCopy {
+    let groups = response.groups.into_iter().map(|group| GroupBackup {
         name: group.group_id,
         paused: group.paused,
-        offsets: group.offsets.into_iter().filter_map(groups::offset_in).collect(),
+        offsets: group.offsets.into_iter().filter_map(groups::offset_from_proto).collect(),
     });
-    Ok(Snapshot {
+    Ok(ClusterSnapshot {
         transactions: Some(DecidedTransactions { next_number: response.next_number, open }),
         groups: groups.collect(),
         queues,
@@ -76,31 +79,31 @@ pub(crate) async fn take<'a>(
     })
 }
 
-async fn each_partition<'a, T>(
-    cluster: &Cluster,
+async fn query_each_partition<'a, T>(
+    cluster: &ClusterClients,
     topics: &'a [pb::TopicInfo],
-    request: impl AsyncFn(Partition) -> Result<T, ApiError>,
+    request: impl AsyncFn(PartitionClient) -> Result<T, ApiError>,
 ) -> Result<BTreeMap<(&'a str, u32), T>, ApiError> {
-    let keys = topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition)));
+    let keys = topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|partition| (topic.name.as_str(), partition.partition))
+    });
     let request = &request;
     let requests = keys.map(|(topic, index)| async move {
-        request(Partition::new(cluster, topic, index)).await.map(|response| ((topic, index), response))
+        request(PartitionClient::new(cluster, topic, index)).await.map(|response| ((topic, index), response))
     });
     stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await
 }
 
 /// Finds the batches between `stable` and `end` that were aborted, or whose transactions are not among `decided`.
 pub(crate) async fn find_exclusions(
-    partition: &mut Partition,
+    partition: &mut PartitionClient,
     decided: &DecidedTransactions,
     (stable, end): (u64, u64),
-) -> Result<Exclusions, ApiError> {
-    let (mut exclusions, mut at) = (Exclusions::default(), stable);
-    while at < end {
-        let from = at;
-        match partition.fetch(at, FETCH_BYTES).await {
+) -> Result<ExcludedBatches, ApiError> {
+    let (mut exclusions, mut offset) = (ExcludedBatches::default(), stable);
+    while offset < end {
+        let from = offset;
+        match partition.fetch(offset, FETCH_BYTES).await {
             Ok(fetched) => {
                 for batch in split_batches(fetched.batches) {
                     let (header, batch) = batch?;
@@ -113,13 +116,15 @@ pub(crate) async fn find_exclusions(
                     } else if header.is_transactional() {
                         exclusions.add_batch(&header);
                     }
-                    at = header.next_offset().0;
+                    offset = header.next_offset().0;
                 }
             }
-            Err(error) if error.code == ErrorCode::OffsetOutOfRange => at = partition.start().await?,
+            Err(error) if error.code == ErrorCode::OffsetOutOfRange => {
+                offset = partition.start_offset().await?
+            }
             Err(error) => return Err(error),
         }
-        if at <= from {
+        if offset <= from {
             let message = format!("{} no longer has offset {from}", partition.name());
             return Err(ApiError::new(ErrorCode::Conflict, message).hint("run the command again"));
         }

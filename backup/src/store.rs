@@ -8,9 +8,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// Storage for backup files. File names are relative paths separated by `/`.
-pub trait Store: Debug + Send + Sync {
+pub trait BackupStore: Debug + Send + Sync {
     /// The store's location, as the user specified it.
-    fn place(&self) -> String;
+    fn location(&self) -> String;
 
     /// Writes a file atomically. Once the future completes, the file is durable. Until then, it is absent or
     /// unchanged.
@@ -21,10 +21,10 @@ pub trait Store: Debug + Send + Sync {
 
     /// Lists the files under `dir` recursively, with paths relative to `dir`. A missing directory is treated
     /// as empty.
-    fn files(&self, below: String) -> BoxFuture<'_, Result<Vec<Stored>, StoreError>>;
+    fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>>;
 
     /// Lists the subdirectories of `dir`. An empty `dir` means the store's root.
-    fn folders(&self, below: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+    fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
 
     /// Deletes a file. Deleting a missing file is not an error.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>>;
@@ -32,7 +32,7 @@ pub trait Store: Debug + Send + Sync {
 
 /// One file in a listing of a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct FileEntry {
     /// Path relative to the listed directory.
     pub name: String,
     /// File size in bytes.
@@ -78,81 +78,82 @@ pub(crate) mod tests {
 
     /// An in-memory store that logs its operations, such as `get nightly/runs/…`.
     #[derive(Debug, Default)]
-    pub(crate) struct Memory {
+    pub(crate) struct MemoryStore {
         files: Mutex<BTreeMap<String, Bytes>>,
-        asked: Mutex<Vec<String>>,
-        then: Mutex<Option<(String, String)>>,
+        operations: Mutex<Vec<String>>,
+        injected: Mutex<Option<(String, String)>>,
     }
 
-    impl Memory {
+    impl MemoryStore {
         /// Injects a concurrent operation (`remove DIR` or `put FILE CONTENT`), which runs once after the
         /// first operation that starts with `prefix`.
-        pub(crate) fn when(&self, asked: &str, then: &str) {
-            *self.then.lock().unwrap() = Some((asked.to_owned(), then.to_owned()));
+        pub(crate) fn inject_after(&self, prefix: &str, injected: &str) {
+            *self.injected.lock().unwrap() = Some((prefix.to_owned(), injected.to_owned()));
         }
 
         /// Counts the operations that start with `prefix`.
-        pub(crate) fn count(&self, asked: &str) -> usize {
-            self.asked.lock().unwrap().iter().filter(|known| known.starts_with(asked)).count()
+        pub(crate) fn count(&self, prefix: &str) -> usize {
+            self.operations.lock().unwrap().iter().filter(|operation| operation.starts_with(prefix)).count()
         }
 
-        fn note(&self, asked: String) {
-            let then = self.then.lock().unwrap().take_if(|(when, _)| asked.starts_with(when.as_str()));
+        fn record_operation(&self, operation: String) {
+            let injected =
+                self.injected.lock().unwrap().take_if(|(prefix, _)| operation.starts_with(prefix.as_str()));
             let mut files = self.files.lock().unwrap();
-            match then.as_ref().and_then(|(_, then)| then.split_once(' ')) {
-                Some(("remove", folder)) => files.retain(|name, _| !name.starts_with(folder)),
+            match injected.as_ref().and_then(|(_, injected)| injected.split_once(' ')) {
+                Some(("remove", dir)) => files.retain(|name, _| !name.starts_with(dir)),
                 Some((_, file)) => {
                     let (name, content) = file.split_once(' ').unwrap();
                     files.insert(name.to_owned(), Bytes::copy_from_slice(content.as_bytes()));
                 }
                 None => {}
             }
-            self.asked.lock().unwrap().push(asked);
+            self.operations.lock().unwrap().push(operation);
         }
 
         /// Lists the files under `dir`, with paths relative to it.
-        fn below(&self, folder: &str) -> Vec<Stored> {
-            let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        fn files_under(&self, dir: &str) -> Vec<FileEntry> {
+            let dir = if dir.is_empty() { String::new() } else { format!("{dir}/") };
             let files = self.files.lock().unwrap();
-            let below = files.iter().filter_map(|(name, content)| {
-                Some(Stored { name: name.strip_prefix(&folder)?.to_owned(), bytes: content.len() as u64 })
+            let entries = files.iter().filter_map(|(name, content)| {
+                Some(FileEntry { name: name.strip_prefix(&dir)?.to_owned(), bytes: content.len() as u64 })
             });
-            below.collect()
+            entries.collect()
         }
     }
 
-    impl Store for Memory {
-        fn place(&self) -> String {
+    impl BackupStore for MemoryStore {
+        fn location(&self) -> String {
             "memory".to_owned()
         }
 
         fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
             self.files.lock().unwrap().insert(name.clone(), content);
-            self.note(format!("put {name}"));
+            self.record_operation(format!("put {name}"));
             ready(Ok(())).boxed()
         }
 
         fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
-            self.note(format!("get {name}"));
+            self.record_operation(format!("get {name}"));
             let found = self.files.lock().unwrap().get(&name).cloned();
             ready(found.ok_or(StoreError::Missing(name))).boxed()
         }
 
-        fn files(&self, below: String) -> BoxFuture<'_, Result<Vec<Stored>, StoreError>> {
-            ready(Ok(self.below(&below))).boxed()
+        fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>> {
+            ready(Ok(self.files_under(&dir))).boxed()
         }
 
-        fn folders(&self, below: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-            let names = self.below(&below);
-            let mut folders: Vec<String> =
+        fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+            let names = self.files_under(&dir);
+            let mut dirs: Vec<String> =
                 names.iter().filter_map(|file| Some(file.name.split_once('/')?.0.to_owned())).collect();
-            folders.dedup();
-            ready(Ok(folders)).boxed()
+            dirs.dedup();
+            ready(Ok(dirs)).boxed()
         }
 
         fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
             self.files.lock().unwrap().remove(&name);
-            self.note(format!("remove {name}"));
+            self.record_operation(format!("remove {name}"));
             ready(Ok(())).boxed()
         }
     }

@@ -7,18 +7,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::layout;
-use crate::manifest::{FileCopy, PartitionCopy, Run};
-use crate::progress::Progress;
+use crate::manifest::{PartitionBackup, RecordFile, RunManifest};
+use crate::progress::CopyProgress;
 use crate::runs;
-use crate::store::Store;
-use crate::write::Source;
+use crate::store::BackupStore;
+use crate::write::RecordFileReader;
 
 /// Number of files that are read concurrently. Limits memory use.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_READS: usize = 4;
 
 /// The result of verifying a backup.
 #[derive(Debug, Clone, Default)]
-pub struct Verified {
+pub struct VerifyReport {
     /// Number of readable runs.
     pub runs: usize,
     /// Number of record files that these runs reference.
@@ -26,12 +26,12 @@ pub struct Verified {
     /// Total size of these files, in bytes.
     pub bytes: u64,
     /// The problems found. If empty, every run can be restored.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<FileFault>,
 }
 
 /// A backup file that is missing, corrupt or unsupported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct FileFault {
     /// Path of the file, relative to the store's root.
     pub file: String,
     /// Description of the problem.
@@ -39,82 +39,95 @@ pub struct Fault {
 }
 
 /// Record files by topic directory and partition index.
-type Needed = BTreeMap<(String, u32), BTreeMap<String, FileCopy>>;
+type ReferencedFiles = BTreeMap<(String, u32), BTreeMap<String, RecordFile>>;
 
 /// Verifies all run manifests of a backup and every record file that they reference.
 ///
 /// # Errors
 /// `UnknownBackup`, or `BackupStore` if the store cannot be read. Corrupt files are reported in the result,
 /// not as errors.
-pub async fn verify(store: &dyn Store, backup: &str, progress: &Progress) -> Result<Verified, ApiError> {
-    let names = runs::names(store, backup).await?;
+pub async fn verify(
+    store: &dyn BackupStore,
+    backup: &str,
+    progress: &CopyProgress,
+) -> Result<VerifyReport, ApiError> {
+    let names = runs::manifest_names(store, backup).await?;
     if names.is_empty() {
-        return Err(runs::unknown(store, backup));
+        return Err(runs::unknown_backup_error(store, backup));
     }
-    let (mut verified, mut needed) = (Verified::default(), Needed::new());
+    let (mut report, mut referenced) = (VerifyReport::default(), ReferencedFiles::new());
     for name in names {
-        let file = format!("{}/{name}", layout::runs(backup));
-        match runs::read(store, backup, name).await {
-            Ok(kept) => {
-                verified.runs += 1;
-                verified.faults.extend(collect(backup, &file, &kept.run, &mut needed));
+        let file = format!("{}/{name}", layout::runs_dir(backup));
+        match runs::read_run(store, backup, name).await {
+            Ok(stored) => {
+                report.runs += 1;
+                report.faults.extend(collect_references(backup, &file, &stored.run, &mut referenced));
             }
-            Err(error) => verified.faults.push(fault(&file, error)?),
+            Err(error) => report.faults.push(to_fault(&file, error)?),
         }
     }
-    let files = needed.values().flat_map(BTreeMap::values);
-    verified.files = files.clone().count();
-    verified.bytes = files.clone().map(|file| file.bytes).sum();
-    progress.want(files.map(|file| file.end - file.first).sum());
-    let checks = needed.iter().flat_map(|((folder, index), files)| {
+    let files = referenced.values().flat_map(BTreeMap::values);
+    report.files = files.clone().count();
+    report.bytes = files.clone().map(|file| file.bytes).sum();
+    progress.add_to_total(files.map(|file| file.end - file.first).sum());
+    let checks = referenced.iter().flat_map(|((topic_dir, index), files)| {
         files.values().map(move |file| async move {
-            let source = Source { store, folder, index: *index, progress };
+            let source = RecordFileReader { store, topic_dir, index: *index, progress };
             let checked = source.read(file).await;
             progress.add(file.end - file.first, usize::try_from(file.bytes).unwrap_or(usize::MAX));
             match checked {
                 Ok(_) => Ok(None),
-                Err(error) => fault(&format!("{folder}/{}", layout::records(*index, file)), error).map(Some),
+                Err(error) => {
+                    to_fault(&format!("{topic_dir}/{}", layout::record_file_name(*index, file)), error)
+                        .map(Some)
+                }
             }
         })
     });
-    let found: Vec<Option<Fault>> = stream::iter(checks).buffered(AT_ONCE).try_collect().await?;
-    verified.faults.extend(found.into_iter().flatten());
-    Ok(verified)
+    let found: Vec<Option<FileFault>> =
+        stream::iter(checks).buffered(MAX_CONCURRENT_READS).try_collect().await?;
+    report.faults.extend(found.into_iter().flatten());
+    Ok(report)
 }
 
 /// Adds the record files of a run to `referenced`, and returns the inconsistencies in its manifest.
-fn collect(backup: &str, name: &str, run: &Run, needed: &mut Needed) -> Vec<Fault> {
+fn collect_references(
+    backup: &str,
+    name: &str,
+    run: &RunManifest,
+    referenced: &mut ReferencedFiles,
+) -> Vec<FileFault> {
     let mut faults = BTreeSet::new();
     for topic in &run.topics {
-        let folder = layout::topic(backup, &topic.id);
+        let topic_dir = layout::topic_dir(backup, &topic.id);
         for (index, partition) in (0..).zip(&topic.partitions) {
-            if !is_whole(partition) {
+            if !is_complete(partition) {
                 faults
                     .insert(format!("the manifest does not list all record files of {}/{index}", topic.name));
             }
-            let files = needed.entry((folder.clone(), index)).or_default();
-            files.extend(partition.files.iter().map(|file| (layout::records(index, file), *file)));
+            let files = referenced.entry((topic_dir.clone(), index)).or_default();
+            files.extend(partition.files.iter().map(|file| (layout::record_file_name(index, file), *file)));
         }
     }
-    faults.into_iter().map(|reason| Fault { file: name.to_owned(), reason }).collect()
+    faults.into_iter().map(|reason| FileFault { file: name.to_owned(), reason }).collect()
 }
 
 /// Returns true if the partition's files are contiguous and cover its whole offset range.
-fn is_whole(partition: &PartitionCopy) -> bool {
-    let goes_on = |pair: &[FileCopy]| matches!(pair, [one, next] if one.end == next.first);
+fn is_complete(partition: &PartitionBackup) -> bool {
+    let is_contiguous = |pair: &[RecordFile]| matches!(pair, [file, next] if file.end == next.first);
     let ends = partition.files.first().zip(partition.files.last());
     let covers = ends.map_or(partition.start == partition.end, |(first, last)| {
         first.first <= partition.start && last.end >= partition.end
     });
-    covers && partition.files.windows(2).all(goes_on)
+    covers && partition.files.windows(2).all(is_contiguous)
 }
 
 /// Converts a corruption or version error into a finding. Any other error aborts the verification.
-fn fault(file: &str, error: ApiError) -> Result<Fault, ApiError> {
+fn to_fault(file: &str, error: ApiError) -> Result<FileFault, ApiError> {
     match error.code {
         ErrorCode::DamagedBackup | ErrorCode::UnsupportedVersion => {
             let reason = if error.reason.is_empty() { error.message } else { error.reason };
-            Ok(Fault { file: file.to_owned(), reason })
+            Ok(FileFault { file: file.to_owned(), reason })
         }
         _ => Err(error),
     }

@@ -10,46 +10,49 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::cut::{self, adopt, fillers, part};
-use crate::exclusions::Exclusions;
+use crate::cut::{self, fillers, reassign_producer, slice_batch};
+use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::{FileCopy, PartitionCopy};
-use crate::partition::Partition;
-use crate::progress::Progress;
-use crate::runs::damaged;
-use crate::store::{Store, StoreError};
+use crate::manifest::{PartitionBackup, RecordFile};
+use crate::partition::PartitionClient;
+use crate::progress::CopyProgress;
+use crate::runs::corrupt_file_error;
+use crate::store::{BackupStore, StoreError};
 
 /// Maximum size of one append request, unless a single batch is larger.
-const SEND_BYTES: usize = 4 << 20;
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_APPEND_BYTES: usize = 4 << 20;
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Reads the record files of one partition from a store.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Source<'a> {
-    pub(crate) store: &'a dyn Store,
+pub(crate) struct RecordFileReader<'a> {
+    pub(crate) store: &'a dyn BackupStore,
     /// The topic's directory in the store.
-    pub(crate) folder: &'a str,
+    pub(crate) topic_dir: &'a str,
     pub(crate) index: u32,
-    pub(crate) progress: &'a Progress,
+    pub(crate) progress: &'a CopyProgress,
 }
 
-impl Source<'_> {
+impl RecordFileReader<'_> {
     /// Reads a record file and verifies its size and checksum.
     ///
     /// # Errors
     /// `DamagedBackup` if the file is missing or corrupt.
-    pub(crate) async fn read(&self, file: &FileCopy) -> Result<Bytes, ApiError> {
-        let name = format!("{}/{}", self.folder, layout::records(self.index, file));
+    pub(crate) async fn read(&self, file: &RecordFile) -> Result<Bytes, ApiError> {
+        let name = format!("{}/{}", self.topic_dir, layout::record_file_name(self.index, file));
         let content = self.store.get(name.clone()).await.map_err(|error| match error {
-            StoreError::Missing(_) => damaged(&name, "the file does not exist"),
+            StoreError::Missing(_) => corrupt_file_error(&name, "the file does not exist"),
             error => error.into(),
         })?;
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
         if bytes != file.bytes {
-            return Err(damaged(&name, &format!("the file has {bytes} bytes, expected {}", file.bytes)));
+            return Err(corrupt_file_error(
+                &name,
+                &format!("the file has {bytes} bytes, expected {}", file.bytes),
+            ));
         }
         if crc32c::crc32c(&content) != file.crc {
-            return Err(damaged(&name, "checksum mismatch"));
+            return Err(corrupt_file_error(&name, "checksum mismatch"));
         }
         Ok(content)
     }
@@ -57,24 +60,25 @@ impl Source<'_> {
 
 /// Restores a partition up to the end offset of its backup. A partially restored partition resumes at its
 /// current end.
-pub(crate) async fn write(
-    source: Source<'_>,
-    partition: &mut Partition,
-    (copy, exclusions): (&PartitionCopy, &Exclusions),
+pub(crate) async fn restore_partition(
+    source: RecordFileReader<'_>,
+    partition: &mut PartitionClient,
+    (backup, exclusions): (&PartitionBackup, &ExcludedBatches),
     producer: ProducerId,
 ) -> Result<(), ApiError> {
-    let mut at = partition.end().await?;
-    if at == 0 && copy.start > 0 {
-        partition.begin(copy.start).await?;
-        at = copy.start;
+    let mut position = partition.end_offset().await?;
+    if position == 0 && backup.start > 0 {
+        partition.set_start_offset(backup.start).await?;
+        position = backup.start;
     }
-    if at < copy.start || at > copy.end {
-        return Err(changed(partition, at));
+    if position < backup.start || position > backup.end {
+        return Err(concurrent_write_error(partition, position));
     }
-    let mut writer = Writer { partition, producer: (producer, at), heard: Instant::now() };
-    source.progress.add(at - copy.start, 0);
-    for file in &copy.files {
-        if file.end <= at || at >= copy.end {
+    let mut writer =
+        PartitionWriter { partition, producer: (producer, position), last_progress: Instant::now() };
+    source.progress.add(position - backup.start, 0);
+    for file in &backup.files {
+        if file.end <= position || position >= backup.end {
             continue;
         }
         let content = source.read(file).await?;
@@ -83,90 +87,99 @@ pub(crate) async fn write(
             let (header, batch) = batch?;
             // The log start offset can lie within the first batch. The records before it were deleted and are
             // not restored.
-            let parts = restorable(batch, &header, at..copy.end, exclusions)?.into_iter();
+            let parts = batches_to_restore(batch, &header, position..backup.end, exclusions)?.into_iter();
             batches.extend(parts.map(|(header, batch)| (header.base_offset, header.next_offset().0, batch)));
         }
-        at = writer.write(batches, at, source.progress).await?;
+        position = writer.append_all(batches, position, source.progress).await?;
     }
-    let end = writer.partition.end().await?;
-    if at == copy.end && end == copy.end { Ok(()) } else { Err(changed(partition, end)) }
+    let end = writer.partition.end_offset().await?;
+    if position == backup.end && end == backup.end {
+        Ok(())
+    } else {
+        Err(concurrent_write_error(partition, end))
+    }
 }
 
 /// Returns the part of a batch within `offsets` as non-transactional batches. Fillers replace markers and
 /// excluded records.
-fn restorable(
+fn batches_to_restore(
     batch: Bytes,
     header: &BatchHeader,
     offsets: Range<u64>,
-    exclusions: &Exclusions,
-) -> Result<cut::Batches, ApiError> {
+    exclusions: &ExcludedBatches,
+) -> Result<cut::ContiguousBatches, ApiError> {
     let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
     let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
         (batch, start)
     } else if header.is_transactional() {
         (settled(&batch), end)
     } else {
-        (batch, exclusions.plain_end.map_or(end, |plain_end| plain_end.min(end)))
+        (batch, exclusions.non_transactional_end.map_or(end, |limit| limit.min(end)))
     };
-    let mut batches = part(batch, header, start..kept_end)?;
+    let mut batches = slice_batch(batch, header, start..kept_end)?;
     batches.extend(fillers(kept_end.max(start)..end)?);
     Ok(batches)
 }
 
 /// Batches as tuples of base offset, next offset and content.
-type Batches = Vec<(u64, u64, Bytes)>;
+type OffsetBatches = Vec<(u64, u64, Bytes)>;
 
-struct Writer<'a> {
-    partition: &'a mut Partition,
+struct PartitionWriter<'a> {
+    partition: &'a mut PartitionClient,
     /// The producer ID, and the offset that corresponds to sequence number 0.
     producer: (ProducerId, u64),
     /// When the partition last accepted an append.
-    heard: Instant,
+    last_progress: Instant,
 }
 
-impl Writer<'_> {
+impl PartitionWriter<'_> {
     /// Appends batches starting at offset `position`, and returns the offset after them.
     ///
     /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
     /// partition's end offset, and sequence numbers are derived from offsets, so the broker detects
     /// duplicates.
-    async fn write(&mut self, batches: Batches, mut at: u64, progress: &Progress) -> Result<u64, ApiError> {
-        let end = batches.last().map_or(at, |(_, next, _)| *next);
-        self.heard = Instant::now();
-        while at < end {
-            let from = batches.partition_point(|(base, ..)| *base < at);
-            if batches.get(from).is_none_or(|(base, ..)| *base != at) {
-                return Err(changed(self.partition, at));
+    async fn append_all(
+        &mut self,
+        batches: OffsetBatches,
+        mut position: u64,
+        progress: &CopyProgress,
+    ) -> Result<u64, ApiError> {
+        let end = batches.last().map_or(position, |(_, next, _)| *next);
+        self.last_progress = Instant::now();
+        while position < end {
+            let from = batches.partition_point(|(base, ..)| *base < position);
+            if batches.get(from).is_none_or(|(base, ..)| *base != position) {
+                return Err(concurrent_write_error(self.partition, position));
             }
             let (next, bytes) = self.pack(batches.get(from..).unwrap_or_default());
             let size = bytes.len();
             match self.partition.append(bytes).await {
-                Ok(offset) if offset == at => {
-                    progress.add(next - at, size);
-                    (at, self.heard) = (next, Instant::now());
+                Ok(offset) if offset == position => {
+                    progress.add(next - position, size);
+                    (position, self.last_progress) = (next, Instant::now());
                 }
-                Ok(offset) => return Err(changed(self.partition, offset)),
+                Ok(offset) => return Err(concurrent_write_error(self.partition, offset)),
                 Err(error) => {
-                    let backoff = PAUSE.max(Duration::from_millis(u64::from(error.retry_after_ms)));
+                    let backoff = RETRY_BACKOFF.max(Duration::from_millis(u64::from(error.retry_after_ms)));
                     if error.code == ErrorCode::QuotaExceeded {
                         // Throttling is not an outage, so it does not count towards the timeout.
-                        self.heard = Instant::now() + backoff;
+                        self.last_progress = Instant::now() + backoff;
                     }
-                    let may_help = error.retriable() || error.code == ErrorCode::OutOfOrderSequence;
-                    if !may_help || self.heard.elapsed() >= self.partition.timeout() {
+                    let is_retriable = error.retriable() || error.code == ErrorCode::OutOfOrderSequence;
+                    if !is_retriable || self.last_progress.elapsed() >= self.partition.timeout() {
                         return Err(error);
                     }
                     sleep(backoff).await;
-                    let now = self.partition.end().await?;
-                    if now < at || now > end {
-                        return Err(changed(self.partition, now));
+                    let log_end = self.partition.end_offset().await?;
+                    if log_end < position || log_end > end {
+                        return Err(concurrent_write_error(self.partition, log_end));
                     }
-                    progress.add(now - at, 0);
-                    at = now;
+                    progress.add(log_end - position, 0);
+                    position = log_end;
                 }
             }
         }
-        Ok(at)
+        Ok(position)
     }
 
     /// Concatenates as many of `batches` as fit in one request. Returns the offset after them and their
@@ -175,19 +188,19 @@ impl Writer<'_> {
         let mut packed = BytesMut::new();
         let mut end = 0;
         for (base, next, batch) in batches {
-            if !packed.is_empty() && packed.len() + batch.len() > SEND_BYTES {
+            if !packed.is_empty() && packed.len() + batch.len() > MAX_APPEND_BYTES {
                 break;
             }
-            packed.extend_from_slice(&adopt(batch.clone(), *base, self.producer));
+            packed.extend_from_slice(&reassign_producer(batch.clone(), *base, self.producer));
             end = *next;
         }
         (end, packed.freeze())
     }
 }
 
-fn changed(partition: &Partition, at: u64) -> ApiError {
+fn concurrent_write_error(partition: &PartitionClient, position: u64) -> ApiError {
     let name = partition.name();
     ApiError::new(ErrorCode::Conflict, format!("another client wrote to {name} during the restore"))
-        .reason(format!("the partition ends at offset {at}, which does not match the backup"))
+        .reason(format!("the partition ends at offset {position}, which does not match the backup"))
         .hint("stop the producers of the topic, delete the topic, and restore it again")
 }

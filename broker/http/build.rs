@@ -16,15 +16,15 @@ use std::path::PathBuf;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-const PAGE: &str = "index.html";
+const INDEX_PAGE: &str = "index.html";
 /// The entry point and the view that most users open first.
-const FIRST: [&str; 2] = ["main.js", "overview.js"];
+const ENTRY_MODULES: [&str; 2] = ["main.js", "overview.js"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=assets");
-    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from).ok_or(format!("{name} is not set"));
-    let (assets, out) = (variable("CARGO_MANIFEST_DIR")?.join("assets"), variable("OUT_DIR")?);
+    let env_path = |name: &str| std::env::var_os(name).map(PathBuf::from).ok_or(format!("{name} is not set"));
+    let (assets, out) = (env_path("CARGO_MANIFEST_DIR")?.join("assets"), env_path("OUT_DIR")?);
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(&assets)? {
         let name = entry?.file_name().into_string().map_err(|_| "asset file name is not valid UTF-8")?;
@@ -32,27 +32,27 @@ fn main() -> Result<(), Box<dyn Error>> {
             files.insert(name.clone(), fs::read(assets.join(name))?);
         }
     }
-    let folder = hash(&files);
-    let page = String::from_utf8(files.remove(PAGE).ok_or("assets/index.html is missing")?)?;
-    let modules: String = first_modules(&files)
+    let asset_dir = hash(&files);
+    let page = String::from_utf8(files.remove(INDEX_PAGE).ok_or("assets/index.html is missing")?)?;
+    let modules: String = preloaded_modules(&files)
         .iter()
         .map(|name| format!("  <link rel=\"modulepreload\" href=\"console/{name}\">\n  "))
         .collect();
     let page = page
         .replace("</head>", &format!("{modules}</head>"))
-        .replace("\"console/", &format!("\"console/{folder}/"));
-    files.insert(PAGE.to_owned(), page.into_bytes());
-    let mut table = format!("const FOLDER: &str = {folder:?};\n\nstatic FILES: &[File] = &[\n");
+        .replace("\"console/", &format!("\"console/{asset_dir}/"));
+    files.insert(INDEX_PAGE.to_owned(), page.into_bytes());
+    let mut table = format!("const FOLDER: &str = {asset_dir:?};\n\nstatic FILES: &[File] = &[\n");
     for (name, bytes) in &files {
         let (plain, gzipped) = (out.join(name), out.join(format!("{name}.gz")));
         fs::write(&plain, bytes)?;
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(bytes)?;
         fs::write(&gzipped, encoder.finish()?)?;
-        let tag = format!("W/\"{}\"", hash(bytes));
+        let etag = format!("W/\"{}\"", hash(bytes));
         writeln!(
             table,
-            "    File {{ name: {name:?}, tag: {tag:?}, plain: include_bytes!({plain:?}), gzipped: include_bytes!({gzipped:?}) }},"
+            "    File {{ name: {name:?}, tag: {etag:?}, plain: include_bytes!({plain:?}), gzipped: include_bytes!({gzipped:?}) }},"
         )?;
     }
     table.push_str("];\n");
@@ -60,18 +60,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn hash(what: &impl Hash) -> String {
+fn hash(value: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
-    what.hash(&mut hasher);
+    value.hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 }
 
 /// Returns the entry modules and their transitive static imports. Modules loaded later with `import()` are
 /// not included.
-fn first_modules(files: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
-    let mut found = FIRST.map(str::to_owned).to_vec();
-    let mut at = 0;
-    while let Some(name) = found.get(at) {
+fn preloaded_modules(files: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
+    let mut found = ENTRY_MODULES.map(str::to_owned).to_vec();
+    let mut index = 0;
+    while let Some(name) = found.get(index) {
         let text = files.get(name).map(|bytes| String::from_utf8_lossy(bytes)).unwrap_or_default();
         let imported: Vec<String> = text
             .lines()
@@ -84,7 +84,7 @@ fn first_modules(files: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
                 found.push(module);
             }
         }
-        at += 1;
+        index += 1;
     }
     found
 }

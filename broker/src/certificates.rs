@@ -4,35 +4,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use api::{Api, certificate_trouble};
+use api::{Api, check_certificate_expiry};
 use engine::config::TlsConfig;
-use engine::runtime::{Tasks, Tls, TlsFiles, TlsMode, lets_in};
+use engine::runtime::{Tasks, Tls, TlsFiles, TlsMode, pem_allows_client_auth};
 
 /// Interval between checks for changed certificate files.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-fn read(config: &TlsConfig) -> Result<TlsFiles> {
-    let file = |key, path: &String| {
+fn read_files(config: &TlsConfig) -> Result<TlsFiles> {
+    let read_file = |key, path: &String| {
         std::fs::read(path).with_context(|| format!("cannot read {path:?} (set by {key})"))
     };
     let for_clients = if config.clients_cert.is_empty() {
         None
     } else {
-        let certificate = file("tls.clients_cert", &config.clients_cert)?;
-        Some((certificate, file("tls.clients_key", &config.clients_key)?))
+        let certificate = read_file("tls.clients_cert", &config.clients_cert)?;
+        Some((certificate, read_file("tls.clients_key", &config.clients_key)?))
     };
     Ok(TlsFiles {
-        certificate: file("tls.cert", &config.cert)?,
-        key: file("tls.key", &config.key)?,
-        authorities: file("tls.ca", &config.ca)?,
+        certificate: read_file("tls.cert", &config.cert)?,
+        key: read_file("tls.key", &config.key)?,
+        authorities: read_file("tls.ca", &config.ca)?,
         for_clients,
     })
 }
 
 /// Returns true if the configured certificate does not permit client authentication, and so cannot be used to
 /// connect to other brokers. Returns false if the file cannot be read.
-pub(crate) fn is_for_servers_only(config: &TlsConfig) -> bool {
-    config.mode != TlsMode::Off && std::fs::read(&config.cert).is_ok_and(|pem| !lets_in(&pem))
+pub(crate) fn is_server_only(config: &TlsConfig) -> bool {
+    config.mode != TlsMode::Off && std::fs::read(&config.cert).is_ok_and(|pem| !pem_allows_client_auth(&pem))
 }
 
 /// Loads the TLS configuration. Returns `None` if TLS is off.
@@ -43,47 +43,48 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<Tls>>> {
     if config.mode == TlsMode::Off {
         return Ok(None);
     }
-    Ok(Some(Arc::new(Tls::new(config.mode, config.user_from, &read(config)?)?)))
+    Ok(Some(Arc::new(Tls::new(config.mode, config.user_from, &read_files(config)?)?)))
 }
 
 /// Spawns a task that reloads changed certificate files and warns about expiry, until `tasks` is cancelled.
 /// Existing connections are not affected by a reload.
-pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &Tasks) {
+pub(crate) fn spawn_reloader(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &Tasks) {
     let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
     tasks.spawn("certificates", 0, async move {
-        let (mut known, mut told, mut warned) = (read(&config).ok(), String::new(), None);
+        let (mut loaded_files, mut last_error, mut last_warned) =
+            (read_files(&config).ok(), String::new(), None);
         loop {
-            let trouble = certificate_trouble(tls.ends_ms(), api.now_ms());
+            let expiry_problem = check_certificate_expiry(tls.expires_ms(), api.now_ms());
             // Warn once when the certificate is about to expire, and once when it has expired.
-            if warned != trouble.as_ref().map(|(health, _)| *health) {
-                if let Some((_, message)) = &trouble {
+            if last_warned != expiry_problem.as_ref().map(|(health, _)| *health) {
+                if let Some((_, message)) = &expiry_problem {
                     tracing::warn!(
                         "{message}; replace the file and the new certificate is loaded without a restart"
                     );
                 }
-                warned = trouble.map(|(health, _)| health);
+                last_warned = expiry_problem.map(|(health, _)| health);
             }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
             // Blocking reads are acceptable here: the files are small and stay in the page cache.
-            let renewed = read(&config).and_then(|files| {
-                if known.as_ref() != Some(&files) {
-                    tls.renew(&files)?;
+            let reloaded = read_files(&config).and_then(|files| {
+                if loaded_files.as_ref() != Some(&files) {
+                    tls.reload(&files)?;
                     tracing::info!("reloaded TLS certificates; new connections will use them");
-                    known = Some(files);
+                    loaded_files = Some(files);
                 }
                 Ok(())
             });
             // While the files are being replaced, they may not match each other. Log a repeated error only
             // once.
-            let error = renewed.err().map(|error| error.to_string()).unwrap_or_default();
-            if !error.is_empty() && error != told {
+            let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();
+            if !error.is_empty() && error != last_error {
                 tracing::warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
             }
-            told = error;
+            last_error = error;
         }
     });
 }

@@ -1,23 +1,26 @@
 //! Builds the broker's protocol frontends (gRPC, HTTP and Kafka) from its configuration.
 
-use api::Door;
+use api::Frontend;
 
 use crate::config::BrokerConfig;
 
 /// Returns a frontend for each configured client listener. To add a protocol, write a crate on top of `api`,
 /// and add an entry both here and in [`BrokerConfig::listeners`].
-pub fn doors(config: &BrokerConfig) -> Vec<Door> {
-    let doors = config.listeners().into_iter().filter_map(|of| match of.name {
-        "grpc" => Some(grpc_server::door(&config.grpc, &config.limits)),
-        "http" => Some(http_server::door(&config.http, &config.limits)),
+pub fn frontends(config: &BrokerConfig) -> Vec<Frontend> {
+    let frontends = config.listeners().into_iter().filter_map(|settings| match settings.name {
+        "grpc" => Some(grpc_server::frontend(&config.grpc, &config.limits)),
+        "http" => Some(http_server::frontend(&config.http, &config.limits)),
         "peer" => None,
         // The Kafka listener, and the internal Kafka listener if one is configured.
         name => {
-            let listener = (name, of.address, of.advertise);
-            Some(kafka_server::door(listener, &config.kafka, &config.limits).optional(of.is_optional))
+            let listener = (name, settings.address, settings.advertise);
+            Some(
+                kafka_server::frontend(listener, &config.kafka, &config.limits)
+                    .optional(settings.is_optional),
+            )
         }
     });
-    doors.collect()
+    frontends.collect()
 }
 
 #[cfg(test)]
@@ -25,16 +28,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_door_stands_in_the_list_that_checks_go_by() {
+    fn frontends_match_the_configured_listeners() {
         for addr in [None, Some("127.0.0.1:19092".parse().unwrap())] {
             let mut config = BrokerConfig::default();
             (config.kafka.addr, config.kafka.internal_addr) = (addr, addr);
-            let doors = doors(&config);
-            let doors = doors.iter().map(|door| (door.name(), door.address(), door.is_optional()));
-            let mut listed: Vec<_> =
-                config.listeners().iter().map(|of| (of.name, of.address, of.is_optional)).collect();
+            let frontends = frontends(&config);
+            let frontends = frontends
+                .iter()
+                .map(|frontend| (frontend.name(), frontend.address(), frontend.is_optional()));
+            let mut listed: Vec<_> = config
+                .listeners()
+                .iter()
+                .map(|settings| (settings.name, settings.address, settings.is_optional))
+                .collect();
             assert_eq!(listed.pop(), Some(("peer", config.peer.addr, false)));
-            assert_eq!(doors.collect::<Vec<_>>(), listed);
+            assert_eq!(frontends.collect::<Vec<_>>(), listed);
         }
     }
 }

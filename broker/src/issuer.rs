@@ -3,91 +3,91 @@
 
 use std::time::Duration;
 
-use api::{Api, Issuer, IssuerConfig};
+use api::{Api, OidcIssuer, OidcIssuerConfig};
 use engine::config::OidcConfig;
 use engine::runtime::Tasks;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::web::{NoAnswer, Web, redact};
+use crate::web::{HttpClient, HttpClientError, redact};
 
 /// Interval between JWKS refreshes. Issuers publish new keys long before they sign with them.
-const FETCH_EVERY: Duration = Duration::from_secs(15 * 60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Minimum time between two fetches. This also limits fetches triggered by unknown keys, because any client
 /// can send a token with an unknown key ID.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An error from fetching the issuer's JWKS.
 #[derive(Debug, thiserror::Error)]
-enum NoKeys {
+enum JwksError {
     #[error(transparent)]
-    NoAnswer(#[from] NoAnswer),
+    Http(#[from] HttpClientError),
     #[error("invalid response from {}: {source}", redact(.address))]
-    Strange { address: String, source: serde_json::Error },
+    InvalidResponse { address: String, source: serde_json::Error },
     #[error(
         "issuer mismatch: the provider and its tokens use {0:?}; set security.oidc.issuer to that \
              value, and set security.oidc.jwks_url if the broker cannot reach that URL"
     )]
-    OtherName(String),
+    IssuerMismatch(String),
 }
 
 /// The required fields of the issuer's OpenID Connect discovery document.
 #[derive(Deserialize)]
-struct Discovery {
+struct DiscoveryDocument {
     issuer: String,
     jwks_uri: String,
 }
 
 /// Spawns a task that refreshes the JWKS until `tasks` is cancelled. Does nothing if no issuer is configured.
-pub(crate) fn watch(config: &OidcConfig, api: &Api, tasks: &Tasks) {
+pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &Tasks) {
     if config.issuer.is_empty() {
         return;
     }
     let (config, api, stop) = (config.clone(), api.clone(), tasks.token());
     tasks.spawn("issuer", 0, async move {
-        let work = async {
-            let mut told = String::new();
+        let refresh_loop = async {
+            let mut last_error = String::new();
             loop {
-                let begun = Instant::now();
-                api.asks_issuer();
-                let fetched = fetch(&config).await;
+                let started_at = Instant::now();
+                api.begin_jwks_refresh();
+                let fetched = fetch_jwks(&config).await;
                 let error = fetched.as_ref().err().map(ToString::to_string).unwrap_or_default();
-                if !error.is_empty() && error != told {
+                if !error.is_empty() && error != last_error {
                     tracing::warn!(%error, "failed to fetch the OIDC issuer's JWKS");
                 }
-                told = error;
-                let pause = if fetched.is_ok() { FETCH_EVERY } else { AGAIN_AFTER };
-                api.trust(fetched.ok());
+                last_error = error;
+                let delay = if fetched.is_ok() { REFRESH_INTERVAL } else { MIN_FETCH_INTERVAL };
+                api.finish_jwks_refresh(fetched.ok());
                 tokio::select! {
-                    () = sleep(pause) => {}
-                    () = api.unknown_key() => {}
+                    () = sleep(delay) => {}
+                    () = api.wait_for_unknown_jwk() => {}
                 }
-                sleep_until(begun + AGAIN_AFTER).await;
+                sleep_until(started_at + MIN_FETCH_INTERVAL).await;
             }
         };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = work => {}
+            () = refresh_loop => {}
         }
     });
 }
 
-async fn fetch(config: &OidcConfig) -> Result<Issuer, NoKeys> {
-    let web = Web::new()?;
-    let keys_at = if config.jwks_url.is_empty() {
+async fn fetch_jwks(config: &OidcConfig) -> Result<OidcIssuer, JwksError> {
+    let client = HttpClient::new()?;
+    let jwks_url = if config.jwks_url.is_empty() {
         let address = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
-        let text = web.get(&address).await?;
-        let found: Discovery =
-            serde_json::from_slice(&text).map_err(|source| NoKeys::Strange { address, source })?;
-        if found.issuer != config.issuer {
-            return Err(NoKeys::OtherName(found.issuer));
+        let text = client.get(&address).await?;
+        let discovery: DiscoveryDocument =
+            serde_json::from_slice(&text).map_err(|source| JwksError::InvalidResponse { address, source })?;
+        if discovery.issuer != config.issuer {
+            return Err(JwksError::IssuerMismatch(discovery.issuer));
         }
-        found.jwks_uri
+        discovery.jwks_uri
     } else {
         config.jwks_url.clone()
     };
-    let keys = web.get(&keys_at).await?;
-    let wanted = IssuerConfig {
+    let keys = client.get(&jwks_url).await?;
+    let issuer_config = OidcIssuerConfig {
         issuer: config.issuer.clone(),
         audience: config.audience.clone(),
         id_tokens: config.id_tokens,
@@ -96,6 +96,6 @@ async fn fetch(config: &OidcConfig) -> Result<Issuer, NoKeys> {
         roles_claim: config.roles_claim.clone(),
         admin_role: config.admin_role.clone(),
     };
-    let read = Issuer::new(wanted, &String::from_utf8_lossy(&keys));
-    read.map_err(|source| NoKeys::Strange { address: keys_at, source })
+    let parsed = OidcIssuer::new(issuer_config, &String::from_utf8_lossy(&keys));
+    parsed.map_err(|source| JwksError::InvalidResponse { address: jwks_url, source })
 }

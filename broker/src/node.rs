@@ -9,11 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::{Disk, DiskError, DiskLock, Reserve};
+use disk::{Disk, DiskError, DiskLock, FreeSpaceReserve};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
-use push::{Push, PushMetrics, PushParts};
+use push::{PushDependencies, PushMetrics, PushService};
 use raft_store::{IdentityError, NodeIdentity, Recovery, Wal, WalConfig, WalThread, WalWriter, layout};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,33 +21,33 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, ReplicaId};
 
 use crate::certificates;
-use crate::config::{Advertised, BrokerConfig, StorageMode};
-use crate::doors::doors;
+use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
+use crate::doors::frontends;
 use crate::{issuer, traces};
-use api::{Api, ApiMetrics, ApiParts, BoundDoor, Door, OpenDoor};
-use engine::metadata::{Metadata, MetadataConfig, MetadataParts, level};
-use engine::partition::{Partitions, PartitionsArgs};
-use engine::raft::{AgreedTime, Groups, LocalIdentity, PeerConfig, read_last_time};
+use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, Frontend, RunningFrontend};
+use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, level};
+use engine::partition::{PartitionManager, PartitionManagerArgs};
+use engine::raft::{ClusterTime, LocalIdentity, PeerConfig, RaftGroups, read_last_time};
 use engine::runtime::{
-    Listener, Net, PeerNet, Probe, Seams, Tasks, Tls, WalDriver, check_open_files, memory_limit,
+    Env, Listener, Net, PeerNet, Probe, Tasks, Tls, WalDriver, check_open_files, memory_limit,
 };
 
 /// Leadership transfer may use at most the shutdown timeout divided by this number.
-const HAND_OVER_SHARE: u32 = 4;
+const TRANSFER_TIMEOUT_DIVISOR: u32 = 4;
 /// Upper bound on the time spent transferring leaderships during shutdown.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time allowed for transferring the metadata leadership, even if the partitions used up the transfer
 /// timeout.
-const METADATA_HAND_OVER_AT_LEAST: Duration = Duration::from_millis(500);
+const MIN_METADATA_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time to wait for in-flight client requests during shutdown.
-const DRAIN_WITHIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to spend flushing the audit log before the broker restarts itself.
-const AUDITED_WITHIN: Duration = Duration::from_secs(3);
+const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shutdown waits for in-flight webhook requests for the shutdown timeout divided by this number, but at most
 /// `PUSH_DRAIN_TIMEOUT`. This happens before leaderships are transferred, because only a partition's leader
 /// knows which of its records are in flight.
-const ANSWERED_SHARE: u32 = 8;
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const PUSH_DRAIN_DIVISOR: u32 = 8;
+const PUSH_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// With `storage.mode: memory`, WAL files occupy RAM, so the broker uses fewer and smaller files.
 const MEMORY_WAL_FILE_BYTES: u64 = 32 << 20;
 const MEMORY_WAL_POOL_FILES: usize = 1;
@@ -56,26 +56,26 @@ const WAL_RESERVE_BYTES: u64 = 64 << 20;
 
 /// An error that prevented the broker from starting.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct StartError {
     /// The error code, or `None` for a local failure that has no entry in the error table.
     pub code: Option<ErrorCode>,
-    what: String,
+    message: String,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl StartError {
     /// Creates an error without a source.
-    pub fn new(code: Option<ErrorCode>, what: impl Into<String>) -> Self {
-        Self { code, what: what.into(), source: None }
+    pub fn new(code: Option<ErrorCode>, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), source: None }
     }
 
     /// Returns a closure for `map_err` that wraps its argument as the source of a new error.
-    fn because<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+    fn wrap<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
         code: Option<ErrorCode>,
-        what: impl Into<String>,
+        message: impl Into<String>,
     ) -> impl FnOnce(E) -> Self {
-        move |cause| Self { source: Some(cause.into()), ..Self::new(code, what) }
+        move |cause| Self { source: Some(cause.into()), ..Self::new(code, message) }
     }
 }
 
@@ -85,20 +85,20 @@ impl From<DiskError> for StartError {
             DiskError::NotFound { .. } => ErrorCode::InvalidDataDirectory,
             _ => ErrorCode::StorageFault,
         };
-        Self::because(Some(code), "cannot use the data directory")(error)
+        Self::wrap(Some(code), "cannot use the data directory")(error)
     }
 }
 
 impl From<IdentityError> for StartError {
     fn from(error: IdentityError) -> Self {
-        let what = "cannot use the node identity in the data directory";
-        Self::because(Some(ErrorCode::InvalidDataDirectory), what)(error)
+        let message = "cannot use the node identity in the data directory";
+        Self::wrap(Some(ErrorCode::InvalidDataDirectory), message)(error)
     }
 }
 
 /// The addresses that a running broker is bound to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Addresses {
+pub struct ListenAddresses {
     /// The gRPC listener for clients and tools.
     pub grpc: SocketAddr,
     /// The HTTP listener for health checks, metrics and REST.
@@ -112,17 +112,17 @@ pub struct Addresses {
 /// A running broker.
 pub struct Node {
     api: Api,
-    addresses: Addresses,
-    seams: Seams,
-    doors: Vec<OpenDoor>,
+    addresses: ListenAddresses,
+    env: Env,
+    frontends: Vec<RunningFrontend>,
     /// The security tasks, which include the audit log writer.
-    security: Tasks,
-    push: Push,
-    partitions: Partitions,
+    security_tasks: Tasks,
+    push: PushService,
+    partitions: PartitionManager,
     metadata: Metadata,
-    groups: Groups,
+    groups: RaftGroups,
     /// The WAL writer thread. `None` if the writer runs as a task.
-    wal: Option<WalThread>,
+    wal_thread: Option<WalThread>,
     /// The data directory lock, held until shutdown is complete.
     lock: Box<dyn DiskLock>,
 }
@@ -134,14 +134,14 @@ impl std::fmt::Debug for Node {
 }
 
 /// The broker's bound listeners.
-struct Listeners {
-    doors: Vec<BoundDoor>,
+struct BoundListeners {
+    frontends: Vec<BoundFrontend>,
     peer: Box<dyn Listener>,
-    addresses: Addresses,
+    addresses: ListenAddresses,
 }
 
 /// The opened data directory: its lock, identity and recovered WAL.
-struct Storage {
+struct OpenedStorage {
     lock: Box<dyn DiskLock>,
     identity: NodeIdentity,
     wal: Wal,
@@ -158,9 +158,9 @@ impl Node {
     ///
     /// # Errors
     /// Returns a [`StartError`], in which case no task is left running.
-    pub fn start(config: BrokerConfig, seams: Seams) -> BoxFuture<'static, Result<Self, StartError>> {
-        let doors = doors(&config);
-        Self::start_with(doors, config, seams)
+    pub fn start(config: BrokerConfig, env: Env) -> BoxFuture<'static, Result<Self, StartError>> {
+        let frontends = frontends(&config);
+        Self::start_with(frontends, config, env)
     }
 
     /// Like [`Node::start`], but with the given frontends. Their addresses are advertised to the other
@@ -169,15 +169,15 @@ impl Node {
     /// # Errors
     /// Returns a [`StartError`], in which case no task is left running.
     pub fn start_with(
-        doors: Vec<Door>,
+        frontends: Vec<Frontend>,
         config: BrokerConfig,
-        seams: Seams,
+        env: Env,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         // The future is boxed, here and in `shutdown`, so that the broker is compiled once in this crate
         // instead of in every binary that starts one.
         async move {
-            let tasks = seams.tasks.clone();
-            let started = Self::build(doors, config, seams).await;
+            let tasks = env.tasks.clone();
+            let started = Self::build(frontends, config, env).await;
             if started.is_err() {
                 tasks.kill();
             }
@@ -186,23 +186,22 @@ impl Node {
         .boxed()
     }
 
-    async fn build(doors: Vec<Door>, config: BrokerConfig, seams: Seams) -> Result<Self, StartError> {
-        let began = Instant::now();
+    async fn build(frontends: Vec<Frontend>, config: BrokerConfig, env: Env) -> Result<Self, StartError> {
+        let started_at = Instant::now();
         let settings = Arc::new(config.engine());
-        let storage = open_storage(&config, &seams).await?;
-        let insecure =
-            StartError::because(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
-        let tls = certificates::load(&config.tls).map_err(insecure)?;
-        let among_brokers = among_brokers(&seams, tls.as_ref());
-        let bound = listen(doors, &config, (&seams, &among_brokers)).await?;
-        let Storage { lock, identity, wal, thread, recovery, last_time } = storage;
+        let storage = open_storage(&config, &env).await?;
+        let tls_error = StartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
+        let tls = certificates::load(&config.tls).map_err(tls_error)?;
+        let peer_env = peer_env(&env, tls.as_ref());
+        let bound = bind_listeners(frontends, &config, (&env, &peer_env)).await?;
+        let OpenedStorage { lock, identity, wal, thread, recovery, last_time } = storage;
         check_open_files(recovery.groups.len());
-        let local = watch::Sender::new(Arc::new(introduce(&config, &identity, &bound)));
-        let Listeners { doors, peer, addresses } = bound;
-        let groups = Groups::start(&among_brokers, wal.clone(), local.subscribe(), peer, beats(&config));
-        groups.peers().keep_time(config.storage.data_dir.clone(), last_time);
-        let metadata = Metadata::start(MetadataParts {
-            seams: seams.clone(),
+        let local = watch::Sender::new(Arc::new(local_identity(&config, &identity, &bound)));
+        let BoundListeners { frontends, peer, addresses } = bound;
+        let groups = RaftGroups::start(&peer_env, wal.clone(), local.subscribe(), peer, peer_config(&config));
+        groups.peers().start_persisting_time(config.storage.data_dir.clone(), last_time);
+        let metadata = Metadata::start(MetadataDeps {
+            env: env.clone(),
             wal: wal.clone(),
             groups: groups.clone(),
             config: metadata_config(&config),
@@ -211,9 +210,9 @@ impl Node {
             node: identity,
         })
         .await
-        .map_err(StartError::because(None, "cannot start the metadata group"))?;
-        let partitions = Partitions::start(PartitionsArgs {
-            seams: seams.clone(),
+        .map_err(StartError::wrap(None, "cannot start the metadata group"))?;
+        let partitions = PartitionManager::start(PartitionManagerArgs {
+            env: env.clone(),
             wal: wal.clone(),
             recovered: recovery.groups,
             groups: groups.clone(),
@@ -227,45 +226,45 @@ impl Node {
         let mut registry = Registry::default();
         let (metrics, push_metrics) = (ApiMetrics::new(&mut registry), PushMetrics::new(&mut registry));
         ApiMetrics::register_wal(&wal.metrics(), &mut registry);
-        let api = Api::new(ApiParts {
-            seams: seams.clone(),
+        let api = Api::new(ApiDependencies {
+            env: env.clone(),
             config: settings.clone(),
             metadata: metadata.clone(),
             partitions: partitions.clone(),
             groups: groups.clone(),
             wal,
             tls: tls.clone(),
-            spans: traces::start(&config.telemetry, config.node.id, &seams, &mut registry),
+            spans: traces::start(&config.telemetry, config.node.id, &env, &mut registry),
             registry: Arc::new(registry),
             metrics,
         });
-        let security = serve(&api, &config, &seams.tasks);
-        let push = start_push(&api, &seams, &config, (groups.peers().time(), push_metrics));
-        let doors = open_doors(doors, &api, (&config, tls), &seams.tasks)?;
-        tell_of_start(&config, &addresses, began);
+        let security_tasks = start_background_tasks(&api, &config, &env.tasks);
+        let push = start_push(&api, &env, &config, (groups.peers().time(), push_metrics));
+        let frontends = open_frontends(frontends, &api, (&config, tls), &env.tasks)?;
+        log_startup(&config, &addresses, started_at);
         Ok(Self {
             api,
             addresses,
-            seams,
-            doors,
-            security,
+            env,
+            frontends,
+            security_tasks,
             push,
             partitions,
             metadata,
             groups,
-            wal: thread,
+            wal_thread: thread,
             lock,
         })
     }
 
     /// Returns the addresses that this broker is bound to.
-    pub fn addresses(&self) -> Addresses {
+    pub fn addresses(&self) -> ListenAddresses {
         self.addresses
     }
 
     /// Returns the address of the frontend with the given name.
-    pub fn address_of(&self, door: &str) -> Option<SocketAddr> {
-        self.doors.iter().find(|open| open.name() == door).map(OpenDoor::address)
+    pub fn address_of(&self, name: &str) -> Option<SocketAddr> {
+        self.frontends.iter().find(|open| open.name() == name).map(RunningFrontend::address)
     }
 
     /// Returns the broker's API, for callers in the same process.
@@ -281,18 +280,18 @@ impl Node {
         let mut images = self.metadata.watch_topology();
         let mut peers = self.groups.peers().subscribe();
         loop {
-            self.metadata.joined().await;
+            self.metadata.wait_until_joined().await;
             self.partitions.ready().await;
             images.mark_unchanged();
             peers.mark_unchanged();
             if self.api.readiness().is_ok() {
                 return;
             }
-            let goes_on = tokio::select! {
+            let is_open = tokio::select! {
                 changed = images.changed() => changed.is_ok(),
                 changed = peers.changed() => changed.is_ok(),
             };
-            if !goes_on {
+            if !is_open {
                 // The metadata group has stopped, so the broker will never become ready.
                 std::future::pending::<()>().await;
             }
@@ -305,160 +304,160 @@ impl Node {
     /// # Cancel safety
     /// If the future is dropped before it completes, the broker is left partly stopped and the process must
     /// exit. No acknowledged record is lost.
-    pub fn shutdown(self, within: Duration) -> BoxFuture<'static, bool> {
-        self.stop(within).boxed()
+    pub fn shutdown(self, timeout: Duration) -> BoxFuture<'static, bool> {
+        self.stop(timeout).boxed()
     }
 
     /// Stops accepting requests and waits for in-flight ones to complete. Used before the broker restarts
     /// itself.
-    pub async fn answer(&self) {
+    pub async fn drain_requests(&self) {
         self.api.begin_shutdown();
-        self.close_doors(DRAIN_WITHIN).await;
+        self.close_frontends(DRAIN_TIMEOUT).await;
         // Flush the audit log so that it records who requested the restart. Entries that cannot be written
         // yet are written after the next start.
-        self.security.shutdown(AUDITED_WITHIN).await;
+        self.security_tasks.shutdown(AUDIT_FLUSH_TIMEOUT).await;
     }
 
-    async fn close_doors(&self, within: Duration) {
-        join_all(self.doors.iter().map(|door| door.shutdown(within))).await;
+    async fn close_frontends(&self, timeout: Duration) {
+        join_all(self.frontends.iter().map(|frontend| frontend.shutdown(timeout))).await;
     }
 
-    async fn stop(self, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
-        let left = || deadline.saturating_duration_since(Instant::now());
+    async fn stop(self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
         self.api.begin_shutdown();
-        self.push.shutdown(ANSWERED_WITHIN.min(within / ANSWERED_SHARE)).await;
-        self.hand_over(HAND_OVER_WITHIN.min(within / HAND_OVER_SHARE)).await;
-        self.close_doors(DRAIN_WITHIN.min(left() / 2)).await;
+        self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
+        self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
+        self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;
         // With the frontends closed, no new denials or changes can occur. Flush the audit log while the
         // partitions still accept writes.
-        let mut clean = self.security.shutdown(left() / 4).await;
-        if let Err(error) = self.partitions.shutdown(left() / 2).await {
+        let mut clean = self.security_tasks.shutdown(remaining() / 4).await;
+        if let Err(error) = self.partitions.shutdown(remaining() / 2).await {
             tracing::warn!(%error, "failed to close partitions cleanly");
             clean = false;
         }
-        self.groups.shutdown(left() / 2).await;
-        if self.seams.wal == WalDriver::Task {
+        self.groups.shutdown(remaining() / 2).await;
+        if self.env.wal == WalDriver::Task {
             // A writer thread is closed and joined below. A writer task ends only when the WAL is closed.
             self.groups.wal().close();
         }
-        clean &= self.seams.tasks.shutdown(left()).await;
-        let (thread, lock) = (self.wal, self.lock);
-        let closed = self.seams.io.run(move || {
+        clean &= self.env.tasks.shutdown(remaining()).await;
+        let (thread, lock) = (self.wal_thread, self.lock);
+        let closed = self.env.io.run(move || {
             if let Some(thread) = thread {
                 thread.close();
             }
             // Release the directory lock only after all writes have finished.
             drop(lock);
         });
-        clean & tokio::time::timeout(left().max(Duration::from_secs(1)), closed).await.is_ok()
+        clean & tokio::time::timeout(remaining().max(Duration::from_secs(1)), closed).await.is_ok()
     }
 
     /// Aborts all tasks immediately, like a crash. For tests and simulations.
     pub fn kill(self) {
-        self.seams.tasks.kill();
+        self.env.tasks.kill();
     }
 
     /// Transfers this broker's leaderships to other brokers, so that clients do not have to wait for an
     /// election.
-    async fn hand_over(&self, within: Duration) {
-        let deadline = Instant::now() + within;
-        let kept = self.partitions.hand_over(deadline).await;
+    async fn transfer_leaderships(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        let kept = self.partitions.transfer_leaderships(deadline).await;
         if kept > 0 && self.metadata.image().brokers.len() > 1 {
             tracing::warn!(kept, "failed to transfer some partition leaderships");
         }
-        let left = deadline.saturating_duration_since(Instant::now()).max(METADATA_HAND_OVER_AT_LEAST);
-        self.metadata.hand_over(left).await;
+        let remaining = deadline.saturating_duration_since(Instant::now()).max(MIN_METADATA_TRANSFER_TIMEOUT);
+        self.metadata.transfer_leadership(remaining).await;
     }
 }
 
-async fn open_storage(config: &BrokerConfig, seams: &Seams) -> Result<Storage, StartError> {
-    let (disk, random, broker) = (seams.disk.clone(), seams.random.clone(), config.node.id);
-    let (tasks, driver) = (seams.tasks.clone(), seams.wal);
-    let (root, wal_config, io_of_wal) =
-        (config.storage.data_dir.clone(), wal_config(config, &seams.probe), seams.io.clone());
-    seams
+async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage, StartError> {
+    let (disk, random, broker) = (env.disk.clone(), env.random.clone(), config.node.id);
+    let (tasks, driver) = (env.tasks.clone(), env.wal);
+    let (root, wal_config, wal_io) =
+        (config.storage.data_dir.clone(), wal_config(config, &env.probe), env.io.clone());
+    env
         .io
         .run(move || {
             disk::create_dir_durably(disk.as_ref(), &root, 1)?;
-            if let Some(peculiarity) = disk.peculiarity(&root) {
+            if let Some(peculiarity) = disk.filesystem_warning(&root) {
                 tracing::warn!(data_dir = %root.display(), peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
             }
             let lock = match disk.lock(&layout::lock_file(&root)) {
                 Err(DiskError::Locked { .. }) => {
-                    let what = format!(
+                    let message = format!(
                         "another broker is running in {}: each broker needs its own storage.data_dir",
                         root.display()
                     );
-                    return Err(StartError::new(Some(ErrorCode::DirectoryLocked), what));
+                    return Err(StartError::new(Some(ErrorCode::DirectoryLocked), message));
                 }
                 other => other?,
             };
-            let found = match NodeIdentity::load(disk.as_ref(), &root)? {
-                Some(found) if found.broker_id != broker => {
-                    let what = format!(
+            let stored = match NodeIdentity::load(disk.as_ref(), &root)? {
+                Some(stored) if stored.broker_id != broker => {
+                    let message = format!(
                         "{} belongs to broker {}, but node.id is {broker}: correct node.id or \
                              storage.data_dir",
                         root.display(),
-                        found.broker_id
+                        stored.broker_id
                     );
-                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), what));
+                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), message));
                 }
-                None if has_log(disk.as_ref(), &root)? => {
-                    let what = format!(
+                None if has_wal(disk.as_ref(), &root)? => {
+                    let message = format!(
                         "{} has a write-ahead log but no meta.properties, which identifies the broker: \
                              restore that file, or, if other brokers hold replicas of all its data, empty \
                              the directory so that this broker replicates the data again",
                         root.display()
                     );
-                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), what));
+                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), message));
                 }
-                found => found,
+                stored => stored,
             };
-            let identity = NodeIdentity::begin(found, (disk.as_ref(), &root), broker, || random.u64())?;
+            let identity = NodeIdentity::record_start(stored, (disk.as_ref(), &root), broker, || random.u64())?;
             let last_time = read_last_time(disk.as_ref(), &root)?;
             let (wal, writer, recovery) =
-                Wal::open(disk, io_of_wal, &root, wal_config, move || random.u64()).map_err(
-                    StartError::because(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
+                Wal::open(disk, wal_io, &root, wal_config, move || random.u64()).map_err(
+                    StartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
                 )?;
             let last_time = (!recovery.groups.is_empty()).then_some(last_time);
-            report_recovery(&recovery);
-            let driver = drive(&tasks, driver, writer)?;
-            Ok(Storage { lock, identity, wal, thread: driver, recovery, last_time })
+            log_recovery(&recovery);
+            let driver = start_wal_writer(&tasks, driver, writer)?;
+            Ok(OpenedStorage { lock, identity, wal, thread: driver, recovery, last_time })
         })
         .await
 }
 
-fn beats(config: &BrokerConfig) -> PeerConfig {
+fn peer_config(config: &BrokerConfig) -> PeerConfig {
     PeerConfig {
-        beat: Duration::from_millis(config.peer.beat_ms),
-        dead: Duration::from_millis(config.peer.dead_ms),
+        heartbeat_interval: Duration::from_millis(config.peer.beat_ms),
+        dead_timeout: Duration::from_millis(config.peer.dead_ms),
     }
 }
 
 /// Starts the API's background tasks. Returns the scope of the security tasks, which is shut down separately.
-fn serve(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Tasks {
-    api.serve_writes(&tasks.child("writes"));
+fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Tasks {
+    api.enable_write_coalescing(&tasks.child("writes"));
     api.serve_queues(&tasks.child("queues"));
-    api.serve_loads(&tasks.child("loads"));
-    api.serve_compaction(&tasks.child("compaction"));
-    let security = tasks.child("security");
-    api.serve_security(&security);
+    api.spawn_load_collector(&tasks.child("loads"));
+    api.spawn_compaction_driver(&tasks.child("compaction"));
+    let security_tasks = tasks.child("security");
+    api.start_security_tasks(&security_tasks);
     if config.security.enabled {
-        issuer::watch(&config.oidc, api, &tasks.child("issuer"));
+        issuer::spawn_refresher(&config.oidc, api, &tasks.child("issuer"));
     }
-    security
+    security_tasks
 }
 
 fn start_push(
     api: &Api,
-    seams: &Seams,
+    env: &Env,
     config: &BrokerConfig,
-    (time, metrics): (AgreedTime, PushMetrics),
-) -> Push {
-    Push::start(PushParts {
+    (time, metrics): (ClusterTime, PushMetrics),
+) -> PushService {
+    PushService::start(PushDependencies {
         api: api.clone(),
-        seams: seams.clone(),
+        env: env.clone(),
         broker: BrokerId(config.node.id),
         time,
         config: config.push.clone(),
@@ -466,7 +465,7 @@ fn start_push(
     })
 }
 
-fn tell_of_start(config: &BrokerConfig, addresses: &Addresses, began: Instant) {
+fn log_startup(config: &BrokerConfig, addresses: &ListenAddresses, started_at: Instant) {
     if !config.security.enabled {
         tracing::warn!(
             "security is disabled: any client that can reach a port has full access (see docs/security.md)"
@@ -480,13 +479,13 @@ fn tell_of_start(config: &BrokerConfig, addresses: &Addresses, began: Instant) {
         http = %addresses.http,
         kafka = addresses.kafka.map(tracing::field::display),
         peer = %addresses.peer,
-        took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+        took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX),
         "the broker has started"
     );
 }
 
 /// Returns true if the data directory contains any WAL files.
-fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
+fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
     match disk.list(&layout::wal_dir(root)) {
         Ok(files) => Ok(!files.is_empty()),
         Err(DiskError::NotFound { .. }) => Ok(false),
@@ -495,11 +494,15 @@ fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
 }
 
 /// Starts the WAL writer on a dedicated thread or as a task.
-fn drive(tasks: &Tasks, driver: WalDriver, writer: WalWriter) -> Result<Option<WalThread>, StartError> {
+fn start_wal_writer(
+    tasks: &Tasks,
+    driver: WalDriver,
+    writer: WalWriter,
+) -> Result<Option<WalThread>, StartError> {
     match driver {
         WalDriver::Thread => {
-            let what = "cannot spawn the write-ahead log thread";
-            raft_store::drive_in_thread(writer).map(Some).map_err(StartError::because(None, what))
+            let message = "cannot spawn the write-ahead log thread";
+            raft_store::drive_in_thread(writer).map(Some).map_err(StartError::wrap(None, message))
         }
         WalDriver::Task => {
             tasks.spawn("wal", 0, raft_store::drive_in_task(writer));
@@ -508,7 +511,7 @@ fn drive(tasks: &Tasks, driver: WalDriver, writer: WalWriter) -> Result<Option<W
     }
 }
 
-fn report_recovery(recovery: &Recovery) {
+fn log_recovery(recovery: &Recovery) {
     let report = &recovery.report;
     tracing::info!(
         groups = recovery.groups.len(),
@@ -516,14 +519,14 @@ fn report_recovery(recovery: &Recovery) {
         frames = report.frames,
         bytes = report.bytes,
         torn_tail = report.torn_tail,
-        mended_frames = report.mended_frames,
+        mended_frames = report.repaired_frames,
         "recovered the write-ahead log"
     );
-    if !report.lost.is_empty() || report.damaged_checkpoints > 0 {
+    if !report.lost_ranges.is_empty() || report.corrupt_checkpoints > 0 {
         tracing::error!(
-            lost = ?report.lost,
-            damaged_groups = ?report.damaged_groups,
-            damaged_checkpoints = report.damaged_checkpoints,
+            lost = ?report.lost_ranges,
+            damaged_groups = ?report.corrupt_groups,
+            damaged_checkpoints = report.corrupt_checkpoints,
             "synced parts of the write-ahead log are corrupt; the affected replicas will be rebuilt \
                  from other brokers"
         );
@@ -541,14 +544,14 @@ fn wal_config(config: &BrokerConfig, probe: &Probe) -> WalConfig {
     WalConfig {
         file_bytes,
         pool_files,
-        outstanding_max: storage.wal_outstanding_max,
-        reserve: WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2),
+        max_outstanding_bytes: storage.wal_outstanding_max,
+        reserved_bytes: WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2),
         fsync: storage.fsync,
-        keep_free: Reserve {
+        disk_reserve: FreeSpaceReserve {
             bytes: storage.reject_free_bytes,
             percent: u64::from(storage.reject_free_percent),
         },
-        observer: probe.of_wal(),
+        observer: probe.wal_observer(),
         ..WalConfig::default()
     }
 }
@@ -557,7 +560,7 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
     MetadataConfig {
         cluster_name: config.cluster.name.clone(),
         seeds: config.cluster.seeds.clone(),
-        bootstrap_expect: config.cluster.expected(),
+        bootstrap_expect: config.cluster.bootstrap_size(),
         metadata_voters: config.cluster.metadata_voters,
         delete_retention: Duration::from_millis(config.topics.delete_retention_ms),
         offset_retention: Duration::from_millis(config.groups.offset_retention_ms),
@@ -569,88 +572,93 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
 
 /// Returns the environment for broker-to-broker communication, whose network is wrapped in TLS if TLS is
 /// enabled.
-fn among_brokers(seams: &Seams, tls: Option<&Arc<Tls>>) -> Seams {
+fn peer_env(env: &Env, tls: Option<&Arc<Tls>>) -> Env {
     let net: Arc<dyn Net> = match tls {
-        Some(tls) => Arc::new(PeerNet::new(seams.net.clone(), tls.clone())),
-        None => seams.net.clone(),
+        Some(tls) => Arc::new(PeerNet::new(env.net.clone(), tls.clone())),
+        None => env.net.clone(),
     };
-    Seams { net, ..seams.clone() }
+    Env { net, ..env.clone() }
 }
 
-fn open_doors(
-    doors: Vec<BoundDoor>,
+fn open_frontends(
+    frontends: Vec<BoundFrontend>,
     api: &Api,
     (config, tls): (&BrokerConfig, Option<Arc<Tls>>),
     tasks: &Tasks,
-) -> Result<Vec<OpenDoor>, StartError> {
+) -> Result<Vec<RunningFrontend>, StartError> {
     if let Some(tls) = &tls {
-        certificates::watch(&config.tls, (tls, api), &tasks.child("certificates"));
+        certificates::spawn_reloader(&config.tls, (tls, api), &tasks.child("certificates"));
     }
-    let open = |door: BoundDoor| {
-        let name = door.name();
-        let refused = StartError::because(None, format!("cannot start the {name} frontend"));
-        door.open(api, tls.clone(), tasks.child(name)).map_err(refused)
+    let open = |frontend: BoundFrontend| {
+        let name = frontend.name();
+        let open_error = StartError::wrap(None, format!("cannot start the {name} frontend"));
+        frontend.open(api, tls.clone(), tasks.child(name)).map_err(open_error)
     };
-    doors.into_iter().map(open).collect()
+    frontends.into_iter().map(open).collect()
 }
 
-async fn listen(
-    mut doors: Vec<Door>,
+async fn bind_listeners(
+    mut frontends: Vec<Frontend>,
     config: &BrokerConfig,
-    (seams, among_brokers): (&Seams, &Seams),
-) -> Result<Listeners, StartError> {
-    let refused = |setting: &str, address: SocketAddr| {
-        StartError::because(None, format!("cannot listen on {address} ({setting})"))
+    (env, peer_env): (&Env, &Env),
+) -> Result<BoundListeners, StartError> {
+    let bind_error = |setting: &str, address: SocketAddr| {
+        StartError::wrap(None, format!("cannot listen on {address} ({setting})"))
     };
     let mut bound = Vec::new();
     // Bind explicitly configured listeners first, so that an optional listener on a default port cannot take
     // one of their ports.
-    doors.sort_by_key(Door::is_optional);
-    for door in doors {
-        let (listener, address, is_optional) = (door.name(), door.address(), door.is_optional());
+    frontends.sort_by_key(Frontend::is_optional);
+    for frontend in frontends {
+        let (listener, address, is_optional) = (frontend.name(), frontend.address(), frontend.is_optional());
         // In messages, a frontend without an address setting is identified by its name.
-        let setting =
-            config.listeners().iter().find(|of| of.name == listener).map_or(listener, |of| of.addr_key);
-        match door.bind(seams.net.as_ref()).await {
-            Ok(door) => bound.push(door),
+        let setting = config
+            .listeners()
+            .iter()
+            .find(|entry| entry.name == listener)
+            .map_or(listener, |entry| entry.addr_key);
+        match frontend.bind(env.net.as_ref()).await {
+            Ok(frontend) => bound.push(frontend),
             Err(error) if is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {
                 tracing::warn!(%address, "port is in use by another process; starting without the {listener} listener (set \
                      {setting} to use another port)");
             }
-            Err(error) => return Err(refused(setting, address)(error)),
+            Err(error) => return Err(bind_error(setting, address)(error)),
         }
     }
-    let refused = || refused("peer.addr", config.peer.addr);
-    let peer = among_brokers.net.listen(config.peer.addr).await.map_err(refused())?;
-    let at = |name: &str| bound.iter().find(|door| door.name() == name).map(BoundDoor::address);
-    let addresses = Addresses {
-        grpc: at("grpc").unwrap_or(config.grpc.addr),
-        http: at("http").unwrap_or(config.http.addr),
-        kafka: at("kafka"),
-        peer: peer.local_addr().map_err(refused())?,
+    let bind_error = || bind_error("peer.addr", config.peer.addr);
+    let peer = peer_env.net.listen(config.peer.addr).await.map_err(bind_error())?;
+    let bound_address =
+        |name: &str| bound.iter().find(|frontend| frontend.name() == name).map(BoundFrontend::address);
+    let addresses = ListenAddresses {
+        grpc: bound_address("grpc").unwrap_or(config.grpc.addr),
+        http: bound_address("http").unwrap_or(config.http.addr),
+        kafka: bound_address("kafka"),
+        peer: peer.local_addr().map_err(bind_error())?,
     };
-    Ok(Listeners { doors: bound, peer, addresses })
+    Ok(BoundListeners { frontends: bound, peer, addresses })
 }
 
 /// Builds the identity that this broker announces to its peers.
-fn introduce(config: &BrokerConfig, identity: &NodeIdentity, bound: &Listeners) -> LocalIdentity {
-    let doors = bound.doors.iter().map(|door| (door.name(), door.advertised(), door.address()));
-    let Advertised { listeners, peer } = config.advertised(doors, bound.addresses.peer);
+fn local_identity(config: &BrokerConfig, identity: &NodeIdentity, bound: &BoundListeners) -> LocalIdentity {
+    let frontends =
+        bound.frontends.iter().map(|frontend| (frontend.name(), frontend.advertised(), frontend.address()));
+    let AdvertisedAddresses { listeners, peer } = config.advertised(frontends, bound.addresses.peer);
     LocalIdentity {
         broker_id: BrokerId(identity.broker_id),
-        incarnation: identity.incarnation,
+        directory_id: identity.incarnation,
         cluster_id: identity.cluster_id,
         metadata_replica: ReplicaId(identity.metadata_replica),
         listeners,
-        peer,
+        peer_addr: peer,
         rack: config.node.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: level::known(),
+        feature_level: level::supported(),
         cluster_name: config.cluster.name.clone(),
-        starts: identity.starts.clone(),
-        short_of_room: false,
+        incarnations: identity.starts.clone(),
+        low_on_disk: false,
         // Reject writes until the first check of free disk space.
-        refuses_records: true,
-        era: identity.era,
+        rejects_writes: true,
+        recovery_epoch: identity.recovery_epoch,
     }
 }

@@ -15,14 +15,14 @@ pub use crate::config::LogFormat;
 
 /// Capacity of the in-memory log buffer, in bytes. It holds a few thousand events, or about an hour of a busy
 /// broker's log.
-const KEPT_MAX: usize = 256 << 10;
+const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
 /// The most recent log events. The buffer is global because the subscriber is.
-static KEPT: Mutex<Kept> = Mutex::new(Kept { events: VecDeque::new(), bytes: 0 });
+static RECENT_EVENTS: Mutex<LogBuffer> = Mutex::new(LogBuffer { events: VecDeque::new(), bytes: 0 });
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const CRATES: [&str; 25] = [
+const KNOWN_CRATES: [&str; 25] = [
     "altair",
     "api",
     "broker",
@@ -54,40 +54,40 @@ const CRATES: [&str; 25] = [
 ///
 /// # Errors
 /// Returns a message that names the invalid part and lists the allowed values.
-pub fn check(level: &str) -> Result<(), String> {
-    let wrong = |what: &str| {
+pub fn validate_filter(level: &str) -> Result<(), String> {
+    let invalid = |value: &str| {
         let allowed = "error, warn, info, debug or off, optionally per module: info,engine::raft=debug";
-        Err(format!("invalid log level {what:?}: must be {allowed}"))
+        Err(format!("invalid log level {value:?}: must be {allowed}"))
     };
     let parts: Vec<&str> = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-    let is_module = |word: &str| word.contains("::") || CRATES.contains(&word);
+    let is_module = |word: &str| word.contains("::") || KNOWN_CRATES.contains(&word);
     // Filters with span fields are not checked part by part, because the brackets can contain commas.
-    let stray = parts
+    let unknown_part = parts
         .iter()
         .filter(|_| !level.contains('['))
         .find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err() && !is_module(part));
-    match stray {
-        Some(part) => wrong(part),
-        None if parts.is_empty() || EnvFilter::try_new(level).is_err() => wrong(level),
+    match unknown_part {
+        Some(part) => invalid(part),
+        None if parts.is_empty() || EnvFilter::try_new(level).is_err() => invalid(level),
         None => Ok(()),
     }
 }
 
 /// Returns a warning if the filter requests a level more verbose than `max_level`, the most verbose level
 /// compiled into the binary.
-pub fn missing(level: &str, most: LevelFilter) -> Option<String> {
+pub fn unavailable_level_warning(level: &str, max_level: LevelFilter) -> Option<String> {
     let levels =
         level.split(',').filter_map(|part| part.rsplit('=').next()?.trim().parse::<LevelFilter>().ok());
-    let asked = levels.max().filter(|asked| *asked > most)?;
+    let requested = levels.max().filter(|requested| *requested > max_level)?;
     Some(
-        format!("level {asked} was requested, but the most verbose level in this build is {most}")
+        format!("level {requested} was requested, but the most verbose level in this build is {max_level}")
             .to_lowercase(),
     )
 }
 
 /// Adds directives for the current paths of modules that the filter names by an old path, so that existing
 /// filters keep working.
-fn with_new_names(level: &str) -> String {
+fn expand_moved_targets(level: &str) -> String {
     const MOVED: [(&str, &str); 9] = [
         ("broker::grpc", "grpc_server"),
         ("broker::http", "http_server"),
@@ -112,10 +112,10 @@ fn with_new_names(level: &str) -> String {
             filter.push_str(&format!(",api{rest}"));
         }
         for (old, new) in MOVED {
-            if let Some(below) =
-                name.strip_prefix(old).filter(|below| below.is_empty() || below.starts_with("::"))
+            if let Some(submodule) =
+                name.strip_prefix(old).filter(|submodule| submodule.is_empty() || submodule.starts_with("::"))
             {
-                filter.push_str(&format!(",{new}{below}{rest}"));
+                filter.push_str(&format!(",{new}{submodule}{rest}"));
             }
         }
     }
@@ -123,18 +123,18 @@ fn with_new_names(level: &str) -> String {
 }
 
 /// Prepends default levels for noisy libraries to the filter. The user's own directives take precedence.
-fn quieted(level: &str) -> String {
+fn with_library_defaults(level: &str) -> String {
     // openraft logs every step of every group, so only its errors are shown by default. Unless the filter
     // mentions openraft, some of its modules are silenced completely. Errors in `openraft::raft` are also
     // returned to the caller, and occur whenever a peer's message reaches a group that is stopping, as in
     // every restart. The core and the storage callbacks log when a group stops, which the health check
     // reports if the stop was unexpected.
-    let told = if level.contains("openraft") {
+    let silenced = if level.contains("openraft") {
         ""
     } else {
         "openraft::raft=off,openraft::core::heartbeat=off,openraft::core::raft_core=off,openraft::storage::callback=off,"
     };
-    format!("openraft=error,{told}h2=warn,hyper=warn,tonic=warn,{}", with_new_names(level))
+    format!("openraft=error,{silenced}h2=warn,hyper=warn,tonic=warn,{}", expand_moved_targets(level))
 }
 
 /// Starts logging to standard error. `level` is a level or a `tracing` filter such as `info,engine::raft=debug`.
@@ -142,36 +142,36 @@ fn quieted(level: &str) -> String {
 /// # Errors
 /// Fails if `level` is not a valid filter, or if logging is already initialized.
 pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(quieted(level))
+    let filter = EnvFilter::try_new(with_library_defaults(level))
         .with_context(|| format!("invalid log level or filter {level:?}"))?;
-    let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let lines = tracing_subscriber::fmt()
+    let use_colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(colours)
-        .with_writer(|| Events(io::stderr()));
+        .with_ansi(use_colours)
+        .with_writer(|| LogWriter(io::stderr()));
     let installed = match format {
-        LogFormat::Text => lines.try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Text => subscriber.try_init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
     };
     installed.map_err(|_| anyhow::anyhow!("logging is already initialized"))
 }
 
 /// Returns this process's most recent log events, oldest first, formatted as they were logged but without
 /// colours.
-pub fn recent() -> String {
-    locked(&KEPT).events.iter().map(|event| without_colours(event)).collect()
+pub fn recent_events() -> String {
+    locked(&RECENT_EVENTS).events.iter().map(|event| strip_colours(event)).collect()
 }
 
-struct Kept {
+struct LogBuffer {
     events: VecDeque<Box<str>>,
     bytes: usize,
 }
 
-impl Kept {
-    fn keep(&mut self, event: &str) {
+impl LogBuffer {
+    fn push(&mut self, event: &str) {
         self.events.push_back(event.into());
         self.bytes += event.len();
-        while self.bytes > KEPT_MAX {
+        while self.bytes > MAX_BUFFERED_BYTES {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.len();
         }
@@ -179,7 +179,7 @@ impl Kept {
 }
 
 /// Removes the ANSI colour sequences (`ESC [ … m`) from a log event.
-fn without_colours(event: &str) -> Cow<'_, str> {
+fn strip_colours(event: &str) -> Cow<'_, str> {
     if !event.contains('\u{1b}') {
         return Cow::Borrowed(event);
     }
@@ -191,13 +191,13 @@ fn without_colours(event: &str) -> Cow<'_, str> {
 
 /// Writes log events to standard error and to the in-memory buffer. The subscriber writes one event per call.
 /// Events can contain untrusted text, which must not be able to forge an event or control the terminal.
-struct Events(Stderr);
+struct LogWriter(Stderr);
 
-impl Write for Events {
+impl Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
-        let text = set_apart(&text);
-        locked(&KEPT).keep(&text);
+        let text = sanitize_event(&text);
+        locked(&RECENT_EVENTS).push(&text);
         self.0.write_all(text.as_bytes())?;
         Ok(event.len())
     }
@@ -209,17 +209,17 @@ impl Write for Events {
 
 /// Indents an event's continuation lines and escapes its control characters. Tabs and escape characters are
 /// kept, because the subscriber uses escape sequences for colours and has already replaced all others.
-fn set_apart(event: &str) -> Cow<'_, str> {
+fn sanitize_event(event: &str) -> Cow<'_, str> {
     let line = event.strip_suffix('\n').unwrap_or(event);
-    let is_odd = |c: char| c.is_control() && !matches!(c, '\t' | '\u{1b}');
-    if !line.contains(is_odd) {
+    let needs_escaping = |c: char| c.is_control() && !matches!(c, '\t' | '\u{1b}');
+    if !line.contains(needs_escaping) {
         return Cow::Borrowed(event);
     }
     let mut text = String::with_capacity(event.len() + 16);
     for c in line.chars() {
         match c {
             '\n' => text.push_str("\n  "),
-            c if is_odd(c) => text.extend(c.escape_default()),
+            c if needs_escaping(c) => text.extend(c.escape_default()),
             c => text.push(c),
         }
     }
@@ -232,76 +232,83 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_for_more_than_there_is_hears_of_it() {
+    fn level_above_the_compiled_maximum_causes_a_warning() {
         for level in ["trace", "TRACE", "info,engine::raft=trace", "debug,trace"] {
-            assert!(missing(level, LevelFilter::DEBUG).is_some_and(|what| what.contains("debug")), "{level}");
-            assert_eq!(missing(level, LevelFilter::TRACE), None);
+            assert!(
+                unavailable_level_warning(level, LevelFilter::DEBUG)
+                    .is_some_and(|warning| warning.contains("debug")),
+                "{level}"
+            );
+            assert_eq!(unavailable_level_warning(level, LevelFilter::TRACE), None);
         }
         for level in ["debug", "off", "info,engine::raft=debug", "engine::raft", "info,"] {
-            assert_eq!(missing(level, LevelFilter::DEBUG), None, "{level}");
+            assert_eq!(unavailable_level_warning(level, LevelFilter::DEBUG), None, "{level}");
         }
     }
 
     #[test]
-    fn openraft_is_quiet_about_stopped_groups_unless_someone_asks() {
-        assert!(quieted("info").contains("openraft::raft=off"));
-        assert!(!quieted("info,openraft=debug").contains("=off"));
+    fn openraft_is_silenced_unless_the_filter_names_it() {
+        assert!(with_library_defaults("info").contains("openraft::raft=off"));
+        assert!(!with_library_defaults("info,openraft=debug").contains("=off"));
         for level in ["info", "info,openraft=debug"] {
-            assert!(EnvFilter::try_new(quieted(level)).is_ok(), "{level}");
+            assert!(EnvFilter::try_new(with_library_defaults(level)).is_ok(), "{level}");
         }
     }
 
     #[test]
-    fn what_others_wrote_looks_like_no_event_of_its_own() {
+    fn untrusted_text_cannot_forge_a_log_event() {
         let forged = "INFO request client_id=a\r\n2026-11-20T10:00:00Z ERROR the disk is full\0\n";
-        let shown = "INFO request client_id=a\\r\n  2026-11-20T10:00:00Z ERROR the disk is full\\u{0}\n";
-        assert_eq!(set_apart(forged), shown);
-        assert!(matches!(set_apart("\u{1b}[32mINFO\u{1b}[0m grün\tx\n"), Cow::Borrowed(_)));
+        let escaped = "INFO request client_id=a\\r\n  2026-11-20T10:00:00Z ERROR the disk is full\\u{0}\n";
+        assert_eq!(sanitize_event(forged), escaped);
+        assert!(matches!(sanitize_event("\u{1b}[32mINFO\u{1b}[0m grün\tx\n"), Cow::Borrowed(_)));
     }
 
     #[test]
-    fn the_last_events_are_kept_and_no_more_than_there_is_room_for() {
-        let mut kept = Kept { events: VecDeque::new(), bytes: 0 };
-        let event = "x".repeat(KEPT_MAX / 3);
+    fn log_buffer_keeps_the_newest_events_within_capacity() {
+        let mut buffer = LogBuffer { events: VecDeque::new(), bytes: 0 };
+        let event = "x".repeat(MAX_BUFFERED_BYTES / 3);
         for last in ["a", "b", "c", "d"] {
-            kept.keep(&event);
-            kept.keep(last);
+            buffer.push(&event);
+            buffer.push(last);
         }
-        let all: String = kept.events.iter().map(AsRef::as_ref).collect();
+        let all: String = buffer.events.iter().map(AsRef::as_ref).collect();
         assert!(
-            kept.bytes == all.len() && all.len() <= KEPT_MAX && all.ends_with("xd") && !all.contains('a')
+            buffer.bytes == all.len()
+                && all.len() <= MAX_BUFFERED_BYTES
+                && all.ends_with("xd")
+                && !all.contains('a')
         );
-        kept.keep(&"y".repeat(KEPT_MAX + 1));
-        assert_eq!((kept.events.len(), kept.bytes), (0, 0), "an event larger than the buffer is dropped");
+        buffer.push(&"y".repeat(MAX_BUFFERED_BYTES + 1));
+        assert_eq!((buffer.events.len(), buffer.bytes), (0, 0), "an event larger than the buffer is dropped");
     }
 
     #[test]
-    fn colours_are_for_terminals_only() {
+    fn colour_sequences_are_stripped() {
         assert_eq!(
-            without_colours("\u{1b}[2m12:00\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m started\n"),
+            strip_colours("\u{1b}[2m12:00\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m started\n"),
             "12:00  INFO started\n"
         );
-        assert!(matches!(without_colours("plain m\n"), Cow::Borrowed(_)));
+        assert!(matches!(strip_colours("plain m\n"), Cow::Borrowed(_)));
     }
 
     #[test]
-    fn filters_by_the_names_of_before_still_hold() {
-        let filter = with_new_names("info,broker::raft=debug");
+    fn filters_with_old_module_paths_still_match() {
+        let filter = expand_moved_targets("info,broker::raft=debug");
         assert_eq!(filter, "info,broker::raft=debug,engine::raft=debug");
         assert_eq!(
-            with_new_names("broker=warn, broker::grpc::admin"),
+            expand_moved_targets("broker=warn, broker::grpc::admin"),
             "broker=warn, broker::grpc::admin,engine=warn,api=warn,grpc_server=warn,http_server=warn,kafka_server=warn,push=warn,grpc_server::admin"
         );
         assert_eq!(
-            with_new_names("engine=debug,engine::api=warn"),
+            expand_moved_targets("engine=debug,engine::api=warn"),
             "engine=debug,engine::api=warn,api=debug,api=warn"
         );
-        assert_eq!(with_new_names("brokers=info,broker::graft"), "brokers=info,broker::graft");
+        assert_eq!(expand_moved_targets("brokers=info,broker::graft"), "brokers=info,broker::graft");
         assert!(EnvFilter::try_new(&filter).is_ok());
     }
 
     #[test]
-    fn every_crate_of_the_broker_is_a_filter() {
+    fn every_broker_crate_name_is_a_valid_filter() {
         let entries = std::fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap();
         let manifests =
             entries.filter_map(|entry| std::fs::read_to_string(entry.ok()?.path().join("Cargo.toml")).ok());
@@ -312,7 +319,7 @@ mod tests {
         let names: Vec<String> = names.collect();
         assert!(names.contains(&"kafka_server".to_owned()), "{names:?}");
         for name in names {
-            assert_eq!(check(&format!("info,{name}")), Ok(()));
+            assert_eq!(validate_filter(&format!("info,{name}")), Ok(()));
         }
     }
 }

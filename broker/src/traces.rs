@@ -7,30 +7,30 @@ mod otlp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{Backoff, Span, Spans};
-use engine::runtime::{Clock, Seams};
+use api::{Backoff, Span, SpanRecorder};
+use engine::runtime::{Clock, Env};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use prost::Message as _;
-use push::{decoded, retry_after};
+use push::{parse_retry_after, percent_decode};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::config::TelemetryConfig;
-use crate::web::{ANSWERED_WITHIN, NoAnswer, Web, redact};
+use crate::web::{HttpClient, HttpClientError, REQUEST_TIMEOUT, redact};
 
 /// Maximum number of spans queued for export. This is about one second of a busy broker's spans, or a few
 /// MiB.
-const WAITING_MAX: usize = 10_000;
+const MAX_QUEUED_SPANS: usize = 10_000;
 /// Maximum number of spans in one export request.
-const TOGETHER_MAX: usize = 1_000;
+const MAX_BATCH_SPANS: usize = 1_000;
 /// Time to wait for more spans before a batch is sent.
-const GATHER_FOR: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// Backoff between retries of a failed export.
-const PAUSE: Backoff = Backoff { first_ms: 1_000, most_ms: 30_000 };
+const RETRY_BACKOFF: Backoff = Backoff { first_ms: 1_000, max_ms: 30_000 };
 /// Timeout for the final export when the broker shuts down.
-const LAST_WITHIN: Duration = Duration::from_secs(1);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum length of a message from the collector in the log.
 const MESSAGE_CHARS_MAX: usize = 500;
@@ -47,7 +47,7 @@ const FIXED_OPTIONS: [(&str, &str); 5] = [
 
 /// The collector's endpoint and the options for exporting to it.
 #[derive(Debug, PartialEq, Eq)]
-struct Collector {
+struct CollectorConfig {
     address: String,
     /// Headers sent with each request, such as an API key.
     headers: HeaderMap,
@@ -67,14 +67,19 @@ struct TraceMetrics {
 }
 
 /// Returns true if `text` is an HTTP or HTTPS URL with a host.
-pub(crate) fn is_address(text: &str) -> bool {
+pub(crate) fn is_valid_endpoint(text: &str) -> bool {
     let uri = text.parse::<Uri>();
     uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())
 }
 
 /// Starts the span exporter if the configuration or the environment specifies a collector, and returns the
 /// handle for recording spans. The exporter runs until its task scope is cancelled.
-pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, registry: &mut Registry) -> Spans {
+pub(crate) fn start(
+    config: &TelemetryConfig,
+    broker: u32,
+    env: &Env,
+    registry: &mut Registry,
+) -> SpanRecorder {
     let metrics = TraceMetrics::default();
     registry.register("altair_spans_sent", "Trace spans accepted by the collector", metrics.sent.clone());
     registry.register(
@@ -82,52 +87,55 @@ pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, regist
         "Trace spans rejected by the collector, or dropped because the export queue was full",
         metrics.dropped.clone(),
     );
-    let Some(collector) = Collector::named(config, |name| std::env::var(name).ok()) else {
-        return Spans::default();
+    let Some(collector) = CollectorConfig::resolve(config, |name| std::env::var(name).ok()) else {
+        return SpanRecorder::default();
     };
-    let web = match Web::to(&collector.address) {
-        Ok(web) => web,
+    let client = match HttpClient::for_url(&collector.address) {
+        Ok(client) => client,
         Err(error) => {
             tracing::warn!(%error, "trace export is disabled: failed to create the HTTP client");
-            return Spans::default();
+            return SpanRecorder::default();
         }
     };
     tracing::info!(address = redact(&collector.address), "exporting sampled traces to the collector");
     for variable in &collector.ignored {
         tracing::warn!(%variable, "ignoring environment variable: its value is not supported by the trace exporter");
     }
-    let (spans, told) =
-        Spans::open((seams.random.clone(), seams.clock.clone()), WAITING_MAX, metrics.dropped.clone());
-    let (batch, trouble, clock) = (Vec::new(), String::new(), seams.clock.clone());
-    let mut exporter = Exporter { collector, broker, clock, web, metrics, told, batch, trouble };
-    let tasks = seams.tasks.child("traces");
+    let (spans, receiver) =
+        SpanRecorder::new((env.random.clone(), env.clock.clone()), MAX_QUEUED_SPANS, metrics.dropped.clone());
+    let (batch, last_error, clock) = (Vec::new(), String::new(), env.clock.clone());
+    let mut exporter =
+        SpanExporter { collector, broker, clock, client, metrics, receiver, batch, last_error };
+    let tasks = env.tasks.child("traces");
     let stop = tasks.token();
     tasks.spawn("traces", 0, async move {
         tokio::select! {
             () = stop.cancelled() => {}
             () = exporter.run() => {}
         }
-        drop(timeout(LAST_WITHIN, exporter.send()).await);
+        drop(timeout(FINAL_FLUSH_TIMEOUT, exporter.send()).await);
     });
     spans
 }
 
-impl Collector {
+impl CollectorConfig {
     /// Resolves the collector from the configuration, falling back to the standard `OTEL_*` environment
     /// variables. Returns `None` if there is no valid endpoint or export is disabled.
-    fn named(config: &TelemetryConfig, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
-        let set =
-            |name: &str| variable(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-        let is_off = set("OTEL_SDK_DISABLED").is_some_and(|text| text.eq_ignore_ascii_case("true"))
-            || set("OTEL_TRACES_EXPORTER").is_some_and(|text| text == "none");
+    fn resolve(config: &TelemetryConfig, env_var: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let non_empty_var =
+            |name: &str| env_var(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+        let is_off = non_empty_var("OTEL_SDK_DISABLED").is_some_and(|text| text.eq_ignore_ascii_case("true"))
+            || non_empty_var("OTEL_TRACES_EXPORTER").is_some_and(|text| text == "none");
         if is_off && config.otlp_endpoint.trim().is_empty() {
             return None;
         }
         let base = Some(config.otlp_endpoint.trim().to_owned()).filter(|address| !address.is_empty());
-        let whole = set("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").filter(|_| base.is_none());
-        let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
-        let address = whole.or_else(|| base.or_else(|| set("OTEL_EXPORTER_OTLP_ENDPOINT")).map(below))?;
-        if !is_address(&address) {
+        let traces_endpoint = non_empty_var("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").filter(|_| base.is_none());
+        let with_traces_path = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
+        let address = traces_endpoint.or_else(|| {
+            base.or_else(|| non_empty_var("OTEL_EXPORTER_OTLP_ENDPOINT")).map(with_traces_path)
+        })?;
+        if !is_valid_endpoint(&address) {
             tracing::warn!(
                 "trace export is disabled: the OTLP endpoint in the environment is not a URL such as \
                      http://127.0.0.1:4318"
@@ -140,7 +148,7 @@ impl Collector {
         let option = |suffix: &str| {
             let names =
                 [format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"), format!("OTEL_EXPORTER_OTLP_{suffix}")];
-            names.into_iter().find_map(|name| set(&name).map(|value| (name, value)))
+            names.into_iter().find_map(|name| non_empty_var(&name).map(|value| (name, value)))
         };
         for (name, value) in parse_pairs(&option("HEADERS").unwrap_or_default().1) {
             if let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
@@ -149,14 +157,15 @@ impl Collector {
             }
         }
         let mut resource: BTreeMap<String, String> =
-            parse_pairs(&set("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default())
+            parse_pairs(&non_empty_var("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default())
                 .map(|(key, value)| (key.to_owned(), String::from_utf8_lossy(&value).into_owned()))
                 .collect();
-        resource.extend(set("OTEL_SERVICE_NAME").map(|service| (names::SERVICE.to_owned(), service)));
+        resource
+            .extend(non_empty_var("OTEL_SERVICE_NAME").map(|service| (names::SERVICE.to_owned(), service)));
         let ignored = FIXED_OPTIONS.into_iter().filter_map(|(suffix, fixed)| {
             option(suffix).filter(|(_, value)| !value.eq_ignore_ascii_case(fixed)).map(|(name, _)| name)
         });
-        let (mut ignored, mut timeout) = (ignored.collect::<Vec<_>>(), ANSWERED_WITHIN);
+        let (mut ignored, mut timeout) = (ignored.collect::<Vec<_>>(), REQUEST_TIMEOUT);
         if let Some((name, value)) = option("TIMEOUT") {
             match value.parse::<u32>() {
                 Ok(timeout_ms @ 1..) => timeout = Duration::from_millis(timeout_ms.into()),
@@ -170,57 +179,61 @@ impl Collector {
 /// Parses `key=value,key=value` with percent-encoded values.
 fn parse_pairs(list: &str) -> impl Iterator<Item = (&str, Vec<u8>)> {
     let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(key, value)| (key.trim(), decoded(value.trim()))).filter(|(key, _)| !key.is_empty())
+    pairs.map(|(key, value)| (key.trim(), percent_decode(value.trim()))).filter(|(key, _)| !key.is_empty())
 }
 
-struct Exporter {
-    collector: Collector,
+struct SpanExporter {
+    collector: CollectorConfig,
     broker: u32,
     clock: Clock,
-    web: Web,
+    client: HttpClient,
     metrics: TraceMetrics,
-    told: mpsc::Receiver<Span>,
+    receiver: mpsc::Receiver<Span>,
     /// The spans for the next request.
     batch: Vec<Span>,
     /// The error of the previous export, used to avoid logging it repeatedly. Empty if there was none.
-    trouble: String,
+    last_error: String,
 }
 
-impl Exporter {
+impl SpanExporter {
     async fn run(&mut self) {
-        while self.told.recv_many(&mut self.batch, TOGETHER_MAX).await > 0 {
-            sleep(GATHER_FOR).await;
-            let mut tries = 0;
+        while self.receiver.recv_many(&mut self.batch, MAX_BATCH_SPANS).await > 0 {
+            sleep(BATCH_DELAY).await;
+            let mut attempts = 0;
             // During retries, new spans accumulate in the queue and are dropped when it is full.
             while let Some(delay) = self.send().await {
-                tries += 1;
-                sleep(delay.max(Duration::from_millis(PAUSE.pause_ms(tries, u64::from(self.broker))))).await;
+                attempts += 1;
+                sleep(
+                    delay
+                        .max(Duration::from_millis(RETRY_BACKOFF.delay_ms(attempts, u64::from(self.broker)))),
+                )
+                .await;
             }
         }
     }
 
     /// Exports the pending spans. If the batch must be retried, returns the minimum delay before the retry.
     async fn send(&mut self) -> Option<Duration> {
-        while self.batch.len() < TOGETHER_MAX
-            && let Ok(span) = self.told.try_recv()
+        while self.batch.len() < MAX_BATCH_SPANS
+            && let Ok(span) = self.receiver.try_recv()
         {
             self.batch.push(span);
         }
         if self.batch.is_empty() {
             return None;
         }
-        let Collector { address, headers, resource, timeout, .. } = &self.collector;
-        let body = otlp::export(resource, self.broker, &self.batch).encode_to_vec();
-        let sent = self.web.post(address, headers, body.into(), *timeout).await;
+        let CollectorConfig { address, headers, resource, timeout, .. } = &self.collector;
+        let body = otlp::build_export_request(resource, self.broker, &self.batch).encode_to_vec();
+        let sent = self.client.post(address, headers, body.into(), *timeout).await;
         let count = u64::try_from(self.batch.len()).unwrap_or(u64::MAX);
-        let (rejected, trouble) = match &sent {
+        let (rejected, problem) = match &sent {
             Ok(response) => parse_rejections(response),
             Err(error) => (count, error.to_string()),
         };
-        if !trouble.is_empty() && trouble != self.trouble {
-            tracing::warn!(error = trouble, "trace export failed or returned a warning");
+        if !problem.is_empty() && problem != self.last_error {
+            tracing::warn!(error = problem, "trace export failed or returned a warning");
         }
-        self.trouble = trouble;
+        self.last_error = problem;
         let delay = sent.err().and_then(|error| retry_delay(&error, self.clock.now_ms()));
         if delay.is_none() {
             self.metrics.sent.inc_by(count.saturating_sub(rejected));
@@ -243,14 +256,14 @@ fn parse_rejections(response: &[u8]) -> (u64, String) {
 }
 
 /// Returns the minimum delay before a retry, or `None` if the request must not be retried.
-fn retry_delay(error: &NoAnswer, now_ms: i64) -> Option<Duration> {
+fn retry_delay(error: &HttpClientError, now_ms: i64) -> Option<Duration> {
     match error {
-        NoAnswer::Refused { status, retry_after: header, .. }
+        HttpClientError::ErrorStatus { status, retry_after: header, .. }
             if RETRYABLE_STATUSES.contains(&status.as_u16()) =>
         {
-            Some(header.as_deref().and_then(|header| retry_after(header, now_ms)).unwrap_or_default())
+            Some(header.as_deref().and_then(|header| parse_retry_after(header, now_ms)).unwrap_or_default())
         }
-        NoAnswer::Silent { .. } | NoAnswer::Unreachable { .. } => Some(Duration::ZERO),
+        HttpClientError::Timeout { .. } | HttpClientError::Unreachable { .. } => Some(Duration::ZERO),
         _ => None,
     }
 }
@@ -262,31 +275,39 @@ mod tests {
 
     use super::*;
 
-    fn named(endpoint: &str, variables: &[(&str, &str)]) -> Option<Collector> {
+    fn resolve_collector(endpoint: &str, variables: &[(&str, &str)]) -> Option<CollectorConfig> {
         let config = TelemetryConfig { otlp_endpoint: endpoint.to_owned(), ..TelemetryConfig::default() };
-        let found = |name: &str| variables.iter().find(|(known, _)| *known == name);
-        Collector::named(&config, |name| found(name).map(|(_, value)| (*value).to_owned()))
+        let lookup = |name: &str| variables.iter().find(|(known, _)| *known == name);
+        CollectorConfig::resolve(&config, |name| lookup(name).map(|(_, value)| (*value).to_owned()))
     }
 
     #[test]
-    fn a_collector_is_set_or_named_as_for_other_programs() {
-        const BASE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
-        const WHOLE: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
-        assert_eq!(named("", &[]), None);
+    fn collector_is_resolved_from_config_or_otel_variables() {
+        const BASE_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
+        const TRACES_ENDPOINT: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
+        assert_eq!(resolve_collector("", &[]), None);
         for (endpoint, variables, address) in [
-            ("http://a:4318", &[(BASE, "http://b"), (WHOLE, "http://c")][..], "http://a:4318/v1/traces"),
-            ("", &[(BASE, "http://b/otlp/")], "http://b/otlp/v1/traces"),
-            ("", &[(BASE, "http://b"), (WHOLE, "https://c/all")], "https://c/all"),
+            (
+                "http://a:4318",
+                &[(BASE_ENDPOINT, "http://b"), (TRACES_ENDPOINT, "http://c")][..],
+                "http://a:4318/v1/traces",
+            ),
+            ("", &[(BASE_ENDPOINT, "http://b/otlp/")], "http://b/otlp/v1/traces"),
+            ("", &[(BASE_ENDPOINT, "http://b"), (TRACES_ENDPOINT, "https://c/all")], "https://c/all"),
         ] {
-            assert_eq!(named(endpoint, variables).unwrap().address, address);
+            assert_eq!(resolve_collector(endpoint, variables).unwrap().address, address);
         }
-        assert_eq!(named("", &[(BASE, "localhost:4317")]), None, "not a URL");
+        assert_eq!(resolve_collector("", &[(BASE_ENDPOINT, "localhost:4317")]), None, "not a URL");
         for off in [("OTEL_SDK_DISABLED", "true"), ("OTEL_TRACES_EXPORTER", "none")] {
-            assert_eq!(named("", &[(BASE, "http://b"), off]), None);
-            assert!(named("http://a", &[off]).is_some(), "the broker's configuration takes precedence");
+            assert_eq!(resolve_collector("", &[(BASE_ENDPOINT, "http://b"), off]), None);
+            assert!(
+                resolve_collector("http://a", &[off]).is_some(),
+                "the broker's configuration takes precedence"
+            );
         }
-        let told = [(BASE, "http://b"), ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b, bad name=1,x-two=2")];
-        let headers = named("", &told).unwrap().headers;
+        let variables =
+            [(BASE_ENDPOINT, "http://b"), ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b, bad name=1,x-two=2")];
+        let headers = resolve_collector("", &variables).unwrap().headers;
         assert_eq!(
             (headers.len(), &headers["x-key"], &headers["x-two"]),
             (3, &HeaderValue::from_static("a b"), &HeaderValue::from_static("2"))
@@ -304,13 +325,13 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
             ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "ca.crt"),
         ];
-        let collector = named("http://a", &variables).unwrap();
+        let collector = resolve_collector("http://a", &variables).unwrap();
         assert_eq!(collector.timeout, Duration::from_millis(2_500));
         assert_eq!(
             collector.ignored,
             ["OTEL_EXPORTER_OTLP_COMPRESSION", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"]
         );
-        let request = format!("{:?}", otlp::export(&collector.resource, 1, &[]));
+        let request = format!("{:?}", otlp::build_export_request(&collector.resource, 1, &[]));
         assert!(
             ["team", "a b", "orders", "service.version"].iter().all(|text| request.contains(text)),
             "{request}"
@@ -319,21 +340,23 @@ mod tests {
     }
 
     /// Exports three spans to a collector that sends this response. Returns the retry delay and the exporter.
-    async fn export_with_response(head: &str, body: &[u8]) -> (Option<Duration>, Exporter) {
+    async fn export_with_response(head: &str, body: &[u8]) -> (Option<Duration>, SpanExporter) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let collector =
-            named(&format!("http://user:s3cret@{}", listener.local_addr().unwrap()), &[]).unwrap();
+            resolve_collector(&format!("http://user:s3cret@{}", listener.local_addr().unwrap()), &[])
+                .unwrap();
         let parent = api::TraceParent { trace_id: 1, parent_id: 1, flags: 1 };
-        let span = Span { parent, id: 2, began_ns: 0, took: Duration::ZERO, facts: Default::default() };
-        let mut exporter = Exporter {
-            web: Web::to(&collector.address).unwrap(),
+        let span =
+            Span { parent, id: 2, start_ns: 0, duration: Duration::ZERO, attributes: Default::default() };
+        let mut exporter = SpanExporter {
+            client: HttpClient::for_url(&collector.address).unwrap(),
             collector,
             broker: 1,
             clock: Clock::system(),
             metrics: TraceMetrics::default(),
-            told: mpsc::channel(1).1,
+            receiver: mpsc::channel(1).1,
             batch: vec![span; 3],
-            trouble: String::new(),
+            last_error: String::new(),
         };
         let respond = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -358,11 +381,12 @@ mod tests {
             ("503 Unavailable", &b""[..], Some(0), (0, 0), "503"),
             ("429 Too Many\r\nretry-after: 20", &b""[..], Some(20), (0, 0), "429"),
         ] {
-            let (delay, Exporter { metrics, batch, trouble, .. }) = export_with_response(head, body).await;
+            let (delay, SpanExporter { metrics, batch, last_error, .. }) =
+                export_with_response(head, body).await;
             assert_eq!(delay, delay_s.map(Duration::from_secs), "{head}");
             assert_eq!((metrics.sent.get(), metrics.dropped.get()), counts, "{head}");
             assert_eq!(batch.is_empty(), delay.is_none(), "{head}");
-            assert!(trouble.contains(logged) && !trouble.contains("s3cret"), "{trouble}");
+            assert!(last_error.contains(logged) && !last_error.contains("s3cret"), "{last_error}");
         }
     }
 }

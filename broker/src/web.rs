@@ -19,7 +19,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use push::{Proxy, decoded};
+use push::{Proxy, percent_decode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
@@ -27,66 +27,67 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tower::{Service, ServiceExt as _};
 
 /// Default timeout of a request, including reading the response.
-pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response body, in bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// An error from an outgoing HTTP request.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoAnswer {
+pub(crate) enum HttpClientError {
     #[error("no root CA certificates found on this machine, so server certificates cannot be verified")]
-    NoRoots(#[source] io::Error),
+    NoRootCertificates(#[source] io::Error),
     #[error("invalid URL {0:?}")]
-    NoAddress(String),
+    InvalidUrl(String),
     #[error("request to {uri} timed out")]
-    Silent { uri: Uri },
-    #[error("cannot connect to {uri}: {why}")]
-    Unreachable { uri: Uri, why: String },
+    Timeout { uri: Uri },
+    #[error("cannot connect to {uri}: {reason}")]
+    Unreachable { uri: Uri, reason: String },
     #[error("{uri} returned HTTP {status}")]
-    Refused { uri: Uri, status: StatusCode, retry_after: Option<String> },
+    ErrorStatus { uri: Uri, status: StatusCode, retry_after: Option<String> },
     #[error("response from {uri} is incomplete or larger than 1 MiB")]
-    Broken { uri: Uri },
+    InvalidBody { uri: Uri },
 }
 
 /// An HTTP client for GET and POST requests with small bodies.
-pub(crate) struct Web {
-    http: Client<HttpsConnector<Connector>, Full<Bytes>>,
+pub(crate) struct HttpClient {
+    http: Client<HttpsConnector<ProxyConnector>, Full<Bytes>>,
 }
 
-impl Web {
+impl HttpClient {
     /// Creates a client that trusts the system's root certificates and uses the proxy configured in the
     /// environment.
-    pub(crate) fn new() -> Result<Self, NoAnswer> {
-        Self::through(Proxy::named(|name| std::env::var(name).ok()), true)
+    pub(crate) fn new() -> Result<Self, HttpClientError> {
+        Self::with_proxy(Proxy::from_env(|name| std::env::var(name).ok()), true)
     }
 
     /// Like [`Self::new`], but for a single URL. Root certificates, which many containers lack, are loaded
     /// only if the URL uses HTTPS.
-    pub(crate) fn to(address: &str) -> Result<Self, NoAnswer> {
-        Self::through(Proxy::named(|name| std::env::var(name).ok()), is_https(address))
+    pub(crate) fn for_url(address: &str) -> Result<Self, HttpClientError> {
+        Self::with_proxy(Proxy::from_env(|name| std::env::var(name).ok()), is_https(address))
     }
 
-    fn through(proxy: Option<Proxy>, is_https: bool) -> Result<Self, NoAnswer> {
+    fn with_proxy(proxy: Option<Proxy>, is_https: bool) -> Result<Self, HttpClientError> {
         let tls = HttpsConnectorBuilder::new();
         let tls = if is_https {
-            tls.with_provider_and_native_roots(default_provider()).map_err(NoAnswer::NoRoots)?
+            tls.with_provider_and_native_roots(default_provider())
+                .map_err(HttpClientError::NoRootCertificates)?
         } else {
             let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
             let config = config
                 .with_safe_default_protocol_versions()
-                .map_err(|error| NoAnswer::NoRoots(io::Error::other(error)))?;
+                .map_err(|error| HttpClientError::NoRootCertificates(io::Error::other(error)))?;
             tls.with_tls_config(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
         };
         let mut direct = HttpConnector::new();
         direct.enforce_http(false);
-        let connector = Connector { proxy: proxy.map(Arc::new), direct };
+        let connector = ProxyConnector { proxy: proxy.map(Arc::new), direct };
         let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
         Ok(Self { http: Client::builder(TokioExecutor::new()).build(connector) })
     }
 
     /// Sends a GET request and returns the response body.
-    pub(crate) async fn get(&self, address: &str) -> Result<Bytes, NoAnswer> {
-        self.ask(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, ANSWERED_WITHIN).await
+    pub(crate) async fn get(&self, address: &str) -> Result<Bytes, HttpClientError> {
+        self.send(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, REQUEST_TIMEOUT).await
     }
 
     /// Sends a POST request and returns the response body.
@@ -95,29 +96,37 @@ impl Web {
         address: &str,
         headers: &HeaderMap,
         body: Bytes,
-        limit: Duration,
-    ) -> Result<Bytes, NoAnswer> {
-        self.ask(build_request(Method::POST, address, headers.clone(), body)?, limit).await
+        request_timeout: Duration,
+    ) -> Result<Bytes, HttpClientError> {
+        self.send(build_request(Method::POST, address, headers.clone(), body)?, request_timeout).await
     }
 
-    async fn ask(&self, request: Request<Full<Bytes>>, limit: Duration) -> Result<Bytes, NoAnswer> {
+    async fn send(
+        &self,
+        request: Request<Full<Bytes>>,
+        request_timeout: Duration,
+    ) -> Result<Bytes, HttpClientError> {
         let uri = request.uri().clone();
-        let answering = async {
-            let answer = self.http.request(request).await.map_err(|error| {
-                let why = in_full(&error);
-                NoAnswer::Unreachable { uri: uri.clone(), why }
+        let exchange = async {
+            let response = self.http.request(request).await.map_err(|error| {
+                let reason = format_error_chain(&error);
+                HttpClientError::Unreachable { uri: uri.clone(), reason }
             })?;
-            if !answer.status().is_success() {
+            if !response.status().is_success() {
                 let retry_after =
-                    answer.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+                    response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
                 let retry_after = retry_after.map(str::to_owned);
-                return Err(NoAnswer::Refused { uri: uri.clone(), status: answer.status(), retry_after });
+                return Err(HttpClientError::ErrorStatus {
+                    uri: uri.clone(),
+                    status: response.status(),
+                    retry_after,
+                });
             }
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-            Ok(body.map_err(|_| NoAnswer::Broken { uri: uri.clone() })?.to_bytes())
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
+            Ok(body.map_err(|_| HttpClientError::InvalidBody { uri: uri.clone() })?.to_bytes())
         };
-        let answered = timeout(limit, answering).await;
-        answered.map_err(|_| NoAnswer::Silent { uri: uri.clone() })?
+        let result = timeout(request_timeout, exchange).await;
+        result.map_err(|_| HttpClientError::Timeout { uri: uri.clone() })?
     }
 }
 
@@ -145,39 +154,39 @@ fn build_request(
     address: &str,
     mut headers: HeaderMap,
     body: Bytes,
-) -> Result<Request<Full<Bytes>>, NoAnswer> {
+) -> Result<Request<Full<Bytes>>, HttpClientError> {
     let mut url = address.to_owned();
     if let Some((scheme, credentials, rest)) = split_credentials(address) {
         url = format!("{scheme}{rest}");
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let encoded = BASE64.encode(decoded(&format!("{user}:{password}")));
+        let encoded = BASE64.encode(percent_decode(&format!("{user}:{password}")));
         if let Ok(mut value) = HeaderValue::try_from(format!("Basic {encoded}")) {
             value.set_sensitive(true);
             headers.entry(header::AUTHORIZATION).or_insert(value);
         }
     }
     let request = Request::builder().method(method).uri(&url).body(Full::new(body));
-    let mut request = request.map_err(|_| NoAnswer::NoAddress(url))?;
+    let mut request = request.map_err(|_| HttpClientError::InvalidUrl(url))?;
     *request.headers_mut() = headers;
     Ok(request)
 }
 
 /// Formats an error with all its sources. The top-level error of the HTTP client says only that it could not
 /// connect.
-fn in_full(error: &(dyn std::error::Error + 'static)) -> String {
+fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Opens connections either directly or through a proxy tunnel.
 #[derive(Clone)]
-struct Connector {
+struct ProxyConnector {
     proxy: Option<Arc<Proxy>>,
     direct: HttpConnector,
 }
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Way>;
+impl Service<Uri> for ProxyConnector {
+    type Response = TokioIo<OutboundStream>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -190,34 +199,35 @@ impl Service<Uri> for Connector {
         let connecting = async move {
             let tunnel = proxy.as_ref().and_then(|proxy| proxy.tunnel(&TcpNet, &uri.to_string()));
             if let Some(tunnel) = tunnel {
-                let refused =
+                let proxy_error =
                     |error| io::Error::other(format!("failed to connect through the proxy: {error}"));
-                return Ok(TokioIo::new(Way(tunnel.await.map_err(refused)?)));
+                return Ok(TokioIo::new(OutboundStream(tunnel.await.map_err(proxy_error)?)));
             }
             let connected = direct.oneshot(uri).await;
-            let stream = connected.map_err(|error| io::Error::other(in_full(&error)))?.into_inner();
-            Ok(TokioIo::new(Way(Box::new(stream))))
+            let stream =
+                connected.map_err(|error| io::Error::other(format_error_chain(&error)))?.into_inner();
+            Ok(TokioIo::new(OutboundStream(Box::new(stream))))
         };
         connecting.boxed()
     }
 }
 
 /// A direct or tunnelled connection, wrapped so that it can implement hyper's `Connection`.
-struct Way(BoxStream);
+struct OutboundStream(BoxStream);
 
-impl Connection for Way {
+impl Connection for OutboundStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl AsyncRead for Way {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_read(cx, into)
+impl AsyncRead for OutboundStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Way {
+impl AsyncWrite for OutboundStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().0).poll_write(cx, bytes)
     }
@@ -240,37 +250,37 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_proxy_is_asked_for_others_and_not_for_this_machine() {
+    async fn proxy_is_used_for_remote_hosts_but_not_for_loopback() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serve = async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut heard = vec![0; 4_096];
-                let count = stream.read(&mut heard).await.unwrap_or(0);
-                let is_proxy = heard[..count].starts_with(b"CONNECT login.example:443 ");
+                let mut request = vec![0; 4_096];
+                let count = stream.read(&mut request).await.unwrap_or(0);
+                let is_proxy = request[..count].starts_with(b"CONNECT login.example:443 ");
                 let status = if is_proxy { "403 for tests" } else { "200 OK" };
-                let answer =
+                let response =
                     format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{{}}");
-                drop(stream.write_all(answer.as_bytes()).await);
+                drop(stream.write_all(response.as_bytes()).await);
             }
         };
         Tasks::root(Fatal::new()).spawn("proxy", 0, serve);
-        let proxy = Proxy::named(|name| (name == "HTTPS_PROXY").then(|| address.clone()));
-        let Ok(web) = Web::through(proxy, true) else {
+        let proxy = Proxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone()));
+        let Ok(client) = HttpClient::with_proxy(proxy, true) else {
             return eprintln!("skipped: this machine has no root certificates");
         };
-        assert_eq!(&*web.get(&format!("http://{address}/keys")).await.unwrap(), b"{}");
-        let refused = web.get("https://login.example/keys").await.unwrap_err().to_string();
-        assert!(refused.contains("403 for tests"), "{refused}");
+        assert_eq!(&*client.get(&format!("http://{address}/keys")).await.unwrap(), b"{}");
+        let error = client.get("https://login.example/keys").await.unwrap_err().to_string();
+        assert!(error.contains("403 for tests"), "{error}");
     }
 
     #[test]
-    fn the_scheme_is_case_insensitive() {
+    fn url_scheme_is_case_insensitive() {
         assert_eq!(["HTTPS://a", "https://a", "http://https"].map(is_https), [true, true, false]);
     }
 
     #[test]
-    fn credentials_in_a_url_are_sent_and_never_shown() {
+    fn url_credentials_are_sent_as_basic_auth_and_redacted() {
         let url = "https://u:p%40ss@host:4318/a@b";
         assert_eq!(redact(url), "https://***@host:4318/a@b");
         assert_eq!(["u:p@ss@host", "http://host/a@b"].map(redact), ["***@host", "http://host/a@b"]);

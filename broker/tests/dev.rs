@@ -15,17 +15,17 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Builds an `altair` command with `home` as the home directory and an unrelated working directory.
 fn altair(home: &Path, args: &[&str]) -> Command {
-    let folder = home.join("elsewhere");
-    std::fs::create_dir_all(&folder).expect("directory should be created");
+    let work_dir = home.join("elsewhere");
+    std::fs::create_dir_all(&work_dir).expect("directory should be created");
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(args).current_dir(folder).env("HOME", home).stdin(Stdio::null());
+    command.args(args).current_dir(work_dir).env("HOME", home).stdin(Stdio::null());
     for variable in ["XDG_STATE_HOME", "ALTAIR_ADDR", "ALTAIR_CONFIG", "ALTAIR_DEV_DIR", "ALTAIR_OUTPUT"] {
         command.env_remove(variable);
     }
     command
 }
 
-fn said(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -33,47 +33,50 @@ fn said(output: &Output) -> String {
 /// `altair dev` runs in. The test uses free ports, so an environment variable gives the first broker's
 /// address (port 7400 by default).
 #[test]
-fn what_altair_dev_runs_is_found_from_any_folder_while_one_broker_lives() {
+fn dev_cluster_is_discovered_from_any_directory_after_a_broker_is_killed() {
     let home = tempfile::tempdir().expect("temp dir should be created");
     let dir = home.path().join("dev");
     let dir = dir.to_str().expect("path should be UTF-8");
-    let mut console = altair(home.path(), &["dev", "--free-ports", "--dir", dir]);
-    let mut console = console.stdout(Stdio::piped()).spawn().expect("altair should start");
-    let mut greeting = String::new();
-    let mut out = BufReader::new(console.stdout.take().expect("stdout should be piped"));
-    out.read_line(&mut greeting).expect("banner should be readable");
-    let brokers = greeting.trim().rsplit(' ').next().unwrap_or_default().to_owned();
+    let mut dev_process = altair(home.path(), &["dev", "--free-ports", "--dir", dir]);
+    let mut dev_process = dev_process.stdout(Stdio::piped()).spawn().expect("altair should start");
+    let mut banner = String::new();
+    let mut out = BufReader::new(dev_process.stdout.take().expect("stdout should be piped"));
+    out.read_line(&mut banner).expect("banner should be readable");
+    let brokers = banner.trim().rsplit(' ').next().unwrap_or_default().to_owned();
     let first = brokers.split(',').next().unwrap_or_default();
 
     let run = |args: &[&str]| {
         altair(home.path(), args).env("ALTAIR_GRPC__ADDR", first).output().expect("altair should start")
     };
-    let lost = said(&run(&["dev", "broker", "kill", "1"]));
-    let advice = lost.lines().last().unwrap_or_default().trim();
-    assert_eq!(advice, format!("try: altair dev --dir {dir} broker kill 1"), "{lost}");
+    let not_found = stderr_text(&run(&["dev", "broker", "kill", "1"]));
+    let hint = not_found.lines().last().unwrap_or_default().trim();
+    assert_eq!(hint, format!("try: altair dev --dir {dir} broker kill 1"), "{not_found}");
     let killed = run(&["dev", "broker", "kill", "1", "--dir", dir]);
-    assert!(killed.status.success(), "{}", said(&killed));
-    let alone = run(&["cli", "--addr", first, "--timeout", "2s", "topic", "list"]);
-    assert_eq!(alone.status.code(), Some(6), "{}", said(&alone));
-    let found = run(&["cli", "topic", "list"]);
-    assert!(found.status.success(), "{greeting}{}", said(&found));
+    assert!(killed.status.success(), "{}", stderr_text(&killed));
+    let unreachable_list = run(&["cli", "--addr", first, "--timeout", "2s", "topic", "list"]);
+    assert_eq!(unreachable_list.status.code(), Some(6), "{}", stderr_text(&unreachable_list));
+    let listed = run(&["cli", "topic", "list"]);
+    assert!(listed.status.success(), "{banner}{}", stderr_text(&listed));
 
-    let broker = |action, id| {
-        let done = run(&["dev", "broker", action, id, "--dir", dir]);
-        assert!(done.status.success(), "{action} {id}: {}", said(&done));
-        String::from_utf8_lossy(&done.stdout).into_owned()
+    let control_broker = |action, id| {
+        let output = run(&["dev", "broker", action, id, "--dir", dir]);
+        assert!(output.status.success(), "{action} {id}: {}", stderr_text(&output));
+        String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    broker("kill", "2");
-    broker("kill", "3");
-    let alone = broker("start", "1");
-    assert!(alone.contains("waits for a majority") && alone.contains("broker start 2"), "{alone}");
-    assert!(broker("start", "2").contains("broker 2 ready"));
+    control_broker("kill", "2");
+    control_broker("kill", "3");
+    let start_output = control_broker("start", "1");
+    assert!(
+        start_output.contains("waits for a majority") && start_output.contains("broker start 2"),
+        "{start_output}"
+    );
+    assert!(control_broker("start", "2").contains("broker 2 ready"));
 
-    let pid = Pid::from_raw(i32::try_from(console.id()).expect("pid should fit i32"))
+    let pid = Pid::from_raw(i32::try_from(dev_process.id()).expect("pid should fit i32"))
         .expect("pid should be nonzero");
     kill_process(pid, Signal::TERM).expect("SIGTERM should be sent");
-    assert!(console.wait().expect("process should exit").success());
-    let after = said(&run(&["dev", "status"]));
+    assert!(dev_process.wait().expect("process should exit").success());
+    let after = stderr_text(&run(&["dev", "status"]));
     assert!(after.contains("try: altair dev --dir .altair-dev"), "{after}");
 }
 
@@ -82,7 +85,7 @@ fn ends_with_flag(words: &[&str]) -> bool {
 }
 
 /// Returns the subcommand words that follow `altair dev`, skipping each flag and its value.
-fn console_words<'w>(rest: &[&'w str]) -> Vec<&'w str> {
+fn subcommand_words<'w>(rest: &[&'w str]) -> Vec<&'w str> {
     let (mut rest, mut words) = (rest.iter(), Vec::new());
     while let Some(word) = rest.next() {
         if word.starts_with("--") {
@@ -95,35 +98,38 @@ fn console_words<'w>(rest: &[&'w str]) -> Vec<&'w str> {
 }
 
 #[test]
-fn every_command_that_is_proposed_is_understood() {
+fn every_suggested_command_parses() {
     let home = tempfile::tempdir().expect("temp dir should be created");
     let run = |args: &[&str]| altair(home.path(), args).output().expect("altair should start");
-    let proposed: BTreeSet<Vec<String>> =
-        found::commands("altair").into_iter().map(|(_, words)| words).collect();
+    let suggested: BTreeSet<Vec<String>> =
+        found::scan_repository("altair").into_iter().map(|(_, words)| words).collect();
     let mut checked = 0;
-    for words in proposed {
+    for words in suggested {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let (told, rest) = match words.as_slice() {
-            ["dev", rest @ ..] if !console_words(rest).is_empty() => {
+        let (output, rest) = match words.as_slice() {
+            ["dev", rest @ ..] if !subcommand_words(rest).is_empty() => {
                 // The subcommand is parsed before the running `altair dev` process is looked up.
-                (run(&[&["dev"], console_words(rest).as_slice()].concat()), rest)
+                (run(&[&["dev"], subcommand_words(rest).as_slice()].concat()), rest)
             }
             [command @ ("serve" | "dev" | "demo" | "health" | "check-config"), rest @ ..] => {
                 // A command quoted in a sentence may end with a flag whose value is omitted.
-                let whole =
+                let without_last_flag =
                     rest.strip_suffix(&[*rest.last().unwrap_or(&"")]).filter(|_| ends_with_flag(rest));
-                let known = said(&run(&[&[*command], whole.unwrap_or(rest), &["--help"]].concat()));
-                assert_eq!(known, "", "{words:?}");
+                let help_errors =
+                    stderr_text(
+                        &run(&[&[*command], without_last_flag.unwrap_or(rest), &["--help"]].concat()),
+                    );
+                assert_eq!(help_errors, "", "{words:?}");
                 (run(&[command, "--help"]), rest)
             }
             _ => continue,
         };
         checked += 1;
-        let text = String::from_utf8_lossy(&told.stdout).into_owned() + &said(&told);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &stderr_text(&output);
         assert!(!text.contains("there is no command"), "{words:?}: {text}");
         let flags =
             rest.iter().filter_map(|word| word.split('=').next().filter(|flag| flag.starts_with("--")));
-        for flag in flags.filter(|_| told.status.success()) {
+        for flag in flags.filter(|_| output.status.success()) {
             assert!(text.contains(flag), "{words:?}: {flag} is missing from the help");
         }
     }

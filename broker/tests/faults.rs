@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
-use support::{PATIENCE, TestBroker, config, record, start_on};
+use support::{TEST_TIMEOUT, TestBroker, config, record, start_on};
 use wire::pb;
 
 async fn produce(broker: &TestBroker, value: &str) -> pb::ProduceResult {
@@ -35,7 +35,7 @@ async fn produce(broker: &TestBroker, value: &str) -> pb::ProduceResult {
         .remove(0)
 }
 
-async fn read(broker: &TestBroker) -> usize {
+async fn fetch_count(broker: &TestBroker) -> usize {
     let item = pb::PartitionFetch { topic: "t".into(), ..Default::default() };
     let request = pb::FetchRequest { partitions: vec![item], plain: true, ..Default::default() };
     let fetched = broker
@@ -53,14 +53,14 @@ async fn read(broker: &TestBroker) -> usize {
 
 /// Produces until the result has the given error name (empty means success). Returns the number of records
 /// stored along the way.
-async fn produce_until(broker: &TestBroker, name: &str) -> usize {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+async fn produce_until(broker: &TestBroker, error_name: &str) -> usize {
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     let mut stored = 0;
     loop {
         let result = produce(broker, "v").await;
         let error = result.error.map(|error| error.name).unwrap_or_default();
         stored += usize::from(error.is_empty());
-        if error == name {
+        if error == error_name {
             return stored;
         }
         assert!(tokio::time::Instant::now() < deadline, "timed out; last error: {error:?}");
@@ -69,8 +69,8 @@ async fn produce_until(broker: &TestBroker, name: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
-    let disk = FaultyDisk::quiet();
+async fn full_disk_rejects_writes_serves_reads_and_recovers_when_space_is_freed() {
+    let disk = FaultyDisk::without_crashes();
     disk.set_capacity(100 << 30);
     let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
@@ -78,7 +78,7 @@ async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
     // Leaves 2.5% free. On a disk this small, the lower of the two free-space watermarks is 5%.
     disk.set_capacity(disk.bytes_used() + disk.bytes_used() / 40);
     stored += produce_until(&broker, "storage_full").await;
-    assert_eq!(read(&broker).await, stored);
+    assert_eq!(fetch_count(&broker).await, stored);
     assert_eq!(broker.get("/health").await.0, 503);
     let status = broker
         .admin()
@@ -88,33 +88,34 @@ async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
         .expect("status should be available");
     let status = status.into_inner();
     assert_eq!(status.verdict, "unhealthy");
-    assert!(status.reasons.iter().any(|why| why.starts_with("broker 1 refuses records")), "{status:?}");
+    assert!(status.reasons.iter().any(|reason| reason.starts_with("broker 1 refuses records")), "{status:?}");
     assert_eq!(broker.get("/health/live").await.0, 200);
     disk.set_capacity(100 << 30);
     stored += produce_until(&broker, "").await;
-    assert_eq!(read(&broker).await, stored);
+    assert_eq!(fetch_count(&broker).await, stored);
     assert_eq!(broker.fatal.reason(), None);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_fsync_stops_the_broker_and_acknowledges_nothing_after() {
+async fn failed_fsync_stops_broker_without_acknowledging_writes() {
     let disk = FaultyDisk::new(7);
     let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
     assert_eq!(produce(&broker, "before").await.error, None);
     // Wait until the WAL file pool is full. Otherwise the next fsync may be for a spare WAL file, which is
     // empty and would just be discarded.
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     while !broker.get("/metrics").await.1.lines().any(|line| line == "altair_wal_pool_files 2") {
         assert!(tokio::time::Instant::now() < deadline, "timed out waiting for the spare WAL files");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     disk.fail_sync(1);
-    let answer =
-        tokio::time::timeout(PATIENCE, produce(&broker, "after")).await.expect("should get a response");
-    assert!(answer.error.is_some(), "no write may be acknowledged after a failed fsync");
-    let reason = tokio::time::timeout(PATIENCE, broker.fatal.stopped()).await.expect("broker should stop");
+    let result =
+        tokio::time::timeout(TEST_TIMEOUT, produce(&broker, "after")).await.expect("should get a response");
+    assert!(result.error.is_some(), "no write may be acknowledged after a failed fsync");
+    let reason =
+        tokio::time::timeout(TEST_TIMEOUT, broker.fatal.stopped()).await.expect("broker should stop");
     assert!(!reason.is_empty());
     broker.node.kill();
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use api::{Acks, CreateTopicRequest, ProduceItem, ProducePayload, ProduceRequest, RequestContext};
 use futures::FutureExt as _;
-use support::{PATIENCE, TestBroker, config, record, start, start_on, start_with};
+use support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::StreamExt as _;
 use wire::api_error::ApiError;
@@ -36,11 +36,11 @@ fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::Pr
 
 /// Builds a batch of zeros and replaces its compressed payload with the result of `block`. The length and
 /// checksum stay valid.
-fn packed(compression: Compression, block: impl Fn(&[u8]) -> Vec<u8>) -> bytes::Bytes {
+fn tampered_batch(compression: Compression, block: impl Fn(&[u8]) -> Vec<u8>) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(compression);
     builder.push(1_700_000_000_000, None, Some(&[0; 1_000 << 10]), &[]);
-    let whole = builder.build().expect("batch should encode");
-    let (header, records) = whole.split_at(wire::record::BATCH_HEADER_LEN);
+    let original = builder.build().expect("batch should encode");
+    let (header, records) = original.split_at(wire::record::BATCH_HEADER_LEN);
     let mut batch = [header, &block(records)].concat();
     let length = i32::try_from(batch.len() - 12).expect("length should fit i32");
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -61,44 +61,44 @@ fn values(fetched: &pb::PartitionFetched) -> Vec<String> {
     fetched.records.iter().map(value).collect()
 }
 
-fn code_of(result: &pb::ProduceResult) -> String {
+fn error_name(result: &pb::ProduceResult) -> String {
     result.error.clone().map(|error| error.name).unwrap_or_default()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_produced_is_fetched_with_a_receipt_at_every_level() {
+async fn produced_records_are_fetched_at_every_acks_level() {
     let broker = start().await;
     broker.topic("orders", 1).await;
     let mut client = broker.broker().await;
 
-    let all = client
+    let all_acks = client
         .produce(produce("orders", Some(0), batch(&["a", "b"])))
         .await
         .expect("acks=all should succeed")
         .into_inner();
-    let receipt = &all.results[0];
+    let receipt = &all_acks.results[0];
     assert_eq!((receipt.base_offset, receipt.record_count, receipt.provisional), (Some(0), 2, false));
-    let disks = receipt.on_disk_brokers.as_slice();
-    assert_eq!((receipt.level, disks), (pb::Acks::All.into(), &[][..]), "acks=all does not wait for disk");
+    let on_disk = receipt.on_disk_brokers.as_slice();
+    assert_eq!((receipt.level, on_disk), (pb::Acks::All.into(), &[][..]), "acks=all does not wait for disk");
     assert!(receipt.leader_epoch > 0 && receipt.raft_index > 0);
 
-    let leader =
+    let leader_acks =
         pb::ProduceRequest { acks: pb::Acks::Leader.into(), ..produce("orders", Some(0), batch(&["c"])) };
-    let leader = client.produce(leader).await.expect("acks=leader should succeed").into_inner();
-    assert_eq!((leader.results[0].base_offset, leader.results[0].provisional), (None, true));
+    let leader_acks = client.produce(leader_acks).await.expect("acks=leader should succeed").into_inner();
+    assert_eq!((leader_acks.results[0].base_offset, leader_acks.results[0].provisional), (None, true));
 
-    let none =
+    let no_acks =
         pb::ProduceRequest { acks: pb::Acks::None.into(), ..produce("orders", Some(0), batch(&["d"])) };
-    let none = client.produce(none).await.expect("acks=0 should succeed").into_inner();
-    assert_eq!((none.results[0].raft_index, none.results[0].error.clone()), (0, None));
+    let no_acks = client.produce(no_acks).await.expect("acks=0 should succeed").into_inner();
+    assert_eq!((no_acks.results[0].raft_index, no_acks.results[0].error.clone()), (0, None));
 
     // The long poll waits until both later records are committed.
     let request = pb::FetchRequest { max_wait_ms: 10_000, ..fetch("orders", 0, 3) };
     let last = client.fetch(request).await.expect("fetch should succeed").into_inner();
     assert_eq!(values(&last.partitions[0]), ["d"]);
-    let whole = client.fetch(fetch("orders", 0, 0)).await.expect("fetch should succeed").into_inner();
-    assert_eq!(values(&whole.partitions[0]), ["a", "b", "c", "d"]);
-    assert_eq!(whole.partitions[0].high_watermark, 4);
+    let from_start = client.fetch(fetch("orders", 0, 0)).await.expect("fetch should succeed").into_inner();
+    assert_eq!(values(&from_start.partitions[0]), ["a", "b", "c", "d"]);
+    assert_eq!(from_start.partitions[0].high_watermark, 4);
     broker.stop().await;
 }
 
@@ -114,11 +114,11 @@ async fn write_keys(broker: &TestBroker, keys: &[&str]) {
 /// Records that do not match the filter do not wake a long poll, and an empty response still reports the next
 /// offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_with_a_filter_waits_for_what_passes() {
+async fn filtered_fetch_waits_for_matching_record() {
     let broker = start().await;
     broker.topic("orders", 1).await;
     write_keys(&broker, &["a", "b", "b"]).await;
-    let with = |offset, gaps: bool, max_wait_ms| pb::FetchRequest {
+    let filtered_fetch = |offset, gaps: bool, max_wait_ms| pb::FetchRequest {
         filter: "key = a".into(),
         plain: !gaps,
         gaps,
@@ -128,21 +128,21 @@ async fn a_reader_with_a_filter_waits_for_what_passes() {
     let mut client = broker.broker().await;
     for gaps in [false, true] {
         let first = client
-            .fetch(with(0, gaps, 0))
+            .fetch(filtered_fetch(0, gaps, 0))
             .await
             .expect("fetch should succeed")
             .into_inner()
             .partitions
             .remove(0);
         assert_eq!((first.next_offset, first.high_watermark), (Some(3), 3));
-        let none = client
-            .fetch(with(1, gaps, 0))
+        let no_match = client
+            .fetch(filtered_fetch(1, gaps, 0))
             .await
             .expect("fetch should succeed")
             .into_inner()
             .partitions
             .remove(0);
-        assert_eq!((none.next_offset, none.records.len()), (Some(3), 0));
+        assert_eq!((no_match.next_offset, no_match.records.len()), (Some(3), 0));
     }
     let mut waiting = broker.broker().await;
     let writes = async {
@@ -151,19 +151,19 @@ async fn a_reader_with_a_filter_waits_for_what_passes() {
         }
         write_keys(&broker, &["b", "a"]).await;
     };
-    let (came, ()) = tokio::join!(waiting.fetch(with(1, false, 30_000)), writes);
-    let came = came.expect("fetch should succeed").into_inner().partitions.remove(0);
+    let (woken, ()) = tokio::join!(waiting.fetch(filtered_fetch(1, false, 30_000)), writes);
+    let woken = woken.expect("fetch should succeed").into_inner().partitions.remove(0);
     assert_eq!(
-        (values(&came), came.records[0].offset, came.next_offset),
+        (values(&woken), woken.records[0].offset, woken.next_offset),
         (vec!["a".to_owned()], 24, Some(25))
     );
-    let refused = client.fetch(pb::FetchRequest { filter: "a".into(), ..fetch("orders", 0, 0) }).await;
-    assert_eq!(refused.expect_err("filter should be invalid").code(), tonic::Code::InvalidArgument);
+    let rejected = client.fetch(pb::FetchRequest { filter: "a".into(), ..fetch("orders", 0, 0) }).await;
+    assert_eq!(rejected.expect_err("filter should be invalid").code(), tonic::Code::InvalidArgument);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plain_records_go_to_the_partition_of_their_key() {
+async fn plain_records_are_partitioned_by_key() {
     let broker = start().await;
     broker.topic("keyed", 4).await;
     let records = (0..20).map(|n| record(&format!("key-{n}"), "v")).collect();
@@ -186,7 +186,7 @@ async fn plain_records_go_to_the_partition_of_their_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_keeps_the_order_of_a_partition_and_answers_everything() {
+async fn produce_stream_preserves_partition_order_and_responds_to_every_request() {
     let broker = start().await;
     broker.topic("stream", 2).await;
     let requests: Vec<_> = (0..200_u64)
@@ -196,13 +196,13 @@ async fn a_stream_keeps_the_order_of_a_partition_and_answers_everything() {
         })
         .collect();
     let mut client = broker.broker().await;
-    let mut answers =
+    let mut responses =
         client.produce_stream(tokio_stream::iter(requests)).await.expect("stream should open").into_inner();
     let mut seen = std::collections::BTreeMap::new();
-    while let Some(answer) = answers.next().await {
-        let answer = answer.expect("should get a response");
-        assert_eq!(answer.results[0].error, None);
-        seen.insert(answer.correlation_id, answer.results[0].base_offset.expect("offset should be set"));
+    while let Some(response) = responses.next().await {
+        let response = response.expect("should get a response");
+        assert_eq!(response.results[0].error, None);
+        seen.insert(response.correlation_id, response.results[0].base_offset.expect("offset should be set"));
     }
     assert_eq!(seen.len(), 200);
     for (correlation, offset) in seen {
@@ -212,7 +212,7 @@ async fn a_stream_keeps_the_order_of_a_partition_and_answers_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fetch_stream_goes_on_from_record_to_record() {
+async fn fetch_stream_delivers_new_records() {
     let broker = start().await;
     broker.topic("follow", 1).await;
     let mut client = broker.broker().await;
@@ -223,7 +223,7 @@ async fn a_fetch_stream_goes_on_from_record_to_record() {
     assert_eq!(values(&first.partitions[0]), ["2"]);
     client.produce(produce("follow", Some(0), batch(&["3"]))).await.expect("produce should succeed");
     loop {
-        let next = tokio::time::timeout(PATIENCE, stream.next())
+        let next = tokio::time::timeout(TEST_TIMEOUT, stream.next())
             .await
             .expect("should not time out")
             .expect("stream should stay open")
@@ -238,24 +238,24 @@ async fn a_fetch_stream_goes_on_from_record_to_record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_mistake_of_a_producer_has_its_name() {
+async fn invalid_produce_requests_return_specific_errors() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
-    let mut damaged = batch(&["x"]).to_vec();
-    *damaged.last_mut().expect("batch should not be empty") ^= 1;
-    let mut lying = batch(&["x"]).to_vec();
-    lying[57..61].copy_from_slice(&1_000_000_i32.to_be_bytes());
-    let crc = crc32c::crc32c(&lying[21..]);
-    lying[17..21].copy_from_slice(&crc.to_be_bytes());
+    let mut bad_checksum = batch(&["x"]).to_vec();
+    *bad_checksum.last_mut().expect("batch should not be empty") ^= 1;
+    let mut wrong_count = batch(&["x"]).to_vec();
+    wrong_count[57..61].copy_from_slice(&1_000_000_i32.to_be_bytes());
+    let crc = crc32c::crc32c(&wrong_count[21..]);
+    wrong_count[17..21].copy_from_slice(&crc.to_be_bytes());
     let large = vec![b'x'; 1 << 20];
     let cases = [
         (produce("nope", Some(0), batch(&["x"])), "unknown_topic"),
         (produce("t", Some(7), batch(&["x"])), "unknown_partition"),
         (produce("t", None, batch(&["x"])), "invalid_request"),
         (produce("t", Some(0), bytes::Bytes::new()), "invalid_request"),
-        (produce("t", Some(0), damaged.into()), "corrupt_batch"),
-        (produce("t", Some(0), lying.into()), "corrupt_batch"),
+        (produce("t", Some(0), bad_checksum.into()), "corrupt_batch"),
+        (produce("t", Some(0), wrong_count.into()), "corrupt_batch"),
         (produce("t", Some(0), batch(&["x"]).slice(0..40)), "corrupt_batch"),
         (
             produce("t", Some(0), batch(&[std::str::from_utf8(&large).expect("should be UTF-8")])),
@@ -263,25 +263,33 @@ async fn each_mistake_of_a_producer_has_its_name() {
         ),
         // No consumer could decode these batches.
         (
-            produce("t", Some(0), packed(Compression::Gzip, |_| b"says gzip and is none".to_vec())),
+            produce("t", Some(0), tampered_batch(Compression::Gzip, |_| b"says gzip and is none".to_vec())),
             "corrupt_batch",
         ),
         (
-            produce("t", Some(0), packed(Compression::Zstd, |block| block[..block.len() / 2].to_vec())),
+            produce(
+                "t",
+                Some(0),
+                tampered_batch(Compression::Zstd, |block| block[..block.len() / 2].to_vec()),
+            ),
             "corrupt_batch",
         ),
-        (produce("t", Some(0), packed(Compression::Gzip, |block| block.repeat(2))), "invalid_record"),
-        (produce("t", Some(0), packed(Compression::Zstd, |block| block.repeat(20))), "invalid_record"),
+        (produce("t", Some(0), tampered_batch(Compression::Gzip, |block| block.repeat(2))), "invalid_record"),
+        (
+            produce("t", Some(0), tampered_batch(Compression::Zstd, |block| block.repeat(20))),
+            "invalid_record",
+        ),
     ];
     for (request, name) in cases {
         let result =
             client.produce(request).await.expect("should get a response").into_inner().results.remove(0);
-        assert_eq!(code_of(&result), name);
+        assert_eq!(error_name(&result), name);
         assert!(result.error.expect("error should be set").definite);
     }
-    let taken = client.produce(produce("t", Some(0), packed(Compression::Gzip, <[u8]>::to_vec))).await;
+    let accepted =
+        client.produce(produce("t", Some(0), tampered_batch(Compression::Gzip, <[u8]>::to_vec))).await;
     assert_eq!(
-        taken.expect("should get a response").into_inner().results[0].base_offset,
+        accepted.expect("should get a response").into_inner().results[0].base_offset,
         Some(0),
         "rejected batches must not be stored"
     );
@@ -289,14 +297,14 @@ async fn each_mistake_of_a_producer_has_its_name() {
     let mut both = produce("nope", Some(0), batch(&["x"]));
     both.partitions.extend(produce("t", Some(0), batch(&["y"])).partitions);
     let results = client.produce(both).await.expect("should get a response").into_inner().results;
-    assert_eq!((code_of(&results[0]).as_str(), code_of(&results[1]).as_str()), ("unknown_topic", ""));
+    assert_eq!((error_name(&results[0]).as_str(), error_name(&results[1]).as_str()), ("unknown_topic", ""));
     let empty = client.produce(pb::ProduceRequest::default()).await.expect_err("empty request should fail");
     assert_eq!(ApiError::from_status(&empty).code, ErrorCode::InvalidRequest);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_mistake_of_a_consumer_has_its_name() {
+async fn invalid_fetch_requests_return_specific_errors() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
@@ -317,7 +325,7 @@ async fn each_mistake_of_a_consumer_has_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idempotent_retry_is_stored_once_and_told_its_first_offset() {
+async fn idempotent_retry_is_stored_once_and_returns_original_offset() {
     let broker = start().await;
     broker.topic("once", 1).await;
     let mut client = broker.broker().await;
@@ -346,7 +354,7 @@ async fn an_idempotent_retry_is_stored_once_and_told_its_first_offset() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
+async fn invalid_producer_id_epoch_or_sequence_is_rejected_and_not_stored() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
@@ -377,8 +385,8 @@ async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
         let value = format!("{epoch}:{sequence}");
         builder.push(1_700_000_000_000, None, Some(value.as_bytes()), &[]);
         let request = produce("t", Some(0), builder.build().expect("batch should encode"));
-        let answer = client.produce(request).await.expect("should get a response").into_inner();
-        assert_eq!(code_of(&answer.results[0]), expected, "producer {id}, {value}");
+        let response = client.produce(request).await.expect("should get a response").into_inner();
+        assert_eq!(error_name(&response.results[0]), expected, "producer {id}, {value}");
         if expected.is_empty() {
             written.push(value);
         }
@@ -389,7 +397,7 @@ async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn offsets_are_listed_by_place_and_by_time() {
+async fn offsets_are_listed_by_position_and_timestamp() {
     use pb::partition_offset_query::At;
     let broker = start().await;
     broker.topic("t", 1).await;
@@ -429,9 +437,9 @@ async fn topics_are_created_changed_described_and_deleted() {
         wait_ms: 10_000,
         ..Default::default()
     };
-    let dry = pb::CreateTopicRequest { dry_run: true, ..request.clone() };
+    let dry_run = pb::CreateTopicRequest { dry_run: true, ..request.clone() };
     let planned = admin
-        .create_topic(dry)
+        .create_topic(dry_run)
         .await
         .expect("dry run should succeed")
         .into_inner()
@@ -455,9 +463,9 @@ async fn topics_are_created_changed_described_and_deleted() {
     assert!(topic.partitions.iter().all(|partition| partition.leader == Some(1)));
     assert!(!created.warnings.is_empty(), "a single replica should cause a warning");
 
-    let again = admin.create_topic(request).await.expect_err("topic should already exist");
+    let duplicate = admin.create_topic(request).await.expect_err("topic should already exist");
     assert_eq!(
-        (again.code(), ApiError::from_status(&again).code),
+        (duplicate.code(), ApiError::from_status(&duplicate).code),
         (tonic::Code::AlreadyExists, ErrorCode::TopicExists)
     );
 
@@ -490,7 +498,7 @@ async fn topics_are_created_changed_described_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_mistake_of_an_administrator_has_its_name() {
+async fn invalid_admin_requests_return_specific_errors() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let mut admin = broker.admin().await;
@@ -517,29 +525,29 @@ async fn each_mistake_of_an_administrator_has_its_name() {
         ),
     ];
     for (request, code) in cases {
-        let refused = admin.create_topic(request.clone()).await.expect_err("should be rejected");
-        let error = ApiError::from_status(&refused);
+        let rejected = admin.create_topic(request.clone()).await.expect_err("should be rejected");
+        let error = ApiError::from_status(&rejected);
         assert_eq!((error.code, error.definite()), (code, true), "{:?}: {error}", request.name);
     }
-    let refused = admin.delete_topic(pb::DeleteTopicRequest { name: "nope".into(), dry_run: false }).await;
+    let rejected = admin.delete_topic(pb::DeleteTopicRequest { name: "nope".into(), dry_run: false }).await;
     assert_eq!(
-        ApiError::from_status(&refused.expect_err("should be rejected")).code,
+        ApiError::from_status(&rejected.expect_err("should be rejected")).code,
         ErrorCode::UnknownTopic
     );
     let shrink = pb::UpdateTopicRequest { name: "t".into(), partitions: 1, ..Default::default() };
-    let refused = admin.update_topic(shrink).await.expect_err("should be rejected");
-    assert_eq!(ApiError::from_status(&refused).code, ErrorCode::InvalidPartitionCount);
-    let refused =
+    let rejected = admin.update_topic(shrink).await.expect_err("should be rejected");
+    assert_eq!(ApiError::from_status(&rejected).code, ErrorCode::InvalidPartitionCount);
+    let rejected =
         admin.describe_broker(pb::DescribeBrokerRequest { id: 9 }).await.expect_err("should be rejected");
-    assert_eq!(ApiError::from_status(&refused).code, ErrorCode::UnknownBroker);
+    assert_eq!(ApiError::from_status(&rejected).code, ErrorCode::UnknownBroker);
     let transfer = pb::TransferLeaderRequest { topic: "t".into(), to_broker: Some(9), ..Default::default() };
-    let refused = admin.transfer_leader(transfer).await.expect_err("should be rejected");
-    assert_eq!(ApiError::from_status(&refused).code, ErrorCode::UnknownBroker);
+    let rejected = admin.transfer_leader(transfer).await.expect_err("should be rejected");
+    assert_eq!(ApiError::from_status(&rejected).code, ErrorCode::UnknownBroker);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_of_one_is_described() {
+async fn single_broker_cluster_is_described() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let mut admin = broker.admin().await;
@@ -579,8 +587,8 @@ async fn the_cluster_of_one_is_described() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_a_restart() {
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::faulty::FaultyDisk::quiet());
+async fn acknowledged_records_survive_restart() {
+    let disk: Arc<dyn disk::Disk> = Arc::new(disk::faulty::FaultyDisk::without_crashes());
     let config = || broker::config::BrokerConfig {
         storage: broker::config::StorageConfig {
             wal_file_bytes: 32 << 20,
@@ -602,7 +610,7 @@ async fn what_was_acknowledged_survives_a_restart() {
 
     let broker = start_on(config(), disk).await.expect("broker should restart");
     let mut client = broker.broker().await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let read = client
             .fetch(pb::FetchRequest { max_wait_ms: 1_000, ..fetch("kept", 0, 0) })
@@ -618,25 +626,25 @@ async fn what_was_acknowledged_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_many_requests_on_one_connection_are_refused_with_advice() {
+async fn requests_over_in_flight_limit_are_rejected_with_retry_after() {
     let mut settings = config();
     settings.limits.in_flight_requests = 2;
     let broker = start_with(settings).await;
     broker.topic("t", 1).await;
     let client = broker.broker().await;
-    let waits: Vec<_> = (0..6)
+    let long_polls: Vec<_> = (0..6)
         .map(|_| {
             let mut client = client.clone();
             async move { client.fetch(pb::FetchRequest { max_wait_ms: 1_500, ..fetch("t", 0, 0) }).await }
         })
         .collect();
-    let answers = futures::future::join_all(waits).await;
-    let refused: Vec<_> =
-        answers.iter().filter_map(|answer| answer.as_ref().err()).map(ApiError::from_status).collect();
-    assert_eq!(refused.len(), 4, "{answers:?}");
+    let responses = futures::future::join_all(long_polls).await;
+    let rejected: Vec<_> =
+        responses.iter().filter_map(|response| response.as_ref().err()).map(ApiError::from_status).collect();
+    assert_eq!(rejected.len(), 4, "{responses:?}");
     assert!(
-        refused.iter().all(|error| error.code == ErrorCode::Overloaded && error.retry_after_ms > 0),
-        "{refused:?}"
+        rejected.iter().all(|error| error.code == ErrorCode::Overloaded && error.retry_after_ms > 0),
+        "{rejected:?}"
     );
     broker.stop().await;
 }
@@ -645,7 +653,7 @@ async fn too_many_requests_on_one_connection_are_refused_with_advice() {
 /// also rejects messages above 4 MiB unless the SDK raises the limit. Plain records are decompressed, so ten
 /// tiny batches would expand to 10 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_default_answer_is_not_larger_than_clients_take() {
+async fn default_fetch_response_fits_default_client_message_limit() {
     let broker = start().await;
     broker.topic("large", 10).await;
     let mut client = broker.broker().await;
@@ -656,20 +664,20 @@ async fn a_default_answer_is_not_larger_than_clients_take() {
         let compressed = builder.build().expect("batch should encode");
         for batches in [batch(&[&value]), compressed] {
             let stored = client.produce(produce("large", Some(partition), batches)).await;
-            assert_eq!(code_of(&stored.expect("should get a response").into_inner().results[0]), "");
+            assert_eq!(error_name(&stored.expect("should get a response").into_inner().results[0]), "");
         }
     }
     for plain in [false, true] {
-        let from = |partition| fetch("large", partition, u64::from(plain)).partitions.remove(0);
-        let partitions = (0..10).map(from).collect();
+        let partition_fetch = |partition| fetch("large", partition, u64::from(plain)).partitions.remove(0);
+        let partitions = (0..10).map(partition_fetch).collect();
         let request = pb::FetchRequest { partitions, plain, ..Default::default() };
-        let answer = client.fetch(request.clone()).await.expect("should fit the limit").into_inner();
+        let response = client.fetch(request.clone()).await.expect("should fit the limit").into_inner();
         let read =
-            answer.partitions.iter().filter(|read| !read.batches.is_empty() || !read.records.is_empty());
+            response.partitions.iter().filter(|read| !read.batches.is_empty() || !read.records.is_empty());
         assert!((3..10).contains(&read.count()), "{plain}");
         let mut stream = client.fetch_stream(request).await.expect("stream should open").into_inner();
         let first = stream.next().await.expect("should get a response").expect("should fit the limit");
-        assert_eq!(first, answer);
+        assert_eq!(first, response);
     }
     broker.stop().await;
 }
@@ -677,29 +685,30 @@ async fn a_default_answer_is_not_larger_than_clients_take() {
 /// No partition is starved by others on the same stream. A response holds four batches, and each partition
 /// has two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_partition_of_a_stream_has_its_turn() {
+async fn fetch_stream_does_not_starve_partitions() {
     let broker = start().await;
     broker.topic("large", 5).await;
     let mut client = broker.broker().await;
     let value = "x".repeat(1_000_000);
     for partition in [0, 1, 2, 3, 4].repeat(2) {
         let stored = client.produce(produce("large", Some(partition), batch(&[&value]))).await;
-        assert_eq!(code_of(&stored.expect("should get a response").into_inner().results[0]), "");
+        assert_eq!(error_name(&stored.expect("should get a response").into_inner().results[0]), "");
     }
     let partitions = (0..5).map(|partition| fetch("large", partition, 0).partitions.remove(0)).collect();
     let request = pb::FetchRequest { partitions, ..Default::default() };
     let mut stream = client.fetch_stream(request).await.expect("stream should open").into_inner();
-    for has_the_last in [false, true] {
-        let answer = stream.next().await.expect("should get a response").expect("fetch should succeed");
-        assert_eq!(!answer.partitions[4].batches.is_empty(), has_the_last);
+    for has_last_partition in [false, true] {
+        let response = stream.next().await.expect("should get a response").expect("fetch should succeed");
+        assert_eq!(!response.partitions[4].batches.is_empty(), has_last_partition);
     }
     broker.stop().await;
 }
 
 /// Sends one gRPC call as raw HTTP/2 frames and returns the flags of the response's first HEADERS frame.
-async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &[u8]) -> u8 {
-    let text =
-        |text: &str| [&[u8::try_from(text.len()).expect("length should fit")], text.as_bytes()].concat();
+async fn response_header_flags(address: std::net::SocketAddr, path: &str, message: &[u8]) -> u8 {
+    let hpack_string = |hpack_string: &str| {
+        [&[u8::try_from(hpack_string.len()).expect("length should fit")], hpack_string.as_bytes()].concat()
+    };
     let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
         let length = u32::try_from(payload.len()).expect("length should fit").to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
@@ -707,11 +716,11 @@ async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &
     // HPACK without the dynamic table: POST, http, then header names as static table indexes or literals.
     let fields: [&[u8]; 6] = [
         &[0x83, 0x86, 0x04],
-        &text(path),
+        &hpack_string(path),
         &[0x01, 0x01, b'x', 0x0f, 0x10],
-        &text("application/grpc"),
+        &hpack_string("application/grpc"),
         &[0x00, 0x02, b't', b'e'],
-        &text("trailers"),
+        &hpack_string("trailers"),
     ];
     let message = [&[0, 0, 0, 0, u8::try_from(message.len()).expect("length should fit")], message].concat();
     let sent = [
@@ -736,13 +745,13 @@ async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &
 /// Errors must be sent as gRPC Trailers-Only responses. The C, Python, Ruby and PHP libraries lose errors in
 /// any other form, whereas the Rust client accepts both, so the test inspects the frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_is_one_frame_that_ends_the_stream() {
+async fn errors_are_sent_as_trailers_only() {
     const END_STREAM: u8 = 1;
     let broker = start().await;
     let address = broker.node.addresses().grpc;
     let flags = async |path, message| {
-        let answered = tokio::time::timeout(PATIENCE, headers_of_answer(address, path, message));
-        answered.await.expect("should get a response") & END_STREAM
+        let pending = tokio::time::timeout(TEST_TIMEOUT, response_header_flags(address, path, message));
+        pending.await.expect("should get a response") & END_STREAM
     };
     let errors: [(&str, &[u8]); 5] = [
         ("/altair.v1.Admin/DeleteTopic", b"\x0a\x04nope"),
@@ -759,19 +768,19 @@ async fn an_error_is_one_frame_that_ends_the_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_message_is_refused_and_the_connection_lives_on() {
+async fn oversized_message_is_rejected_and_connection_stays_usable() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await.max_encoding_message_size(64 << 20);
     let huge = produce("t", Some(0), vec![0_u8; 17 << 20].into());
-    let refused = client.produce(huge).await.expect_err("17 MiB should be too large");
-    assert_eq!(ApiError::from_status(&refused).code, ErrorCode::RequestTooLarge, "{refused:?}");
+    let rejected = client.produce(huge).await.expect_err("17 MiB should be too large");
+    assert_eq!(ApiError::from_status(&rejected).code, ErrorCode::RequestTooLarge, "{rejected:?}");
     client.produce(produce("t", Some(0), batch(&["x"]))).await.expect("connection should stay usable");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_ends_with_its_own_deadline() {
+async fn long_poll_returns_before_call_deadline() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut request = tonic::Request::new(pb::FetchRequest { max_wait_ms: 60_000, ..fetch("t", 0, 0) });
@@ -783,41 +792,41 @@ async fn a_call_ends_with_its_own_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_after_its_deadline_is_refused_at_once_and_changes_nothing() {
+async fn expired_request_is_rejected_immediately_without_side_effects() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let api = broker.node.api();
-    let late = RequestContext::anonymous("test", tokio::time::Instant::now());
-    let refused = |answer: Option<ApiError>| {
-        let error = answer.expect("should be rejected on the first poll");
+    let expired = RequestContext::anonymous("test", tokio::time::Instant::now());
+    let assert_timed_out = |failure: Option<ApiError>| {
+        let error = failure.expect("should be rejected on the first poll");
         assert_eq!((error.code, error.definite()), (ErrorCode::Timeout, true), "{error}");
     };
     let topic = CreateTopicRequest { name: "late".into(), ..Default::default() };
-    refused(api.create_topic(&late, topic).now_or_never().and_then(Result::err));
+    assert_timed_out(api.create_topic(&expired, topic).now_or_never().and_then(Result::err));
     let item = ProduceItem {
         topic: "t".into(),
         partition: Some(0.into()),
         payload: ProducePayload::Batches(batch(&["late"])),
     };
     let records = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
-    refused(api.produce(&late, records.clone()).now_or_never().and_then(Result::err));
-    refused(api.list_brokers(&late).err());
+    assert_timed_out(api.produce(&expired, records.clone()).now_or_never().and_then(Result::err));
+    assert_timed_out(api.list_brokers(&expired).err());
 
-    let in_time = late.until(tokio::time::Instant::now() + PATIENCE);
+    let unexpired = expired.with_deadline(tokio::time::Instant::now() + TEST_TIMEOUT);
     let stored = api
-        .produce(&in_time, records)
+        .produce(&unexpired, records)
         .await
         .expect("produce should succeed")
         .remove(0)
         .result
         .expect("record should be stored");
     assert_eq!(stored.base_offset, Some(0.into()), "the expired request must not have written anything");
-    assert_eq!(api.describe_topics(&in_time, &[]).expect("should list topics").len(), 1);
+    assert_eq!(api.describe_topics(&unexpired, &[]).expect("should list topics").len(), 1);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_broker_breaks_the_calls_and_connections_that_are_open() {
+async fn killing_broker_aborts_open_calls_and_connections() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let address = broker.node.addresses().grpc;
@@ -828,17 +837,18 @@ async fn a_killed_broker_breaks_the_calls_and_connections_that_are_open() {
     let early = tokio::time::timeout(Duration::from_millis(200), call.as_mut()).await;
     assert!(early.is_err(), "the fetch should still be waiting for records");
     broker.node.kill();
-    let ended = tokio::time::timeout(PATIENCE, call).await.expect("call should end when the broker dies");
-    assert!(ended.is_err(), "{ended:?}");
+    let result =
+        tokio::time::timeout(TEST_TIMEOUT, call).await.expect("call should end when the broker dies");
+    assert!(result.is_err(), "{result:?}");
     let mut rest = Vec::new();
     let closed = tokio::io::AsyncReadExt::read_to_end(&mut idle, &mut rest);
     // The connection may be closed or reset, but must not stay open.
-    let _ = tokio::time::timeout(PATIENCE, closed).await.expect("connection should close");
+    let _ = tokio::time::timeout(TEST_TIMEOUT, closed).await.expect("connection should close");
     assert!(tokio::net::TcpStream::connect(address).await.is_err(), "the listener should be closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_on_the_grpc_port_closes_the_connection_and_nothing_else() {
+async fn garbage_on_grpc_port_only_closes_that_connection() {
     let broker = start().await;
     let address = broker.node.addresses().grpc;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -853,9 +863,11 @@ async fn garbage_on_the_grpc_port_closes_the_connection_and_nothing_else() {
         // A frame that declares 16 MiB.
         [preface.as_slice(), b"\xff\xff\xff\x00\x00\x00\x00\x00\x01"].concat(),
     ];
-    cases.extend((0..32_usize).map(|at| [preface.as_slice(), &noise[at * 97..at * 97 + 200]].concat()));
+    cases.extend(
+        (0..32_usize).map(|index| [preface.as_slice(), &noise[index * 97..index * 97 + 200]].concat()),
+    );
     for bytes in cases {
-        broker.raw(address, &bytes).await;
+        broker.send_raw(address, &bytes).await;
     }
     assert_eq!(broker.fatal.reason(), None);
     broker.admin().await.list_brokers(pb::ListBrokersRequest {}).await.expect("broker should still respond");
@@ -863,13 +875,13 @@ async fn garbage_on_the_grpc_port_closes_the_connection_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_and_reflection_answer() {
+async fn health_and_reflection_services_respond() {
     let broker = start().await;
     let mut health = tonic_health::pb::health_client::HealthClient::new(broker.channel().await);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let request = tonic_health::pb::HealthCheckRequest { service: "altair.v1.Broker".into() };
-        let serving = health.check(request).await.is_ok_and(|answer| answer.into_inner().status == 1);
+        let serving = health.check(request).await.is_ok_and(|response| response.into_inner().status == 1);
         if serving {
             break;
         }
@@ -885,24 +897,24 @@ async fn health_and_reflection_answer() {
         ..Default::default()
     };
     let mut reflection = ServerReflectionClient::new(broker.channel().await);
-    let mut answers = reflection
+    let mut responses = reflection
         .server_reflection_info(tokio_stream::iter([list]))
         .await
         .expect("stream should open")
         .into_inner();
-    let answer = answers
+    let response = responses
         .next()
         .await
         .expect("should get a response")
         .expect("reflection should succeed")
         .message_response;
-    let Some(MessageResponse::ListServicesResponse(services)) = answer else { panic!("{answer:?}") };
+    let Some(MessageResponse::ListServicesResponse(services)) = response else { panic!("{response:?}") };
     let names: Vec<_> = services.service.into_iter().map(|service| service.name).collect();
     assert!(
         names.contains(&"altair.v1.Broker".to_owned()) && names.contains(&"altair.v1.Admin".to_owned()),
         "{names:?}"
     );
-    drop(answers);
+    drop(responses);
     drop(reflection);
     broker.stop().await;
 }

@@ -12,7 +12,7 @@ mod support;
 
 use std::time::Duration;
 
-use support::{PATIENCE, parse, start};
+use support::{TEST_TIMEOUT, parse_response, start};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::api_error::ApiError;
@@ -20,7 +20,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ready_broker_is_healthy_in_every_component() {
+async fn ready_broker_reports_every_component_healthy() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let (status, body) = broker.get("/health").await;
@@ -39,9 +39,9 @@ async fn a_ready_broker_is_healthy_in_every_component() {
         "push",
         "caches",
     ] {
-        let about = &document["components"][component];
-        assert_eq!(about["status"], "healthy", "{component}: {body}");
-        assert_eq!(about["history"].as_array().and_then(|all| all.last()).unwrap()["status"], "healthy");
+        let report = &document["components"][component];
+        assert_eq!(report["status"], "healthy", "{component}: {body}");
+        assert_eq!(report["history"].as_array().and_then(|all| all.last()).unwrap()["status"], "healthy");
     }
     assert_eq!(document["summary"]["total_components"], 11);
     let writes = &document["components"]["writes"];
@@ -56,13 +56,13 @@ async fn a_ready_broker_is_healthy_in_every_component() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
+async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
     let mut config = support::config();
     config.cluster.seeds = vec!["127.0.0.1:1".into()];
     config.cluster.bootstrap_expect = Some(3);
     let fatal = engine::runtime::Fatal::new();
-    let seams = engine::runtime::Seams {
-        disk: std::sync::Arc::new(disk::faulty::FaultyDisk::quiet()),
+    let env = engine::runtime::Env {
+        disk: std::sync::Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: engine::runtime::disk_io(),
         net: std::sync::Arc::new(engine::runtime::TcpNet),
         clock: engine::runtime::Clock::system(),
@@ -72,38 +72,40 @@ async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
         wal: engine::runtime::WalDriver::Thread,
         probe: engine::runtime::Probe::default(),
     };
-    let disk = seams.disk.clone();
-    let node = broker::node::Node::start(config, seams).await.expect("broker should start");
+    let disk = env.disk.clone();
+    let node = broker::node::Node::start(config, env).await.expect("broker should start");
     let broker = support::TestBroker { node, disk, fatal };
     assert_eq!(broker.get("/health/live").await.0, 200);
     for path in ["/health/ready", "/health/startup", "/health"] {
         assert_eq!(broker.get(path).await.0, 503, "{path}");
     }
     let (mut admin, mut client) = (broker.admin().await, broker.broker().await);
-    let refusals = [
+    let rejections = [
         admin.describe_topics(pb::DescribeTopicsRequest::default()).await.expect_err("should not be ready"),
         admin.list_brokers(pb::ListBrokersRequest {}).await.expect_err("should not be ready"),
         admin.cluster_status(pb::ClusterStatusRequest {}).await.expect_err("should not be ready"),
         client.get_metadata(pb::GetMetadataRequest::default()).await.expect_err("should not be ready"),
     ];
-    for refusal in refusals {
-        let error = ApiError::from_status(&refusal);
+    for rejection in rejections {
+        let error = ApiError::from_status(&rejection);
         assert!(error.code == ErrorCode::NotReady && error.retriable(), "{error}");
     }
-    let waits = async {
+    let wait_for_reason = async {
         loop {
             let request = pb::ListBrokersRequest {};
-            let refusal = ApiError::from_status(&admin.list_brokers(request).await.expect_err("not ready"));
-            if refusal.reason.contains("1 of 3 brokers are here") {
+            let rejection = ApiError::from_status(&admin.list_brokers(request).await.expect_err("not ready"));
+            if rejection.reason.contains("1 of 3 brokers are here") {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waits).await.expect("error should report the bootstrap progress");
-    let mut kafka = support::kafka::Client::of(&broker).await;
+    tokio::time::timeout(TEST_TIMEOUT, wait_for_reason)
+        .await
+        .expect("error should report the bootstrap progress");
+    let mut kafka = support::kafka::Client::connect(&broker).await;
     assert_eq!(
-        kafka.hear().await,
+        kafka.receive().await,
         None,
         "Kafka clients try another broker only if this one closes the connection"
     );
@@ -111,7 +113,7 @@ async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_carry_their_promised_names() {
+async fn metrics_use_their_documented_names() {
     let broker = start().await;
     let (status, text) = broker.get("/metrics").await;
     assert_eq!(status, 200);
@@ -137,7 +139,7 @@ async fn metrics_carry_their_promised_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_there_is_a_problem_document() {
+async fn unknown_path_returns_problem_document() {
     let broker = start().await;
     let (status, body) = broker.get("/nope").await;
     let problem: serde_json::Value = serde_json::from_str(&body).expect("should be valid JSON");
@@ -146,52 +148,58 @@ async fn what_is_not_there_is_a_problem_document() {
         (404, Some(404), Some("ALT-1001"))
     );
     let post = b"POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-    let answer = broker.raw(broker.node.addresses().http, post).await;
-    assert_eq!(parse(&answer).0, 405);
-    assert!(String::from_utf8_lossy(&answer).contains("allow: GET, HEAD\r\n"));
-    let nameless = b"GET /health HTTP/1.1\r\nConnection: close\r\n\r\n";
-    assert_eq!(parse(&broker.raw(broker.node.addresses().http, nameless).await).0, 400);
+    let response = broker.send_raw(broker.node.addresses().http, post).await;
+    assert_eq!(parse_response(&response).0, 405);
+    assert!(String::from_utf8_lossy(&response).contains("allow: GET, HEAD\r\n"));
+    let without_host = b"GET /health HTTP/1.1\r\nConnection: close\r\n\r\n";
+    assert_eq!(parse_response(&broker.send_raw(broker.node.addresses().http, without_host).await).0, 400);
     let head = b"HEAD /health/live HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-    assert_eq!(parse(&broker.raw(broker.node.addresses().http, head).await), (200, String::new()));
+    assert_eq!(
+        parse_response(&broker.send_raw(broker.node.addresses().http, head).await),
+        (200, String::new())
+    );
     // This is the default health check of a load balancer.
-    let probe = broker.raw(broker.node.addresses().http, b"OPTIONS / HTTP/1.0\r\n\r\n").await;
-    assert!(parse(&probe).0 == 204 && String::from_utf8_lossy(&probe).contains("allow: GET, HEAD\r\n"));
+    let probe = broker.send_raw(broker.node.addresses().http, b"OPTIONS / HTTP/1.0\r\n\r\n").await;
+    assert!(
+        parse_response(&probe).0 == 204 && String::from_utf8_lossy(&probe).contains("allow: GET, HEAD\r\n")
+    );
     broker.stop().await;
 }
 
 /// DNS rebinding protection: browser requests for an unknown host name are rejected, while other clients may
 /// use any host name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_must_use_a_name_of_the_broker_and_others_any() {
+async fn host_allowlist_applies_only_to_browsers() {
     let mut config = support::config();
     config.http.hosts = vec!["altair.example.com".into()];
     let broker = support::start_with(config).await;
-    let page = "Accept-Language: en\r\n";
-    for (path, host, headers, wanted) in [
-        ("/", "evil.example:8080", page, 403),
-        ("/metrics", "evil.example:8080", page, 403),
-        ("/api/v1/topics", "evil.example", page, 403),
+    let browser_headers = "Accept-Language: en\r\n";
+    for (path, host, headers, expected) in [
+        ("/", "evil.example:8080", browser_headers, 403),
+        ("/metrics", "evil.example:8080", browser_headers, 403),
+        ("/api/v1/topics", "evil.example", browser_headers, 403),
         ("/api/v1/topics", "evil.example", "Origin: http://evil.example\r\n", 403),
         ("/api/v1/topics", "evil.example", "", 200),
         ("/metrics", "evil.example", "", 200),
-        ("/health", "evil.example", page, 200),
-        ("/", "altair.example.com:8080", page, 200),
-        ("/", "localhost:8080", page, 200),
+        ("/health", "evil.example", browser_headers, 200),
+        ("/", "altair.example.com:8080", browser_headers, 200),
+        ("/", "localhost:8080", browser_headers, 200),
     ] {
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Connection: close\r\n\r\n");
-        let (status, body) = parse(&broker.raw(broker.node.addresses().http, request.as_bytes()).await);
-        assert_eq!(status, wanted, "{path} as {host} {headers}: {body}");
+        let (status, body) =
+            parse_response(&broker.send_raw(broker.node.addresses().http, request.as_bytes()).await);
+        assert_eq!(status, expected, "{path} as {host} {headers}: {body}");
     }
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_is_refused_or_closed_and_the_door_stays_open() {
+async fn malformed_requests_are_rejected_and_listener_stays_available() {
     let broker = start().await;
     let address = broker.node.addresses().http;
-    let long = format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "a".repeat(200_000));
-    let many: String = (0..500).map(|n| format!("h{n}: v\r\n")).collect();
-    let many = format!("GET / HTTP/1.1\r\nHost: x\r\n{many}\r\n");
+    let long_path = format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "a".repeat(200_000));
+    let many_headers: String = (0..500).map(|n| format!("h{n}: v\r\n")).collect();
+    let many_headers = format!("GET / HTTP/1.1\r\nHost: x\r\n{many_headers}\r\n");
     let body =
         [b"POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n".as_slice(), &[b'x'; 300_000]]
             .concat();
@@ -199,8 +207,8 @@ async fn garbage_is_refused_or_closed_and_the_door_stays_open() {
     let cases: [&[u8]; 9] = [
         b"",
         &noise,
-        long.as_bytes(),
-        many.as_bytes(),
+        long_path.as_bytes(),
+        many_headers.as_bytes(),
         &body,
         b"GET /health HTTP/9.9\r\n\r\n",
         b"\xff\xfe /health HTTP/1.1\r\n\r\n",
@@ -208,7 +216,7 @@ async fn garbage_is_refused_or_closed_and_the_door_stays_open() {
         b"POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nContent-Length: 7\r\n\r\nabcde",
     ];
     for bytes in cases {
-        let (status, _) = parse(&broker.raw(address, bytes).await);
+        let (status, _) = parse_response(&broker.send_raw(address, bytes).await);
         assert!(status == 0 || (400..600).contains(&status), "{status}");
     }
     assert_eq!(broker.get("/health/live").await.0, 200);
@@ -217,20 +225,20 @@ async fn garbage_is_refused_or_closed_and_the_door_stays_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_never_finishes_its_head_is_cut_off() {
+async fn incomplete_request_header_times_out() {
     let broker = start().await;
     let mut stream = TcpStream::connect(broker.node.addresses().http).await.expect("should connect");
     stream.write_all(b"GET /health HTTP/1.1\r\nHo").await.expect("write should succeed");
-    let mut answer = Vec::new();
-    let cut = tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut answer)).await;
-    let _ = cut.expect("broker should close the connection");
+    let mut response = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut response)).await;
+    let _ = closed.expect("broker should close the connection");
     broker.stop().await;
 }
 
 /// TCP probes that only connect, and scrapers that keep an idle connection, do not count as connection
 /// errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_says_nothing_is_no_error() {
+async fn connection_without_request_is_not_counted_as_error() {
     let broker = start().await;
     let addresses = broker.node.addresses();
     for address in [addresses.http, addresses.grpc] {
@@ -238,8 +246,9 @@ async fn a_connection_that_says_nothing_is_no_error() {
         probe.shutdown().await.expect("should end cleanly");
         // The broker closes its side once it has observed the shutdown.
         let mut rest = Vec::new();
-        let _ =
-            tokio::time::timeout(PATIENCE, probe.read_to_end(&mut rest)).await.expect("broker should close");
+        let _ = tokio::time::timeout(TEST_TIMEOUT, probe.read_to_end(&mut rest))
+            .await
+            .expect("broker should close");
     }
     let (_, metrics) = broker.get("/metrics").await;
     assert!(metrics.contains("altair_connection_errors_total 0\n"), "{metrics}");

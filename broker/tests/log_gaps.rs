@@ -13,11 +13,11 @@ mod support;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use api::{Api, BeginProducerRequest, RequestContext, TransactionOutcome};
+use api::{Api, InitTransactionalProducerRequest, RequestContext, TransactionOutcome};
 use bytes::{Buf as _, BufMut as _};
 use support::kafka::{Client, text};
 use support::rest::{get, http};
-use support::{PATIENCE, TestBroker, start};
+use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
@@ -27,7 +27,7 @@ const DELETE_RECORDS: i16 = 21;
 const ALTER_CONFIGS: i16 = 33;
 
 fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + PATIENCE)
+    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
 async fn run_cli(broker: &TestBroker, line: &str) -> Output {
@@ -49,40 +49,53 @@ async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
 async fn rest_values(broker: &TestBroker, query: &str) -> String {
     let (status, page) = get(http(broker), &format!("/api/v1/topics/t/messages?{query}")).await;
     assert_eq!(status, 200, "{page}");
-    let values = page["messages"].as_array().unwrap().iter().map(|one| one["value"].as_str().unwrap());
+    let values =
+        page["messages"].as_array().unwrap().iter().map(|message| message["value"].as_str().unwrap());
     values.collect::<Vec<_>>().join(" ")
 }
 
 /// Writes a transaction with one record per timestamp to a partition of topic `t`. The transaction stays open
 /// if `outcome` is `None`.
-async fn transact(broker: &TestBroker, partition: u16, times: &[i64], outcome: Option<TransactionOutcome>) {
+async fn write_transaction(
+    broker: &TestBroker,
+    partition: u16,
+    timestamps: &[i64],
+    outcome: Option<TransactionOutcome>,
+) {
     let api: &Api = broker.node.api();
-    let id = format!("writer-{}", times[0]);
-    let request = BeginProducerRequest { id: id.clone(), known: None, timeout_ms: 600_000 };
-    let by = api.begin_producer(&context(), request).await.unwrap();
-    let at = TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(partition.into()) };
-    assert!(api.join_transaction(&context(), (id.clone(), by), vec![at]).await.unwrap().is_empty());
+    let id = format!("writer-{}", timestamps[0]);
+    let request =
+        InitTransactionalProducerRequest { id: id.clone(), current_producer: None, timeout_ms: 600_000 };
+    let producer = api.init_transactional_producer(&context(), request).await.unwrap();
+    let topic_partition =
+        TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(partition.into()) };
+    assert!(
+        api.add_partitions_to_transaction(&context(), (id.clone(), producer), vec![topic_partition])
+            .await
+            .unwrap()
+            .is_empty()
+    );
     let mut builder = RecordBatchBuilder::new(Compression::None);
-    for time in times {
-        builder.push(*time, None, Some(format!("v{time}").as_bytes()), &[]);
+    for timestamp in timestamps {
+        builder.push(*timestamp, None, Some(format!("v{timestamp}").as_bytes()), &[]);
     }
     let mut batch = Vec::from(builder.build().unwrap());
-    set_transaction(&mut batch, by.id, by.epoch, 0);
+    set_transaction(&mut batch, producer.id, producer.epoch, 0);
     let mut body = text(&id);
     body.put_i16(-1);
     body.put_i32(10_000);
     put_partition(&mut body, partition);
     body.put_u32(u32::try_from(batch.len()).unwrap());
     body.extend(batch);
-    let mut response = Client::of(broker).await.ask(support::kafka::PRODUCE, 3, &body).await;
+    let mut response = Client::connect(broker).await.call(support::kafka::PRODUCE, 3, &body).await;
     response.advance(PARTITION_LEN);
     assert_eq!(response.get_i16(), 0);
     let base = response.get_i64();
     if let Some(outcome) = outcome {
-        api.end_transaction(&context(), (id, by), (outcome, false)).await.unwrap();
-        let until = Instant::now() + PATIENCE;
+        api.end_transaction(&context(), (id, producer), (outcome, false)).await.unwrap();
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while list_offset(broker, partition, true, -1).await <= base {
-            assert!(Instant::now() < until, "timed out waiting for the transaction marker");
+            assert!(Instant::now() < deadline, "timed out waiting for the transaction marker");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -99,13 +112,13 @@ fn put_partition(body: &mut Vec<u8>, partition: u16) {
     body.put_i32(partition.into());
 }
 
-async fn list_offset(broker: &TestBroker, partition: u16, is_committed: bool, timestamp: i64) -> i64 {
+async fn list_offset(broker: &TestBroker, partition: u16, read_committed: bool, timestamp: i64) -> i64 {
     let mut body = Vec::new();
     body.put_i32(-1);
-    body.put_u8(is_committed.into());
+    body.put_u8(read_committed.into());
     put_partition(&mut body, partition);
     body.put_i64(timestamp);
-    let mut response = Client::of(broker).await.ask(LIST_OFFSETS, 2, &body).await;
+    let mut response = Client::connect(broker).await.call(LIST_OFFSETS, 2, &body).await;
     response.advance(4 + PARTITION_LEN);
     assert_eq!(response.get_i16(), 0);
     response.advance(8);
@@ -118,7 +131,7 @@ async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
     put_partition(&mut body, 0);
     body.put_i64(before);
     body.put_i32(10_000);
-    let mut response = Client::of(broker).await.ask(DELETE_RECORDS, 0, &body).await;
+    let mut response = Client::connect(broker).await.call(DELETE_RECORDS, 0, &body).await;
     response.advance(4 + PARTITION_LEN);
     (response.get_i64(), response.get_i16())
 }
@@ -132,7 +145,7 @@ async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
     body.put_u32(u32::try_from(settings.len()).unwrap());
     body.extend(settings.iter().flat_map(|(name, value)| [text(name), text(value)].concat()));
     body.put_u8(0);
-    let mut response = Client::of(broker).await.ask(ALTER_CONFIGS, 0, &body).await;
+    let mut response = Client::connect(broker).await.call(ALTER_CONFIGS, 0, &body).await;
     response.advance(8);
     response.get_i16()
 }
@@ -142,11 +155,11 @@ async fn seeking_counts_neither_markers_nor_aborted_records() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let (commit, abort) = (Some(TransactionOutcome::Commit), Some(TransactionOutcome::Abort));
-    transact(&broker, 0, &[1_000], commit).await;
-    transact(&broker, 0, &[9_000, 9_001, 9_002], abort).await;
-    transact(&broker, 0, &[2_000], commit).await;
-    transact(&broker, 0, &[3_000], commit).await;
-    transact(&broker, 0, &[9_500, 9_501], abort).await;
+    write_transaction(&broker, 0, &[1_000], commit).await;
+    write_transaction(&broker, 0, &[9_000, 9_001, 9_002], abort).await;
+    write_transaction(&broker, 0, &[2_000], commit).await;
+    write_transaction(&broker, 0, &[3_000], commit).await;
+    write_transaction(&broker, 0, &[9_500, 9_501], abort).await;
     let cases = [
         ("from", "-1", "v3000"),
         ("from", "-2", "v2000 v3000"),
@@ -156,23 +169,27 @@ async fn seeking_counts_neither_markers_nor_aborted_records() {
         ("from", "@1970-01-01T00:00:02.500Z", "v3000"),
         ("to", "@1970-01-01T00:00:02.500Z", "v1000 v2000"),
     ];
-    for (side, position, expected) in cases {
-        let (printed, _) = cli(&broker, &format!("consume t --{side} {position} -o value")).await;
-        assert_eq!(printed.lines().collect::<Vec<_>>().join(" "), expected, "--{side} {position}");
-        assert_eq!(rest_values(&broker, &format!("{side}={position}")).await, expected, "{side}={position}");
+    for (bound, position, expected) in cases {
+        let (printed, _) = cli(&broker, &format!("consume t --{bound} {position} -o value")).await;
+        assert_eq!(printed.lines().collect::<Vec<_>>().join(" "), expected, "--{bound} {position}");
+        assert_eq!(
+            rest_values(&broker, &format!("{bound}={position}")).await,
+            expected,
+            "{bound}={position}"
+        );
     }
-    transact(&broker, 1, &[1_500, 2_500], commit).await;
+    write_transaction(&broker, 1, &[1_500, 2_500], commit).await;
     assert_eq!(rest_values(&broker, "from=-2").await, "v2500 v3000");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lookups_by_time_and_deletion_reach_into_an_open_transaction() {
+async fn timestamp_lookup_and_delete_records_work_inside_open_transaction() {
     const MAX_TIMESTAMP: i64 = -3;
     let broker = start().await;
     broker.topic("t", 1).await;
-    transact(&broker, 0, &[1_000], Some(TransactionOutcome::Commit)).await;
-    transact(&broker, 0, &[2_000, 3_000], None).await;
+    write_transaction(&broker, 0, &[1_000], Some(TransactionOutcome::Commit)).await;
+    write_transaction(&broker, 0, &[2_000, 3_000], None).await;
     for (timestamp, committed, uncommitted) in [(1_500, -1, 2), (3_001, -1, -1), (MAX_TIMESTAMP, 0, 3)] {
         assert_eq!(list_offset(&broker, 0, true, timestamp).await, committed, "{timestamp}");
         assert_eq!(list_offset(&broker, 0, false, timestamp).await, uncommitted, "{timestamp}");
@@ -181,15 +198,19 @@ async fn lookups_by_time_and_deletion_reach_into_an_open_transaction() {
     assert_eq!(delete_records(&broker, 3).await, (3, 0));
     assert_eq!(rest_values(&broker, "from=earliest").await, "", "the transaction is still open");
     // A new producer with the same transactional ID aborts the open transaction.
-    let request = BeginProducerRequest { id: "writer-2000".to_owned(), known: None, timeout_ms: 600_000 };
-    broker.node.api().begin_producer(&context(), request).await.unwrap();
-    transact(&broker, 0, &[4_000], Some(TransactionOutcome::Commit)).await;
+    let request = InitTransactionalProducerRequest {
+        id: "writer-2000".to_owned(),
+        current_producer: None,
+        timeout_ms: 600_000,
+    };
+    broker.node.api().init_transactional_producer(&context(), request).await.unwrap();
+    write_transaction(&broker, 0, &[4_000], Some(TransactionOutcome::Commit)).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "v4000");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_delete_records() {
+async fn max_compaction_lag_forces_compaction_and_delete_records_requires_delete_policy() {
     let broker = start().await;
     cli(&broker, "topic create t -p 1 --cleanup compact").await;
     for line in ["produce t --key anna secret", "produce t --key anna erased"] {
@@ -205,9 +226,9 @@ async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_
         ("max.compaction.lag.ms", "1"),
     ];
     assert_eq!(alter_configs(&broker, &settings).await, 0);
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while rest_values(&broker, "from=earliest").await != "gone" {
-        assert!(Instant::now() < until, "max.compaction.lag.ms should trigger a compaction");
+        assert!(Instant::now() < deadline, "max.compaction.lag.ms should trigger a compaction");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(delete_records(&broker, -1).await, (3, 0));
@@ -218,10 +239,10 @@ async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_
 async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
     let broker = start().await;
     let described = async || get(http(&broker), "/api/v1/topics/t").await.1;
-    let (_, notes) = cli(&broker, "topic create t -p 1 -c segment.ms=1h -c max_compaction_lag_ms=1m").await;
-    assert!(notes.contains("segment.ms is accepted") && !notes.contains("lag"), "{notes}");
-    let (_, notes) = cli(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
-    assert!(notes.contains("compression.type is accepted"), "{notes}");
+    let (_, stderr) = cli(&broker, "topic create t -p 1 -c segment.ms=1h -c max_compaction_lag_ms=1m").await;
+    assert!(stderr.contains("segment.ms is accepted") && !stderr.contains("lag"), "{stderr}");
+    let (_, stderr) = cli(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
+    assert!(stderr.contains("compression.type is accepted"), "{stderr}");
     let topic = described().await;
     assert_eq!(topic["config"]["max_compaction_lag_ms"], "60000", "{topic}");
     assert_eq!(topic["labels"]["kafka/segment.ms"], "3600000");

@@ -16,8 +16,8 @@ use api::RequestContext;
 use futures::future::join_all;
 use futures::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
-use support::rest::{call, cluster, endpoint, get, http, send};
-use support::{PATIENCE, TestBroker, start};
+use support::rest::{call, cluster, get, http, send, start_endpoint};
+use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
 
-const JSON: &str = "content-type: application/json\r\n";
+const JSON_HEADER: &str = "content-type: application/json\r\n";
 
 fn values(page: &Value) -> Vec<&str> {
     page["messages"].as_array().unwrap().iter().map(|message| message["value"].as_str().unwrap()).collect()
@@ -37,63 +37,66 @@ fn values(page: &Value) -> Vec<&str> {
 /// Checks the HTTP documentation by running each of its commands, as written, against one broker of a
 /// three-broker cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_command_of_the_documentation_works_as_typed() {
+async fn every_documented_http_command_works() {
     let brokers = cluster(3).await;
     let page = std::fs::read_to_string("../docs/http.md").unwrap();
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let commands: Vec<&str> = blocks.flat_map(str::lines).collect();
     assert!(commands.len() > 25, "{commands:?}");
-    let endpoint = endpoint().await.to_string();
+    let endpoint = start_endpoint().await.to_string();
     for command in commands {
         // Only the addresses are replaced, and any failure fails the script. curl retries, because a
         // partition may briefly have no leader.
-        let typed = command.replace("localhost:8080", &http(&brokers[1]).to_string());
-        let typed = typed.replace("localhost:9000", &endpoint);
+        let rewritten = command.replace("localhost:8080", &http(&brokers[1]).to_string());
+        let rewritten = rewritten.replace("localhost:9000", &endpoint);
         let script = format!(
-            "curl() {{ command curl -sS --fail-with-body --max-time 30 --retry 9 \"$@\"; }}; set -o pipefail; {typed}"
+            "curl() {{ command curl -sS --fail-with-body --max-time 30 --retry 9 \"$@\"; }}; set -o pipefail; {rewritten}"
         );
         let run =
             tokio::task::spawn_blocking(|| std::process::Command::new("bash").arg("-c").arg(script).output());
         let output =
-            tokio::time::timeout(PATIENCE, run).await.expect("command should exit").unwrap().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{command}\n{said}\n{}", String::from_utf8_lossy(&output.stderr));
+            tokio::time::timeout(TEST_TIMEOUT, run).await.expect("command should exit").unwrap().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{command}\n{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
     }
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
 /// Replicas can be reassigned over HTTP as they can with the CLI, and invalid job requests are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_are_emptied_and_taken_back() {
+async fn broker_can_be_drained_and_undrained() {
     let brokers = cluster(3).await;
-    let (one, other) = (http(&brokers[0]), http(&brokers[1]));
-    let new = json!({"name": "t", "partitions": 2, "replication_factor": 2});
-    assert_eq!(send(one, "POST /api/v1/topics", new).await.0, 201);
+    let (broker_a, broker_b) = (http(&brokers[0]), http(&brokers[1]));
+    let topic_spec = json!({"name": "t", "partitions": 2, "replication_factor": 2});
+    assert_eq!(send(broker_a, "POST /api/v1/topics", topic_spec).await.0, 201);
 
     let drain = json!({"order": "drain", "broker": 3});
-    let (status, planned) = send(one, "POST /api/v1/jobs?dry_run=true", drain.clone()).await;
+    let (status, planned) = send(broker_a, "POST /api/v1/jobs?dry_run=true", drain.clone()).await;
     assert_eq!(
         (status, &planned["job"], &planned["dry_run"]),
         (201, &Value::Null, &json!(true)),
         "{planned}"
     );
-    assert!(planned["moves"].as_array().unwrap().iter().all(|one| one["from"] == 3), "{planned}");
-    let (_, started) = send(one, "POST /api/v1/jobs", drain).await;
+    assert!(
+        planned["moves"].as_array().unwrap().iter().all(|replica_move| replica_move["from"] == 3),
+        "{planned}"
+    );
+    let (_, started) = send(broker_a, "POST /api/v1/jobs", drain).await;
     let job = started["job"].as_u64().unwrap();
     let done = async {
         loop {
-            let (_, jobs) = get(other, "/api/v1/jobs").await;
-            let known = jobs["jobs"].as_array().unwrap().iter().find(|known| known["job"] == job).cloned();
-            if known.expect("job should be visible on every broker")["state"] == "done" {
+            let (_, jobs) = get(broker_b, "/api/v1/jobs").await;
+            let entry = jobs["jobs"].as_array().unwrap().iter().find(|entry| entry["job"] == job).cloned();
+            if entry.expect("job should be visible on every broker")["state"] == "done" {
                 return;
             }
         }
     };
-    tokio::time::timeout(PATIENCE, done).await.expect("drain should finish");
-    assert_eq!(get(other, "/api/v1/brokers/3").await.1["replicas"], 0);
-    assert_eq!(send(other, "POST /api/v1/brokers/3/undrain", json!({})).await.0, 200);
+    tokio::time::timeout(TEST_TIMEOUT, done).await.expect("drain should finish");
+    assert_eq!(get(broker_b, "/api/v1/brokers/3").await.1["replicas"], 0);
+    assert_eq!(send(broker_b, "POST /api/v1/brokers/3/undrain", json!({})).await.0, 200);
 
-    for (line, body, wanted) in [
+    for (request_line, body, expected) in [
         ("POST /api/v1/jobs", json!({"order": "drive", "broker": 3}), 400),
         ("POST /api/v1/jobs", json!({"order": "drain"}), 400),
         ("POST /api/v1/jobs", json!({"order": "remove", "broker": 9}), 404),
@@ -103,8 +106,8 @@ async fn brokers_are_emptied_and_taken_back() {
         ("POST /api/v1/jobs/x/cancel", json!({}), 404),
         ("POST /api/v1/brokers/3/undrain", json!({}), 409),
     ] {
-        let (status, said) = send(other, line, body.clone()).await;
-        assert_eq!(status, wanted, "{line} {body}: {said}");
+        let (status, response) = send(broker_b, request_line, body.clone()).await;
+        assert_eq!(status, expected, "{request_line} {body}: {response}");
     }
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
@@ -114,40 +117,41 @@ async fn brokers_are_emptied_and_taken_back() {
 async fn concurrent_single_messages_each_get_their_own_offset() {
     const COUNT: usize = 300;
     let brokers = cluster(3).await;
-    let one = http(&brokers[0]);
-    let new = json!({"name": "t", "partitions": 1, "replication_factor": 3});
-    assert_eq!(send(one, "POST /api/v1/topics", new).await.0, 201);
+    let address = http(&brokers[0]);
+    let topic_spec = json!({"name": "t", "partitions": 1, "replication_factor": 3});
+    assert_eq!(send(address, "POST /api/v1/topics", topic_spec).await.0, 201);
     let message = |number: usize| json!({"topic": "t", "value": number.to_string(), "key": "k"});
     let written = (0..COUNT).map(|number| async move {
         if number % 10 == 0 {
             let body = json!({"topic": "t", "value": "gone"}).to_string();
-            let mut stream = TcpStream::connect(one).await.unwrap();
+            let mut stream = TcpStream::connect(address).await.unwrap();
             let head = format!(
-                "POST /api/v1/messages HTTP/1.1\r\nhost: {one}\r\n{JSON}content-length: {}\r\n\r\n",
+                "POST /api/v1/messages HTTP/1.1\r\nhost: {address}\r\n{JSON_HEADER}content-length: {}\r\n\r\n",
                 body.len()
             );
             stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
         }
         // On a machine that is busy with other tests, some requests may fail with a retriable error.
         loop {
-            let (status, said) = send(one, "POST /api/v1/messages", message(number)).await;
-            if said["retriable"] != json!(true) {
-                return (status, said);
+            let (status, response) = send(address, "POST /api/v1/messages", message(number)).await;
+            if response["retriable"] != json!(true) {
+                return (status, response);
             }
         }
     });
-    let elsewhere = json!({"topic": "t", "value": "x", "partition": 7});
-    let (written, refused) = tokio::join!(join_all(written), send(one, "POST /api/v1/messages", elsewhere));
-    assert_eq!(refused.0, 404, "{}", refused.1);
-    let mut places = std::collections::BTreeMap::new();
-    for (number, (status, said)) in written.into_iter().enumerate() {
-        assert_eq!(status, 200, "{said}");
-        places.insert(said["offset"].as_u64().unwrap(), number.to_string());
+    let unknown_partition = json!({"topic": "t", "value": "x", "partition": 7});
+    let (written, rejected) =
+        tokio::join!(join_all(written), send(address, "POST /api/v1/messages", unknown_partition));
+    assert_eq!(rejected.0, 404, "{}", rejected.1);
+    let mut by_offset = std::collections::BTreeMap::new();
+    for (number, (status, response)) in written.into_iter().enumerate() {
+        assert_eq!(status, 200, "{response}");
+        by_offset.insert(response["offset"].as_u64().unwrap(), number.to_string());
     }
-    assert_eq!(places.len(), COUNT, "every message should have its own offset");
-    for (offset, value) in places.iter().step_by(7) {
+    assert_eq!(by_offset.len(), COUNT, "every message should have its own offset");
+    for (offset, value) in by_offset.iter().step_by(7) {
         let (_, page) =
-            get(one, &format!("/api/v1/topics/t/messages?partition=0&from={offset}&limit=1")).await;
+            get(address, &format!("/api/v1/topics/t/messages?partition=0&from={offset}&limit=1")).await;
         assert_eq!(values(&page), [value], "{page}");
     }
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
@@ -156,7 +160,7 @@ async fn concurrent_single_messages_each_get_their_own_offset() {
 /// Any broker can serve any partition. The test accesses a single-replica partition through the two brokers
 /// that do not host it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
+async fn non_leader_forwards_writes_and_reads() {
     let mut brokers = cluster(3).await;
     let first = http(&brokers[0]);
     let (status, topic) =
@@ -164,141 +168,151 @@ async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
             .await;
     assert_eq!((status, topic["status"].as_str()), (201, Some("ready")), "{topic}");
     let leader = usize::try_from(topic["partitions"][0]["leader"].as_u64().unwrap() - 1).unwrap();
-    let others: Vec<SocketAddr> = (0..3).filter(|at| *at != leader).map(|at| http(&brokers[at])).collect();
-    let [one, other] = others[..] else { panic!("expected two non-leaders") };
-    let mark = &topic["topic_id"].as_str().unwrap()[..8];
+    let others: Vec<SocketAddr> =
+        (0..3).filter(|index| *index != leader).map(|index| http(&brokers[index])).collect();
+    let [broker_a, broker_b] = others[..] else { panic!("expected two non-leaders") };
+    let topic_id_prefix = &topic["topic_id"].as_str().unwrap()[..8];
 
-    let new = json!({"topic": "t", "key": "7", "value": {"cakes": 1}, "headers": {"via": "test"}, "timestamp_ms": 5});
-    let (status, written) = send(one, "POST /api/v1/messages", new).await;
-    let wanted = json!({"topic": "t", "partition": 0, "offset": 0, "timestamp_ms": 5, "duplicate": false});
-    assert_eq!((status, written), (200, wanted));
-    let (_, page) = get(other, "/api/v1/topics/t/messages?from=earliest").await;
+    let new_message = json!({"topic": "t", "key": "7", "value": {"cakes": 1}, "headers": {"via": "test"}, "timestamp_ms": 5});
+    let (status, written) = send(broker_a, "POST /api/v1/messages", new_message).await;
+    let expected = json!({"topic": "t", "partition": 0, "offset": 0, "timestamp_ms": 5, "duplicate": false});
+    assert_eq!((status, written), (200, expected));
+    let (_, page) = get(broker_b, "/api/v1/topics/t/messages?from=earliest").await;
     let message = json!({
         "topic": "t", "partition": 0, "offset": 0, "timestamp": "1970-01-01T00:00:00.005Z", "timestamp_ms": 5, "key": "7",
         "value": "{\"cakes\":1}", "headers": [{"key": "via", "value": "test"}],
     });
-    assert_eq!(page, json!({"messages": [message], "next": null, "cursor": format!("t~{mark}:0-1")}));
+    assert_eq!(
+        page,
+        json!({"messages": [message], "next": null, "cursor": format!("t~{topic_id_prefix}:0-1")})
+    );
 
-    a_key_stands_for_what_came_with_it_first(one, other).await;
+    assert_idempotency_key_is_bound_to_first_request(broker_a, broker_b).await;
 
-    let (_, _, live) =
-        call(other, "GET /api/v1/topics/t/messages?from=0&limit=2", "accept: text/event-stream\r\n", "")
+    let (_, _, events) =
+        call(broker_b, "GET /api/v1/topics/t/messages?from=0&limit=2", "accept: text/event-stream\r\n", "")
             .await;
     assert!(
-        live.contains(&format!("id: t~{mark}:0-1\nevent: message\ndata: {{\"topic\":\"t\""))
-            && live.contains(&format!("id: t~{mark}:0-2\n")),
-        "{live}"
+        events.contains(&format!("id: t~{topic_id_prefix}:0-1\nevent: message\ndata: {{\"topic\":\"t\""))
+            && events.contains(&format!("id: t~{topic_id_prefix}:0-2\n")),
+        "{events}"
     );
     assert!(
-        live.contains(&format!("retry: 1000\nid: t~{mark}:0-0\n\n")),
-        "an event ID should precede the first message, so that a reconnect misses nothing: {live}"
+        events.contains(&format!("retry: 1000\nid: t~{topic_id_prefix}:0-0\n\n")),
+        "an event ID should precede the first message, so that a reconnect misses nothing: {events}"
     );
     let headers = "accept: text/event-stream\r\nlast-event-id: t:0-1\r\n";
-    let (_, _, live) = call(one, "GET /api/v1/topics/t/messages?from=0&limit=1", headers, "").await;
+    let (_, _, events) = call(broker_a, "GET /api/v1/topics/t/messages?from=0&limit=1", headers, "").await;
     assert!(
-        live.contains("a cake") && !live.contains("cakes"),
-        "should resume after the last event ID: {live}"
+        events.contains("a cake") && !events.contains("cakes"),
+        "should resume after the last event ID: {events}"
     );
     for id in 1..=3 {
-        let (status, health) = get(one, &format!("/api/v1/brokers/{id}/health")).await;
+        let (status, health) = get(broker_a, &format!("/api/v1/brokers/{id}/health")).await;
         assert_eq!((status, &health["broker"]), (200, &json!(id)), "{health}");
         assert!(health["components"]["wal"]["history"][0]["status"].is_string(), "{health}");
     }
-    assert_eq!(get(one, "/api/v1/brokers/9/health").await.0, 404);
+    assert_eq!(get(broker_a, "/api/v1/brokers/9/health").await.0, 404);
     // Acknowledgements that arrive during a fetch do not make the leader read everything again.
     let (count, value) = (400, "x".repeat(4_000));
     let messages = json!({"topic": "t", "messages": vec![json!({"value": value}); count]});
-    assert_eq!(send(one, "POST /api/v1/messages/batch", messages).await.0, 200);
+    assert_eq!(send(broker_a, "POST /api/v1/messages/batch", messages).await.0, 200);
     let before = fetched_bytes(&brokers[leader]).await;
-    let mut frames = socket(one, "topic=t&group=g").await;
+    let mut websocket = open_socket(broker_a, "topic=t&group=g").await;
     for offset in 0..2 + count {
-        let delivery = heard(&mut frames, "message").await;
+        let delivery = next_frame_with(&mut websocket, "message").await;
         assert_eq!(delivery["message"]["offset"], offset);
-        say(&mut frames, json!({"ack": delivery["ack"]})).await;
+        send_frame(&mut websocket, json!({"ack": delivery["ack"]})).await;
     }
-    let read = fetched_bytes(&brokers[leader]).await - before;
-    assert!(read < 4 * count * value.len(), "the leader read {read} bytes");
-    drop(frames);
-    let (_, stats) = get(one, "/api/v1/stats").await;
+    let bytes_read = fetched_bytes(&brokers[leader]).await - before;
+    assert!(bytes_read < 4 * count * value.len(), "the leader read {bytes_read} bytes");
+    drop(websocket);
+    let (_, stats) = get(broker_a, "/api/v1/stats").await;
     assert!(stats["history"].is_array() && stats["records_in_per_second"].is_number(), "{stats}");
 
-    live_events_begin_without_a_leader(&mut brokers, (one, leader)).await;
+    assert_sse_starts_despite_leaderless_partition(&mut brokers, (broker_a, leader)).await;
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
-async fn a_key_stands_for_what_came_with_it_first(one: SocketAddr, other: SocketAddr) {
-    let keyed = format!("{JSON}idempotency-key: order-4711\r\n");
+async fn assert_idempotency_key_is_bound_to_first_request(broker_a: SocketAddr, broker_b: SocketAddr) {
+    let keyed_headers = format!("{JSON_HEADER}idempotency-key: order-4711\r\n");
     let body = json!({"topic": "t", "value": "a cake"}).to_string();
-    let (_, _, stored) = call(one, "POST /api/v1/messages", &keyed, &body).await;
-    let (_, _, again) = call(other, "POST /api/v1/messages", &keyed, &body).await;
-    let (mut stored, again): (Value, Value) =
-        (serde_json::from_str(&stored).unwrap(), serde_json::from_str(&again).unwrap());
+    let (_, _, stored) = call(broker_a, "POST /api/v1/messages", &keyed_headers, &body).await;
+    let (_, _, retried) = call(broker_b, "POST /api/v1/messages", &keyed_headers, &body).await;
+    let (mut stored, retried): (Value, Value) =
+        (serde_json::from_str(&stored).unwrap(), serde_json::from_str(&retried).unwrap());
     assert_eq!((&stored["offset"], &stored["duplicate"]), (&json!(1), &json!(false)));
     stored["duplicate"] = json!(true);
-    assert_eq!(again, stored, "another broker should return the original response");
+    assert_eq!(retried, stored, "another broker should return the original response");
     let batch = json!({"topic": "t", "messages": [{"value": "b"}, {"value": "c"}]}).to_string();
-    let (status, _, refused) = call(one, "POST /api/v1/messages/batch", &keyed, &batch).await;
-    assert!(status == 422 && refused.contains("used for other records"), "{refused}");
-    let pie = body.replace("a cake", "a pie");
-    let (status, _, refused) = call(one, "POST /api/v1/messages", &keyed, &pie).await;
+    let (status, _, rejected) = call(broker_a, "POST /api/v1/messages/batch", &keyed_headers, &batch).await;
+    assert!(status == 422 && rejected.contains("used for other records"), "{rejected}");
+    let other_body = body.replace("a cake", "a pie");
+    let (status, _, rejected) = call(broker_a, "POST /api/v1/messages", &keyed_headers, &other_body).await;
     assert!(
-        status == 422 && refused.contains("ALT-3011"),
-        "a different record must not be dropped as a duplicate: {refused}"
+        status == 422 && rejected.contains("ALT-3011"),
+        "a different record must not be dropped as a duplicate: {rejected}"
     );
 }
 
 /// Stops `brokers[leader]`, which leads some partitions of a topic, and checks that an SSE stream for that
 /// topic still starts.
-async fn live_events_begin_without_a_leader(
+async fn assert_sse_starts_despite_leaderless_partition(
     brokers: &mut Vec<TestBroker>,
-    (one, leader): (SocketAddr, usize),
+    (address, leader): (SocketAddr, usize),
 ) {
     // Browsers never reconnect after a status other than 200, so the stream must start and serve the
     // partitions that have a leader.
-    let new = json!({"name": "u", "partitions": 3, "replication_factor": 1});
-    let (_, topic) = send(one, "POST /api/v1/topics", new).await;
+    let topic_spec = json!({"name": "u", "partitions": 3, "replication_factor": 1});
+    let (_, topic) = send(address, "POST /api/v1/topics", topic_spec).await;
     let partitions = topic["partitions"].as_array().unwrap();
-    let led = partitions.iter().position(|partition| partition["leader"] != json!(leader + 1)).unwrap();
+    let available_partition =
+        partitions.iter().position(|partition| partition["leader"] != json!(leader + 1)).unwrap();
     assert!(partitions.iter().any(|partition| partition["leader"] == json!(leader + 1)), "{topic}");
     brokers.remove(leader).stop().await;
-    let mut stream = TcpStream::connect(one).await.unwrap();
+    let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "GET /api/v1/topics/u/messages HTTP/1.0\r\naccept: text/event-stream\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut said = String::new();
+    let mut received = String::new();
     let mut lines = BufReader::new(stream).lines();
-    for wanted in ["event: error", "event: message"] {
-        while !said.contains(wanted) {
-            let line = tokio::time::timeout(PATIENCE, lines.next_line())
+    for expected in ["event: error", "event: message"] {
+        while !received.contains(expected) {
+            let line = tokio::time::timeout(TEST_TIMEOUT, lines.next_line())
                 .await
                 .expect("line should be read")
                 .unwrap();
-            said.push_str(&line.expect("stream should stay open"));
+            received.push_str(&line.expect("stream should stay open"));
         }
-        send(one, "POST /api/v1/messages", json!({"topic": "u", "partition": led, "value": "a cake"})).await;
+        send(
+            address,
+            "POST /api/v1/messages",
+            json!({"topic": "u", "partition": available_partition, "value": "a cake"}),
+        )
+        .await;
     }
-    assert!(said.starts_with("HTTP/1.0 200"), "{said}");
+    assert!(received.starts_with("HTTP/1.0 200"), "{received}");
 }
 
 /// A client that received no response can retry safely after a leader change. The leader stops between two
 /// requests with the same idempotency key, and the retry is sent to each remaining broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idempotency_key_holds_when_the_leader_is_gone() {
+async fn idempotency_key_survives_leader_change() {
     let mut brokers = cluster(3).await;
     let first = http(&brokers[0]);
-    let new = json!({"name": "t", "partitions": 1, "replication_factor": 3});
-    let (status, topic) = send(first, "POST /api/v1/topics", new).await;
+    let topic_spec = json!({"name": "t", "partitions": 1, "replication_factor": 3});
+    let (status, topic) = send(first, "POST /api/v1/topics", topic_spec).await;
     assert_eq!(status, 201, "{topic}");
-    let keyed = format!("{JSON}idempotency-key: order-4711\r\n");
+    let keyed_headers = format!("{JSON_HEADER}idempotency-key: order-4711\r\n");
     let body = json!({"topic": "t", "value": "a cake"}).to_string();
-    let (status, _, stored) = call(first, "POST /api/v1/messages", &keyed, &body).await;
+    let (status, _, stored) = call(first, "POST /api/v1/messages", &keyed_headers, &body).await;
     assert_eq!(status, 200, "{stored}");
     let (_, topic) = get(first, "/api/v1/topics/t").await;
     let leader = topic["partitions"][0]["leader"].as_u64().expect("leader should be known");
     brokers.remove(usize::try_from(leader - 1).unwrap()).stop().await;
-    let wanted = stored.replace("\"duplicate\":false", "\"duplicate\":true");
+    let expected = stored.replace("\"duplicate\":false", "\"duplicate\":true");
     for broker in &brokers {
-        let (status, _, again) = call(http(broker), "POST /api/v1/messages", &keyed, &body).await;
-        assert_eq!((status, &again), (200, &wanted));
+        let (status, _, retried) = call(http(broker), "POST /api/v1/messages", &keyed_headers, &body).await;
+        assert_eq!((status, &retried), (200, &expected));
     }
     let (_, page) = get(http(&brokers[0]), "/api/v1/topics/t/messages").await;
     assert_eq!(values(&page), ["a cake"]);
@@ -306,21 +320,21 @@ async fn an_idempotency_key_holds_when_the_leader_is_gone() {
 }
 
 #[tokio::test]
-async fn a_request_with_a_bad_idempotency_key_leaves_no_topic_behind() {
+async fn invalid_idempotency_key_does_not_auto_create_topic() {
     let mut config = support::config();
     config.topics.auto_create = true;
     let broker = support::start_with(config).await;
     let body = json!({"topic": "t", "value": "a cake"}).to_string();
-    for (key, wanted) in [("order 4711", [400, 404]), ("order-4711", [200, 200])] {
-        let keyed = format!("{JSON}idempotency-key: {key}\r\n");
-        let (status, _, said) = call(http(&broker), "POST /api/v1/messages", &keyed, &body).await;
-        assert_eq!([status, get(http(&broker), "/api/v1/topics/t").await.0], wanted, "{said}");
+    for (key, expected) in [("order 4711", [400, 404]), ("order-4711", [200, 200])] {
+        let keyed_headers = format!("{JSON_HEADER}idempotency-key: {key}\r\n");
+        let (status, _, response) = call(http(&broker), "POST /api/v1/messages", &keyed_headers, &body).await;
+        assert_eq!([status, get(http(&broker), "/api/v1/topics/t").await.0], expected, "{response}");
     }
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_found_by_place_time_and_what_they_hold() {
+async fn messages_are_selected_by_offset_timestamp_and_content() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 3).await;
@@ -334,7 +348,7 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
         send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
     assert_eq!((status, &written["written"]), (200, &json!(9)), "{written}");
     assert_eq!(written["results"][4], json!({"partition": 1, "offset": 1, "duplicate": false}));
-    for (query, wanted) in [
+    for (query, expected) in [
         ("from=earliest", "012345678"),
         ("from=-4", "5678"),
         ("from=-4&limit=2", "56"),
@@ -355,7 +369,7 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
         ("filter=key=9", ""),
     ] {
         let (status, page) = get(address, &format!("/api/v1/topics/t/messages?{query}")).await;
-        assert_eq!((status, values(&page).concat().as_str()), (200, wanted), "{query}: {page}");
+        assert_eq!((status, values(&page).concat().as_str()), (200, expected), "{query}: {page}");
     }
     // For partition 0 the cursor holds only a timestamp, as left by a stream that had not resolved an offset
     // yet. It is encoded as 2⁶² + 1004 ms.
@@ -397,34 +411,36 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
 /// Topics can be filtered by label, a protected topic cannot be deleted, and a deleted topic can be restored
 /// under an unused name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_are_labelled_protected_and_brought_back() {
+async fn topics_support_labels_protection_and_undelete() {
     let broker = start().await;
     let address = http(&broker);
-    let new = json!({"name": "t", "partitions": 1, "labels": {"team": "a&b", "old": ""}, "protected": true});
-    let (status, made) = send(address, "POST /api/v1/topics", new).await;
+    let topic_spec =
+        json!({"name": "t", "partitions": 1, "labels": {"team": "a&b", "old": ""}, "protected": true});
+    let (status, created) = send(address, "POST /api/v1/topics", topic_spec).await;
     assert_eq!(
-        (status, &made["labels"]["team"], &made["protected"]),
+        (status, &created["labels"]["team"], &created["protected"]),
         (201, &json!("a&b"), &json!(true)),
-        "{made}"
+        "{created}"
     );
     broker.topic("other", 1).await;
     let names = async |query: &str| {
         let (status, found) = get(address, &format!("/api/v1/topics?{query}")).await;
-        let names = found["topics"].as_array().map(|all| all.iter().map(|one| one["name"].clone()).collect());
+        let names =
+            found["topics"].as_array().map(|all| all.iter().map(|entry| entry["name"].clone()).collect());
         names.ok_or(status)
     };
     let none: Vec<Value> = Vec::new();
-    for (query, wanted) in [
+    for (query, expected) in [
         ("label=team", Ok(vec![json!("t")])),
         ("label=team=a%26b&label=old=", Ok(vec![json!("t")])),
         ("label=team=a", Ok(none.clone())),
         ("label=team&label=new", Ok(none)),
         ("label=-", Err(400)),
     ] {
-        assert_eq!(names(query).await, wanted, "{query}");
+        assert_eq!(names(query).await, expected, "{query}");
     }
-    let (status, _, refused) = call(address, "DELETE /api/v1/topics/t", "", "").await;
-    assert!(status == 409 && refused.contains("ALT-2108"), "{refused}");
+    let (status, _, rejected) = call(address, "DELETE /api/v1/topics/t", "", "").await;
+    assert!(status == 409 && rejected.contains("ALT-2108"), "{rejected}");
     let change = json!({"labels": {"old": null, "new": "x"}, "protected": false});
     let (status, changed) = send(address, "PATCH /api/v1/topics/t", change).await;
     assert_eq!((status, &changed["labels"]), (200, &json!({"team": "a&b", "new": "x"})), "{changed}");
@@ -433,49 +449,49 @@ async fn topics_are_labelled_protected_and_brought_back() {
     let (_, deleted) = get(address, "/api/v1/deleted-topics").await;
     let deleted = &deleted["topics"][0];
     assert!(deleted["left_ms"].as_u64() > Some(0) && deleted["labels"]["new"] == "x", "{deleted}");
-    let back = async |query: &str| {
+    let undelete = async |query: &str| {
         let (status, _, body) =
             call(address, &format!("POST /api/v1/topics/t/undelete?{query}"), "", "").await;
         (status, serde_json::from_str::<Value>(&body).unwrap())
     };
-    assert_eq!(back("id=7").await.0, 400);
-    assert_eq!(back("id=0190b5a0-0000-7000-8000-000000000001").await.0, 404);
-    assert_eq!(back("as=other").await.0, 409);
-    let (status, topic) = back(&format!("as=t-old&id={}", made["topic_id"].as_str().unwrap())).await;
+    assert_eq!(undelete("id=7").await.0, 400);
+    assert_eq!(undelete("id=0190b5a0-0000-7000-8000-000000000001").await.0, 404);
+    assert_eq!(undelete("as=other").await.0, 409);
+    let (status, topic) = undelete(&format!("as=t-old&id={}", created["topic_id"].as_str().unwrap())).await;
     assert_eq!(
         (status, &topic["name"], &topic["topic_id"]),
-        (200, &json!("t-old"), &made["topic_id"]),
+        (200, &json!("t-old"), &created["topic_id"]),
         "{topic}"
     );
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_is_refused_and_the_answer_says_where() {
+async fn invalid_input_is_rejected_with_error_location() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
-    let own = format!("origin: http://{address}\r\n");
-    let long = format!(r#"{{"topic":"t","value":"{}"}}"#, "x".repeat(2 << 20));
+    let same_origin = format!("origin: http://{address}\r\n");
+    let oversized = format!(r#"{{"topic":"t","value":"{}"}}"#, "x".repeat(2 << 20));
     let headers: serde_json::Map<String, Value> = (0..1001).map(|n| (n.to_string(), json!("x"))).collect();
-    let many = json!({"topic": "t", "value": 1, "headers": headers}).to_string();
-    let spaced = format!("{JSON}idempotency-key: a b\r\n");
-    let twice = format!("{JSON}idempotency-key: a\r\nidempotency-key: b\r\n");
-    let old = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-key: eA==\r\nsec-websocket-version: 8\r\n";
+    let many_headers = json!({"topic": "t", "value": 1, "headers": headers}).to_string();
+    let key_with_space = format!("{JSON_HEADER}idempotency-key: a b\r\n");
+    let two_keys = format!("{JSON_HEADER}idempotency-key: a\r\nidempotency-key: b\r\n");
+    let old_ws_version = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-key: eA==\r\nsec-websocket-version: 8\r\n";
     let post = "POST /api/v1/messages";
-    for (line, headers, body, status, said) in [
-        (post, JSON, r#"{"topic":"t","valeu":1}"#, 400, "did you mean value?"),
-        (post, JSON, "{\n\"topic\":7}", 400, "\"pointer\":\"/topic\",\"line\":2"),
-        (post, JSON, "{", 400, "\"column\":1"),
-        (post, JSON, r#"{"topic":"t"}"#, 400, "a null value is written as null"),
-        (post, JSON, r#"{"topic":"no","value":1}"#, 404, "ALT-2001"),
-        (post, JSON, r#"{"topic":"t","value":1,"partition":9}"#, 404, "ALT-2002"),
-        (post, JSON, long.as_str(), 413, "max_batch_bytes"),
-        (post, JSON, many.as_str(), 400, "at most 1000 headers"),
-        (post, JSON, r#"{"topic":"a/b","value":1}"#, 404, "ALT-2001"),
-        (post, JSON, r#"{"topic":"t","value":1,"headers":{"a":1}}"#, 400, "\"pointer\":\"/headers"),
-        (post, spaced.as_str(), r#"{"topic":"t","value":1}"#, 400, "255 visible characters"),
-        (post, twice.as_str(), r#"{"topic":"t","value":1}"#, 400, "several idempotency keys"),
+    for (request_line, headers, body, status, expected_text) in [
+        (post, JSON_HEADER, r#"{"topic":"t","valeu":1}"#, 400, "did you mean value?"),
+        (post, JSON_HEADER, "{\n\"topic\":7}", 400, "\"pointer\":\"/topic\",\"line\":2"),
+        (post, JSON_HEADER, "{", 400, "\"column\":1"),
+        (post, JSON_HEADER, r#"{"topic":"t"}"#, 400, "a null value is written as null"),
+        (post, JSON_HEADER, r#"{"topic":"no","value":1}"#, 404, "ALT-2001"),
+        (post, JSON_HEADER, r#"{"topic":"t","value":1,"partition":9}"#, 404, "ALT-2002"),
+        (post, JSON_HEADER, oversized.as_str(), 413, "max_batch_bytes"),
+        (post, JSON_HEADER, many_headers.as_str(), 400, "at most 1000 headers"),
+        (post, JSON_HEADER, r#"{"topic":"a/b","value":1}"#, 404, "ALT-2001"),
+        (post, JSON_HEADER, r#"{"topic":"t","value":1,"headers":{"a":1}}"#, 400, "\"pointer\":\"/headers"),
+        (post, key_with_space.as_str(), r#"{"topic":"t","value":1}"#, 400, "255 visible characters"),
+        (post, two_keys.as_str(), r#"{"topic":"t","value":1}"#, 400, "several idempotency keys"),
         (
             "POST /api/v1/topics/t/messages",
             "altair-partition: ä\r\n",
@@ -483,20 +499,26 @@ async fn bad_input_is_refused_and_the_answer_says_where() {
             400,
             "Altair-Partition is a number",
         ),
-        ("GET /ws/v1/consume?topic=t", old, "", 426, "version 13"),
+        ("GET /ws/v1/consume?topic=t", old_ws_version, "", 426, "version 13"),
         (post, "origin: http://evil.example\r\n", "{}", 403, "another site"),
         ("POST /api/v1/topics/t/messages", "content-encoding: gzip\r\n", "x", 415, "compressed"),
-        ("POST /api/v1/topics", JSON, r#"{"name":"a/b"}"#, 400, "ALT-2102"),
-        ("POST /api/v1/topics", JSON, r#"{"name":"ä"}"#, 400, "ALT-2102"),
-        ("POST /api/v1/topics", JSON, r#"{"name":"a","partitions":0}"#, 400, "\"pointer\":\"/partitions\""),
+        ("POST /api/v1/topics", JSON_HEADER, r#"{"name":"a/b"}"#, 400, "ALT-2102"),
+        ("POST /api/v1/topics", JSON_HEADER, r#"{"name":"ä"}"#, 400, "ALT-2102"),
         (
             "POST /api/v1/topics",
-            JSON,
+            JSON_HEADER,
+            r#"{"name":"a","partitions":0}"#,
+            400,
+            "\"pointer\":\"/partitions\"",
+        ),
+        (
+            "POST /api/v1/topics",
+            JSON_HEADER,
             r#"{"name":"a","config":{"retentoin":"7d"}}"#,
             400,
             "did you mean retention_ms?",
         ),
-        ("PUT /api/v1/topics", JSON, "{}", 405, "GET, HEAD, POST"),
+        ("PUT /api/v1/topics", JSON_HEADER, "{}", 405, "GET, HEAD, POST"),
         ("GET /api/v1/topics/t/messages?form=earliest", "", "", 400, "did you mean from?"),
         ("GET /api/v1/topics/t/messages?from=yesterday", "", "", 400, "earliest, latest"),
         ("GET /api/v1/topics/t/messages?from=2026-12-21T00:00Z", "", "", 400, "time: @2026-12-21T00:00Z"),
@@ -508,53 +530,56 @@ async fn bad_input_is_refused_and_the_answer_says_where() {
         ("GET /api/v1/brokers/one", "", "", 400, "is a number"),
         ("GET /ws/v1/consume?topic=t", "", "", 426, "WebSocket"),
     ] {
-        let (found, head, answer) = call(address, line, headers, body).await;
+        let (actual_status, head, response) = call(address, request_line, headers, body).await;
         let body: String = body.chars().take(80).collect();
         assert!(
-            found == status && answer.contains(said),
-            "{line} {body}: got {found}, expected {status}: {answer}"
+            actual_status == status && response.contains(expected_text),
+            "{request_line} {body}: got {actual_status}, expected {status}: {response}"
         );
         assert!(head.contains("application/problem+json"), "{head}");
     }
-    let form = format!("{own}content-type: text/plain\r\n");
+    let form = format!("{same_origin}content-type: text/plain\r\n");
     let form = call(address, post, &form, r#"{"topic":"t","value":1}"#).await;
     assert_eq!(form.0, 403, "same-origin form post");
-    let page = call(address, post, &format!("{own}{JSON}"), r#"{"topic":"t","value":1}"#).await;
+    let page =
+        call(address, post, &format!("{same_origin}{JSON_HEADER}"), r#"{"topic":"t","value":1}"#).await;
     assert_eq!(page.0, 200, "same-origin JSON request");
     assert_eq!(get(address, "/api/openapi.json").await.1["openapi"], "3.1.0");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_without_end_is_cut_off() {
+async fn unbounded_request_is_rejected() {
     let broker = start().await;
     let address = http(&broker);
     let headers = "x-more: 1\r\n".repeat(100);
     assert_eq!(call(address, "GET /api/v1/topics", &headers, "").await.0, 431, "too many headers");
-    let long = b"POST /api/v1/messages/batch HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n";
-    let refused = broker.raw(address, long).await;
-    assert!(String::from_utf8_lossy(&refused).contains("at most 16777216 bytes"));
-    let refused = tokio::time::timeout(PATIENCE, endless(address)).await.expect("body should be rejected");
-    assert!(refused.starts_with("HTTP/1.1 413") && refused.contains("problem+json"), "{refused}");
+    let oversized = b"POST /api/v1/messages/batch HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n";
+    let rejected = broker.send_raw(address, oversized).await;
+    assert!(String::from_utf8_lossy(&rejected).contains("at most 16777216 bytes"));
+    let rejected = tokio::time::timeout(TEST_TIMEOUT, send_endless_body(address))
+        .await
+        .expect("body should be rejected");
+    assert!(rejected.starts_with("HTTP/1.1 413") && rejected.contains("problem+json"), "{rejected}");
     broker.stop().await;
 }
 
 /// Sends a chunked request body that never ends and returns the response head.
-async fn endless(address: SocketAddr) -> String {
-    let (mut answer, mut request) = TcpStream::connect(address).await.unwrap().into_split();
+async fn send_endless_body(address: SocketAddr) -> String {
+    let (mut reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
     let sending = async {
         let head = "POST /api/v1/messages HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
-        let mut sent = request.write_all(head.as_bytes()).await;
-        let piece = format!("10000\r\n{}\r\n", " ".repeat(1 << 16));
+        let mut sent = writer.write_all(head.as_bytes()).await;
+        let chunk = format!("10000\r\n{}\r\n", " ".repeat(1 << 16));
         while sent.is_ok() {
-            sent = request.write_all(piece.as_bytes()).await;
+            sent = writer.write_all(chunk.as_bytes()).await;
         }
         std::future::pending().await
     };
     let reading = async {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            head.push(answer.read_u8().await.expect("should get a response").into());
+            head.push(reader.read_u8().await.expect("should get a response").into());
         }
         head
     };
@@ -567,36 +592,36 @@ async fn endless(address: SocketAddr) -> String {
 /// A request body that arrives too slowly is a client error (408) and has no effect. The test sends one byte
 /// at a time, to an endpoint that expects a body and to one that does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_that_comes_too_slowly_is_refused_as_such() {
+async fn slow_request_body_returns_408() {
     let broker = start().await;
     let address = http(&broker);
-    let trickle = async |line: &str| {
-        let (mut answer, mut request) = TcpStream::connect(address).await.unwrap().into_split();
+    let trickle = async |request_line: &str| {
+        let (mut reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
         let sending = async {
-            let head = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: 60000\r\n\r\n");
-            let mut sent = request.write_all(head.as_bytes()).await;
+            let head = format!("{request_line} HTTP/1.1\r\nhost: x\r\ncontent-length: 60000\r\n\r\n");
+            let mut sent = writer.write_all(head.as_bytes()).await;
             while sent.is_ok() {
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-                sent = request.write_all(b" ").await;
+                sent = writer.write_all(b" ").await;
             }
             std::future::pending().await
         };
         let mut status = [0; 12];
         tokio::select! {
-            read = answer.read_exact(&mut status) => read.expect("should get a response"),
+            read = reader.read_exact(&mut status) => read.expect("should get a response"),
             () = sending => unreachable!("the sender never finishes"),
         };
-        assert_eq!(&status, b"HTTP/1.1 408", "{line}");
+        assert_eq!(&status, b"HTTP/1.1 408", "{request_line}");
     };
     let both = async { tokio::join!(trickle("POST /api/v1/messages"), trickle("GET /api/v1/topics")) };
-    tokio::time::timeout(PATIENCE, both).await.expect("both should get a response");
+    tokio::time::timeout(TEST_TIMEOUT, both).await.expect("both should get a response");
     broker.stop().await;
 }
 
 /// A slow consumer blocks only itself and misses nothing. An SSE stream and a WebSocket each request more
 /// data than all buffers can hold, and are read only after other clients have produced and consumed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
+async fn unread_stream_does_not_block_other_clients() {
     const MESSAGES: usize = 32;
     const BYTES: usize = 512 << 10;
     let broker = start().await;
@@ -608,26 +633,26 @@ async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
         assert_eq!(status, 200, "{written}");
     }
     let mut events = TcpStream::connect(address).await.unwrap();
-    let line = format!("GET /api/v1/topics/t/messages?from=earliest&limit={MESSAGES}");
-    let request = format!("{line} HTTP/1.0\r\naccept: text/event-stream\r\n\r\n");
+    let request_line = format!("GET /api/v1/topics/t/messages?from=earliest&limit={MESSAGES}");
+    let request = format!("{request_line} HTTP/1.0\r\naccept: text/event-stream\r\n\r\n");
     events.write_all(request.as_bytes()).await.unwrap();
     events.readable().await.unwrap();
-    let mut frames = socket(address, "topic=t&from=earliest").await;
-    heard(&mut frames, "message").await;
+    let mut websocket = open_socket(address, "topic=t&from=earliest").await;
+    next_frame_with(&mut websocket, "message").await;
 
     send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "a cake"})).await;
     assert_eq!(values(&get(address, "/api/v1/topics/t/messages?from=-1").await.1), ["a cake"]);
     let fetched = fetched_bytes(&broker).await;
     assert!(fetched < 2 * MESSAGES * BYTES, "read {fetched} bytes for stalled clients");
 
-    let mut all = String::new();
-    tokio::time::timeout(PATIENCE, events.read_to_string(&mut all))
+    let mut received = String::new();
+    tokio::time::timeout(TEST_TIMEOUT, events.read_to_string(&mut received))
         .await
         .expect("stream should end")
         .unwrap();
-    assert_eq!(all.matches("event: message").count(), MESSAGES);
+    assert_eq!(received.matches("event: message").count(), MESSAGES);
     for offset in 1..MESSAGES {
-        assert_eq!(heard(&mut frames, "message").await["message"]["offset"], offset);
+        assert_eq!(next_frame_with(&mut websocket, "message").await["message"]["offset"], offset);
     }
     broker.stop().await;
 }
@@ -635,19 +660,19 @@ async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
 /// The broker serializes a stream incrementally instead of far ahead of the client. Each serialized buffer
 /// arrives as one HTTP chunk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_of_much_comes_in_small_pieces() {
+async fn large_stream_is_sent_in_small_chunks() {
     const PARTITIONS: usize = 16;
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 16).await;
-    let big = |at| json!({"value": "x".repeat(100_000), "partition": at});
+    let big = |partition| json!({"value": "x".repeat(100_000), "partition": partition});
     let messages: Vec<Value> = (0..PARTITIONS).map(big).collect();
     send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
     for accept in ["text/event-stream", "application/x-ndjson"] {
-        let line = format!("GET /api/v1/topics/t/messages?from=earliest&limit={PARTITIONS} HTTP/1.1");
-        let request = format!("{line}\r\nhost: x\r\nconnection: close\r\naccept: {accept}\r\n\r\n");
-        let answer = String::from_utf8(broker.raw(address, request.as_bytes()).await).unwrap();
-        let (_, mut rest) = answer.split_once("\r\n\r\n").unwrap();
+        let request_line = format!("GET /api/v1/topics/t/messages?from=earliest&limit={PARTITIONS} HTTP/1.1");
+        let request = format!("{request_line}\r\nhost: x\r\nconnection: close\r\naccept: {accept}\r\n\r\n");
+        let response = String::from_utf8(broker.send_raw(address, request.as_bytes()).await).unwrap();
+        let (_, mut rest) = response.split_once("\r\n\r\n").unwrap();
         let (mut lengths, mut messages) = (Vec::new(), 0);
         while let Some((length, chunk)) = rest.split_once("\r\n").filter(|(length, _)| *length != "0") {
             let length = usize::from_str_radix(length, 16).unwrap();
@@ -664,22 +689,21 @@ async fn a_stream_of_much_comes_in_small_pieces() {
 /// Messages are returned in approximate timestamp order across any number of partitions. The test writes more
 /// than fits in one response, round-robin.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_oldest_messages_of_all_partitions_come_first() {
+async fn messages_are_merged_across_partitions_by_timestamp() {
     const PARTITIONS: i64 = 40;
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 40).await;
-    for row in 0..20 {
+    for round in 0..20 {
         let value = "x".repeat(8_000);
-        let message =
-            |at| json!({"value": value, "partition": at, "timestamp_ms": 1 + row * PARTITIONS + at});
+        let message = |partition| json!({"value": value, "partition": partition, "timestamp_ms": 1 + round * PARTITIONS + partition});
         let messages: Vec<Value> = (0..PARTITIONS).map(message).collect();
         send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
     }
     let (_, page) = get(address, "/api/v1/topics/t/messages?from=earliest&limit=100").await;
-    let times =
+    let timestamps =
         page["messages"].as_array().unwrap().iter().map(|message| message["timestamp_ms"].as_i64().unwrap());
-    assert_eq!(times.collect::<Vec<_>>(), (1..=100).collect::<Vec<_>>());
+    assert_eq!(timestamps.collect::<Vec<_>>(), (1..=100).collect::<Vec<_>>());
     broker.stop().await;
 }
 
@@ -693,7 +717,7 @@ async fn fetched_bytes(broker: &TestBroker) -> usize {
 type Socket = WebSocketStream<TcpStream>;
 
 /// Opens a WebSocket with a 64 KiB frame limit, so the broker must fragment large messages.
-async fn socket(address: SocketAddr, query: &str) -> Socket {
+async fn open_socket(address: SocketAddr, query: &str) -> Socket {
     let stream = TcpStream::connect(address).await.unwrap();
     let url = format!("ws://{address}/ws/v1/consume?{query}");
     let config = WebSocketConfig::default().max_frame_size(Some(1 << 16));
@@ -704,8 +728,8 @@ async fn socket(address: SocketAddr, query: &str) -> Socket {
 }
 
 /// Returns the next text frame, parsed as JSON.
-async fn frame(socket: &mut Socket) -> Value {
-    let looking = async {
+async fn next_frame(socket: &mut Socket) -> Value {
+    let receive = async {
         loop {
             if let Message::Text(text) =
                 socket.next().await.expect("socket should be open").expect("frame should arrive")
@@ -714,156 +738,165 @@ async fn frame(socket: &mut Socket) -> Value {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.expect("frame should arrive in time")
+    tokio::time::timeout(TEST_TIMEOUT, receive).await.expect("frame should arrive in time")
 }
 
 /// Returns the next frame that contains `field`. Panics on an unexpected error frame.
-async fn heard(socket: &mut Socket, field: &str) -> Value {
-    let looking = async {
+async fn next_frame_with(socket: &mut Socket, field: &str) -> Value {
+    let receive = async {
         loop {
-            let frame = frame(socket).await;
+            let frame = next_frame(socket).await;
             if frame.get(field).is_some() {
                 return frame;
             }
             assert!(frame.get("error").is_none(), "{frame}");
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("timed out waiting for {field}"))
+    tokio::time::timeout(TEST_TIMEOUT, receive)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for {field}"))
 }
 
-async fn say(socket: &mut Socket, what: Value) {
-    socket.send(Message::text(what.to_string())).await.unwrap();
+async fn send_frame(socket: &mut Socket, payload: Value) {
+    socket.send(Message::text(payload.to_string())).await.unwrap();
 }
 
 /// A group member that starts at `latest` still receives every message of a topic that is created later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_of_a_group_reads_topics_that_come_later_from_their_first_message() {
+async fn websocket_group_member_reads_new_topics_from_the_start() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("shop.a", 1).await;
-    let mut writer = socket(address, "topic=shop.a").await;
-    let mut member = socket(address, "pattern=shop.*&group=g&from=latest").await;
+    let mut writer = open_socket(address, "topic=shop.a").await;
+    let mut member = open_socket(address, "pattern=shop.*&group=g&from=latest").await;
     while broker.get("/api/v1/groups").await.1.contains("[]") {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     broker.topic("shop.b", 1).await;
-    say(&mut writer, json!({"produce": {"topic": "shop.b", "value": "first"}})).await;
-    assert_eq!(heard(&mut member, "message").await["message"]["value"], "first");
+    send_frame(&mut writer, json!({"produce": {"topic": "shop.b", "value": "first"}})).await;
+    assert_eq!(next_frame_with(&mut member, "message").await["message"]["value"], "first");
     broker.stop().await;
 }
 
 /// A group member consumes, acknowledges and leaves. The next member resumes after the last acknowledged
 /// message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_reads_writes_and_remembers_for_its_group() {
+async fn websocket_produces_consumes_and_commits_group_offsets() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
-    let mut first = socket(address, "topic=t&group=g").await;
+    let mut first = open_socket(address, "topic=t&group=g").await;
     for n in 0..3 {
-        say(&mut first, json!({"produce": {"topic": "t", "value": n}, "id": n})).await;
-        let produced = heard(&mut first, "produced").await;
+        send_frame(&mut first, json!({"produce": {"topic": "t", "value": n}, "id": n})).await;
+        let produced = next_frame_with(&mut first, "produced").await;
         assert_eq!((&produced["id"], &produced["produced"]["offset"]), (&json!(n), &json!(n)));
     }
     drop(first);
-    let mut second = socket(address, "topic=t&group=g").await;
+    let mut second = open_socket(address, "topic=t&group=g").await;
     for n in 0..2 {
-        let delivery = heard(&mut second, "message").await;
+        let delivery = next_frame_with(&mut second, "message").await;
         assert_eq!(
             (&delivery["message"]["value"], &delivery["ack"]),
             (&json!(n.to_string()), &json!(format!("t/0@{n}")))
         );
     }
-    say(&mut second, json!({"ack": "t/0@999999"})).await;
-    assert!(heard(&mut second, "error").await["error"]["detail"].as_str().unwrap().contains("999999 yet"));
-    say(&mut second, json!({"ack": "t/0@1"})).await;
+    send_frame(&mut second, json!({"ack": "t/0@999999"})).await;
+    assert!(
+        next_frame_with(&mut second, "error").await["error"]["detail"]
+            .as_str()
+            .unwrap()
+            .contains("999999 yet")
+    );
+    send_frame(&mut second, json!({"ack": "t/0@1"})).await;
     second.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await.unwrap();
     let mut last = None;
     while let Some(frame) = second.next().await {
         last = Some(frame.expect("socket should close cleanly"));
     }
     assert!(matches!(last, Some(Message::Close(Some(end))) if end.code == CloseCode::Normal));
-    let mut third = socket(address, "topic=t&group=g").await;
-    assert_eq!(heard(&mut third, "message").await["ack"], "t/0@2");
+    let mut third = open_socket(address, "topic=t&group=g").await;
+    assert_eq!(next_frame_with(&mut third, "message").await["ack"], "t/0@2");
     let (_, groups) = get(address, "/api/v1/groups?name=g").await;
     assert_eq!((&groups["groups"][0]["lag_records"], &groups["next"]), (&json!(1), &Value::Null), "{groups}");
     let (_, lag) = get(address, "/api/v1/groups/g/lag").await;
     assert_eq!((&lag["lag_records"], &lag["partitions"][0]["committed_offset"]), (&json!(1), &json!(2)));
 
-    let mut alone = socket(address, "pattern=*&from=earliest").await;
-    let id = heard(&mut alone, "message").await["id"].as_str().unwrap().to_owned();
+    let mut standalone = open_socket(address, "pattern=*&from=earliest").await;
+    let id = next_frame_with(&mut standalone, "message").await["id"].as_str().unwrap().to_owned();
     assert!(id.starts_with("t~") && id.ends_with(":0-1"), "{id}");
-    let mut again = socket(address, &format!("topic=t&last_event_id={id}")).await;
-    assert_eq!(heard(&mut again, "message").await["message"]["offset"], 1);
-    say(&mut again, json!({"ack": "t/0@1"})).await;
-    assert!(heard(&mut again, "error").await["error"]["hint"].as_str().unwrap().contains("group="));
-    say(&mut again, json!({"produce": {"topic": "t", "valeu": 1}, "id": 7})).await;
-    let refused = heard(&mut again, "error").await;
-    assert_eq!((&refused["id"], &refused["error"]["status"]), (&json!(7), &json!(400)), "{refused}");
+    let mut resumed = open_socket(address, &format!("topic=t&last_event_id={id}")).await;
+    assert_eq!(next_frame_with(&mut resumed, "message").await["message"]["offset"], 1);
+    send_frame(&mut resumed, json!({"ack": "t/0@1"})).await;
+    assert!(
+        next_frame_with(&mut resumed, "error").await["error"]["hint"].as_str().unwrap().contains("group=")
+    );
+    send_frame(&mut resumed, json!({"produce": {"topic": "t", "valeu": 1}, "id": 7})).await;
+    let rejected = next_frame_with(&mut resumed, "error").await;
+    assert_eq!((&rejected["id"], &rejected["error"]["status"]), (&json!(7), &json!(400)), "{rejected}");
     broker.stop().await;
 }
 
 /// The group commits past messages that the WebSocket's filter skips, but never past an unacknowledged
 /// message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_filter_of_a_socket_leaves_out_is_committed() {
+async fn websocket_commits_past_filtered_messages() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
     let messages: Vec<Value> = ["a", "b", "a", "b", "b"].map(|key| json!({"key": key, "value": 1})).into();
     send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
-    let committed = async |wanted: u64| {
-        let until = tokio::time::Instant::now() + PATIENCE;
+    let wait_for_commit = async |expected: u64| {
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
         loop {
             let (_, lag) = get(address, "/api/v1/groups/g/lag").await;
-            if lag["partitions"][0]["committed_offset"] == wanted {
+            if lag["partitions"][0]["committed_offset"] == expected {
                 return;
             }
-            assert!(tokio::time::Instant::now() < until, "{lag}");
+            assert!(tokio::time::Instant::now() < deadline, "{lag}");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    let mut member = socket(address, "topic=t&group=g&filter=key=a").await;
+    let mut member = open_socket(address, "topic=t&group=g&filter=key=a").await;
     for offset in [0, 2] {
-        assert_eq!(heard(&mut member, "message").await["message"]["offset"], offset);
+        assert_eq!(next_frame_with(&mut member, "message").await["message"]["offset"], offset);
     }
-    say(&mut member, json!({"ack": "t/0@0"})).await;
-    committed(1).await;
-    say(&mut member, json!({"ack": "t/0@2"})).await;
-    committed(5).await;
+    send_frame(&mut member, json!({"ack": "t/0@0"})).await;
+    wait_for_commit(1).await;
+    send_frame(&mut member, json!({"ack": "t/0@2"})).await;
+    wait_for_commit(5).await;
     broker.stop().await;
 }
 
 /// The close frame identifies the WebSocket protocol violation. The test sends raw frames that no library
 /// would produce.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_that_breaks_the_protocol_is_told_how() {
+async fn websocket_protocol_violation_is_reported_in_close_frame() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let unmasked: &[u8] = &[0x81, 0x02, b'{', b'}'];
     let reserved: &[u8] = &[0x83, 0x80, 0, 0, 0, 0];
-    let no_text: &[u8] = &[0x81, 0x81, 0, 0, 0, 0, 0xff];
+    let invalid_utf8: &[u8] = &[0x81, 0x81, 0, 0, 0, 0, 0xff];
     // Declares a 4 GiB frame but sends only its beginning.
-    let endless = &[&[0x81, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0], [b' '; 100_000].as_slice()].concat();
-    for (bytes, code, said) in [
+    let oversized = &[&[0x81, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0], [b' '; 100_000].as_slice()].concat();
+    for (bytes, code, expected_reason) in [
         (unmasked, 1002, "unmasked"),
         (reserved, 1002, "3"),
-        (no_text, 1007, "UTF-8"),
-        (endless, 1009, "16777216"),
+        (invalid_utf8, 1007, "UTF-8"),
+        (oversized, 1009, "16777216"),
     ] {
-        let mut frames = socket(http(&broker), "topic=t").await;
-        frames.get_mut().write_all(bytes).await.unwrap();
-        let ending = async {
+        let mut websocket = open_socket(http(&broker), "topic=t").await;
+        websocket.get_mut().write_all(bytes).await.unwrap();
+        let wait_for_close = async {
             loop {
                 if let Message::Close(Some(close)) =
-                    frames.next().await.expect("close frame should arrive").unwrap()
+                    websocket.next().await.expect("close frame should arrive").unwrap()
                 {
                     return close;
                 }
             }
         };
-        let close = tokio::time::timeout(PATIENCE, ending).await.expect("socket should close");
-        assert!(u16::from(close.code) == code && close.reason.contains(said), "{code}: {close:?}");
+        let close = tokio::time::timeout(TEST_TIMEOUT, wait_for_close).await.expect("socket should close");
+        assert!(u16::from(close.code) == code && close.reason.contains(expected_reason), "{code}: {close:?}");
     }
     broker.stop().await;
 }
@@ -871,16 +904,16 @@ async fn a_socket_that_breaks_the_protocol_is_told_how() {
 /// While a broker transfers its leaderships before shutdown, it keeps processing WebSocket frames such as
 /// acknowledgements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_is_heard_while_its_broker_stops() {
+async fn websocket_frames_are_processed_during_graceful_shutdown() {
     let broker = start().await;
     broker.topic("t", 1).await;
-    let mut frames = socket(http(&broker), "topic=t").await;
-    heard(&mut frames, "caught_up").await;
+    let mut websocket = open_socket(http(&broker), "topic=t").await;
+    next_frame_with(&mut websocket, "caught_up").await;
     broker.node.api().begin_shutdown();
     // By the last iteration, the connection has observed the shutdown.
     for id in 1..=100 {
-        say(&mut frames, json!({"ack": "t/0@0", "id": id})).await;
-        assert_eq!(frame(&mut frames).await["id"], id);
+        send_frame(&mut websocket, json!({"ack": "t/0@0", "id": id})).await;
+        assert_eq!(next_frame(&mut websocket).await["id"], id);
     }
     broker.stop().await;
 }
@@ -888,26 +921,26 @@ async fn a_socket_is_heard_while_its_broker_stops() {
 /// A group must not wait for members that have disconnected. The sockets close before they can finish
 /// joining, and the session timeout is longer than the test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_that_closes_at_once_leaves_nobody_in_its_group() {
+async fn immediately_closed_websocket_leaves_no_group_member() {
     let mut config = support::config();
     config.groups.session_timeout_ms = 600_000;
     let broker = support::start_with(config).await;
     let address = http(&broker);
     broker.topic("t", 1).await;
     for _ in 0..10 {
-        drop(socket(address, "topic=t&group=g").await);
+        drop(open_socket(address, "topic=t&group=g").await);
     }
     send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "a cake"})).await;
-    let mut last = socket(address, "topic=t&group=g").await;
-    assert_eq!(heard(&mut last, "message").await["ack"], "t/0@0");
+    let mut last = open_socket(address, "topic=t&group=g").await;
+    assert_eq!(next_frame_with(&mut last, "message").await["ack"], "t/0@0");
     broker.stop().await;
 }
 
 /// Consumers are notified as soon as their topic is deleted, not when their pending fetch returns. The test
 /// uses each kind of consumer, caught up and idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_hear_at_once_that_their_topic_is_deleted() {
-    const AT_ONCE: std::time::Duration = std::time::Duration::from_secs(8);
+async fn consumers_are_notified_immediately_of_topic_deletion() {
+    const NOTIFY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
     let broker = start().await;
     let address = http(&broker);
     for topic in ["old.a", "old.b"] {
@@ -917,45 +950,50 @@ async fn readers_hear_at_once_that_their_topic_is_deleted() {
     let request = "GET /api/v1/topics/old.a/messages HTTP/1.0\r\naccept: text/event-stream\r\n\r\n";
     events.write_all(request.as_bytes()).await.unwrap();
     let mut events = BufReader::new(events);
-    let mut said = String::new();
-    while !said.contains("caught up") {
-        events.read_line(&mut said).await.unwrap();
+    let mut received = String::new();
+    while !received.contains("caught up") {
+        events.read_line(&mut received).await.unwrap();
     }
-    let (mut alone, mut member) =
-        (socket(address, "topic=old.a").await, socket(address, "topic=old.a&group=g").await);
-    let mut all = socket(address, "pattern=old.*").await;
-    for frames in [&mut alone, &mut member, &mut all] {
-        heard(frames, "caught_up").await;
+    let (mut standalone, mut member) =
+        (open_socket(address, "topic=old.a").await, open_socket(address, "topic=old.a&group=g").await);
+    let mut by_pattern = open_socket(address, "pattern=old.*").await;
+    for websocket in [&mut standalone, &mut member, &mut by_pattern] {
+        next_frame_with(websocket, "caught_up").await;
     }
     assert_eq!(call(address, "DELETE /api/v1/topics/old.a", "", "").await.0, 200);
-    let hearing = async {
-        events.read_to_string(&mut said).await.unwrap();
-        assert!(said.contains("event: error") && said.contains("ALT-2001"), "{said}");
-        for frames in [&mut alone, &mut member] {
-            assert_eq!(frame(frames).await["error"]["code"], "ALT-2001");
+    let notified = async {
+        events.read_to_string(&mut received).await.unwrap();
+        assert!(received.contains("event: error") && received.contains("ALT-2001"), "{received}");
+        for websocket in [&mut standalone, &mut member] {
+            assert_eq!(next_frame(websocket).await["error"]["code"], "ALT-2001");
         }
     };
-    tokio::time::timeout(AT_ONCE, hearing).await.expect("consumers should be notified");
+    tokio::time::timeout(NOTIFY_TIMEOUT, notified).await.expect("consumers should be notified");
     send(address, "POST /api/v1/messages", json!({"topic": "old.b", "value": "a cake"})).await;
-    assert_eq!(frame(&mut all).await["message"]["topic"], "old.b", "a pattern consumer should continue");
+    assert_eq!(
+        next_frame(&mut by_pattern).await["message"]["topic"],
+        "old.b",
+        "a pattern consumer should continue"
+    );
     broker.stop().await;
 }
 
 /// The REST API rejects a commit past the end of a partition, which is most likely a mistake. Commits from
 /// released clients are unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_offset_beyond_the_end_is_not_committed() {
+async fn commit_past_end_offset_is_rejected() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 2).await;
     let messages = json!({"topic": "t", "messages": vec![json!({"value": "a cake", "partition": 0}); 3]});
     send(address, "POST /api/v1/messages/batch", messages).await;
     let commit = |offsets: [u64; 2]| {
-        let offsets = [0, 1].map(|at| json!({"topic": "t", "partition": at, "offset": offsets[at]}));
+        let offsets = [0, 1]
+            .map(|partition| json!({"topic": "t", "partition": partition, "offset": offsets[partition]}));
         send(address, "POST /api/v1/groups/g/offsets", json!({"offsets": offsets}))
     };
-    let (status, refused) = commit([4, 1]).await;
-    assert_eq!((status, refused["code"].as_str()), (416, Some("ALT-4001")), "{refused}");
+    let (status, rejected) = commit([4, 1]).await;
+    assert_eq!((status, rejected["code"].as_str()), (416, Some("ALT-4001")), "{rejected}");
     assert_eq!(commit([3, 0]).await.0, 200, "the end offsets are valid");
     let (status, mixed) = commit([3, 1]).await;
     assert_eq!((status, &mixed["offsets"][0]["offset"]), (207, &json!(3)), "{mixed}");
@@ -966,77 +1004,82 @@ async fn an_offset_beyond_the_end_is_not_committed() {
 /// Messages keep the order in which a WebSocket sent them. The test pipelines many messages through a
 /// non-leader, to a topic that accepts only small batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_socket_writes_keeps_its_order() {
+async fn websocket_produce_preserves_order() {
     let brokers = cluster(3).await;
-    let new =
+    let topic_spec =
         json!({"name": "t", "partitions": 1, "replication_factor": 1, "config": {"max_batch_bytes": "1KiB"}});
-    let (status, topic) = send(http(&brokers[0]), "POST /api/v1/topics", new).await;
+    let (status, topic) = send(http(&brokers[0]), "POST /api/v1/topics", topic_spec).await;
     assert_eq!(status, 201, "{topic}");
     let leader = usize::try_from(topic["partitions"][0]["leader"].as_u64().unwrap() - 1).unwrap();
-    let mut frames = socket(http(&brokers[(leader + 1) % 3]), "topic=t").await;
-    for row in 0..10 {
-        let numbers = row * 100..(row + 1) * 100;
+    let mut websocket = open_socket(http(&brokers[(leader + 1) % 3]), "topic=t").await;
+    for round in 0..10 {
+        let numbers = round * 100..(round + 1) * 100;
         for number in numbers.clone() {
             let message = json!({"topic": "t", "key": "7", "value": "x".repeat(number % 200)});
-            say(&mut frames, json!({"produce": message, "id": number})).await;
+            send_frame(&mut websocket, json!({"produce": message, "id": number})).await;
         }
         for number in numbers {
-            let produced = heard(&mut frames, "produced").await;
+            let produced = next_frame_with(&mut websocket, "produced").await;
             assert_eq!((&produced["id"], &produced["produced"]["offset"]), (&json!(number), &json!(number)));
         }
     }
-    say(&mut frames, json!({"produce": {"topic": "t", "value": "x".repeat(2_000)}, "id": "large"})).await;
-    assert_eq!(heard(&mut frames, "error").await["id"], "large");
+    send_frame(&mut websocket, json!({"produce": {"topic": "t", "value": "x".repeat(2_000)}, "id": "large"}))
+        .await;
+    assert_eq!(next_frame_with(&mut websocket, "error").await["id"], "large");
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
 /// A rejected message does not fail the messages sent with it. The test pipelines one keyless message among
 /// keyed ones to a compacted topic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_is_refused_only_the_message_that_is_wrong() {
+async fn websocket_rejects_only_the_invalid_message() {
     let broker = start().await;
-    let new = json!({"name": "t", "partitions": 1, "config": {"cleanup_policy": "compact"}});
-    assert_eq!(send(http(&broker), "POST /api/v1/topics", new).await.0, 201);
-    let mut frames = socket(http(&broker), "topic=t").await;
+    let topic_spec = json!({"name": "t", "partitions": 1, "config": {"cleanup_policy": "compact"}});
+    assert_eq!(send(http(&broker), "POST /api/v1/topics", topic_spec).await.0, 201);
+    let mut websocket = open_socket(http(&broker), "topic=t").await;
     for number in 0..8 {
         let key = (number != 3).then_some("k");
-        say(&mut frames, json!({"produce": {"topic": "t", "key": key, "value": number}, "id": number})).await;
+        send_frame(
+            &mut websocket,
+            json!({"produce": {"topic": "t", "key": key, "value": number}, "id": number}),
+        )
+        .await;
     }
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for _ in 0..8 {
-        let answer = loop {
-            let answer = frame(&mut frames).await;
-            if answer.get("produced").or(answer.get("error")).is_some() {
-                break answer;
+        let response = loop {
+            let response = next_frame(&mut websocket).await;
+            if response.get("produced").or(response.get("error")).is_some() {
+                break response;
             }
         };
-        refused.extend(answer.get("error").map(|_| answer["id"].clone()));
+        rejected.extend(response.get("error").map(|_| response["id"].clone()));
     }
-    assert_eq!(refused, [json!(3)]);
+    assert_eq!(rejected, [json!(3)]);
     broker.stop().await;
 }
 
 /// A retried request returns the stored message's timestamp, even if the topic uses append time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_request_is_told_the_time_that_the_topic_gave() {
+async fn retried_request_returns_original_append_time() {
     let broker = start().await;
-    let new = json!({"name": "t", "partitions": 1, "config": {"timestamp_type": "append"}});
-    assert_eq!(send(http(&broker), "POST /api/v1/topics", new).await.0, 201);
+    let topic_spec = json!({"name": "t", "partitions": 1, "config": {"timestamp_type": "append"}});
+    assert_eq!(send(http(&broker), "POST /api/v1/topics", topic_spec).await.0, 201);
     let body = json!({"topic": "t", "value": "x", "timestamp_ms": 1_000}).to_string();
-    let keyed = format!("{JSON}idempotency-key: one\r\n");
-    let mut times = Vec::new();
+    let keyed_headers = format!("{JSON_HEADER}idempotency-key: one\r\n");
+    let mut timestamps = Vec::new();
     for _ in 0..2 {
-        let (status, _, said) = call(http(&broker), "POST /api/v1/messages", &keyed, &body).await;
-        assert_eq!(status, 200, "{said}");
-        times.push(serde_json::from_str::<Value>(&said).unwrap()["timestamp_ms"].clone());
+        let (status, _, response) = call(http(&broker), "POST /api/v1/messages", &keyed_headers, &body).await;
+        assert_eq!(status, 200, "{response}");
+        timestamps.push(serde_json::from_str::<Value>(&response).unwrap()["timestamp_ms"].clone());
     }
-    assert!(times[0] == times[1] && times[0] != json!(1_000), "{times:?}");
+    assert!(timestamps[0] == timestamps[1] && timestamps[0] != json!(1_000), "{timestamps:?}");
     broker.stop().await;
 }
 
 /// When a partition moves to another member, that member starts after all acknowledged messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_does_not_come_again_at_another_member() {
+async fn acknowledged_messages_are_not_redelivered_after_rebalance() {
     const MESSAGES: usize = 200;
     let broker = start().await;
     let address = http(&broker);
@@ -1044,17 +1087,17 @@ async fn what_was_acknowledged_does_not_come_again_at_another_member() {
     broker.topic("other", 1).await;
     let messages: Vec<Value> = (0..MESSAGES).map(|n| json!({"value": n, "partition": n % 2})).collect();
     send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
-    let mut first = socket(address, "topic=t&group=g").await;
+    let mut first = open_socket(address, "topic=t&group=g").await;
     for _ in 0..MESSAGES {
-        let delivery = heard(&mut first, "message").await;
-        say(&mut first, json!({"ack": delivery["ack"]})).await;
+        let delivery = next_frame_with(&mut first, "message").await;
+        send_frame(&mut first, json!({"ack": delivery["ack"]})).await;
     }
     // The response to this frame proves that the broker has processed all earlier frames.
-    say(&mut first, json!({"produce": {"topic": "other", "value": 1}})).await;
-    heard(&mut first, "produced").await;
-    let mut second = socket(address, "topic=t&group=g").await;
+    send_frame(&mut first, json!({"produce": {"topic": "other", "value": 1}})).await;
+    next_frame_with(&mut first, "produced").await;
+    let mut second = open_socket(address, "topic=t&group=g").await;
     assert_eq!(
-        frame(&mut second).await,
+        next_frame(&mut second).await,
         json!({"caught_up": true}),
         "the new member should have a partition with nothing left to read"
     );
@@ -1063,40 +1106,41 @@ async fn what_was_acknowledged_does_not_come_again_at_another_member() {
 
 /// A pattern subscription discovers new topics even if its existing topics are never idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_socket_finds_a_new_topic_while_another_is_busy() {
+async fn websocket_discovers_new_topic_while_another_is_busy() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("new.a", 1).await;
-    let mut frames = socket(address, "pattern=new.*").await;
+    let mut websocket = open_socket(address, "pattern=new.*").await;
     broker.topic("new.b", 1).await;
     send(address, "POST /api/v1/messages", json!({"topic": "new.b", "value": "a cake"})).await;
-    let looking = async {
+    let find_topic = async {
         loop {
             send(address, "POST /api/v1/messages", json!({"topic": "new.a", "value": "busy"})).await;
-            if heard(&mut frames, "message").await["message"]["topic"] == "new.b" {
+            if next_frame_with(&mut websocket, "message").await["message"]["topic"] == "new.b" {
                 return;
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.expect("new topic should be consumed");
+    tokio::time::timeout(TEST_TIMEOUT, find_topic).await.expect("new topic should be consumed");
     broker.stop().await;
 }
 
 /// An empty key or header value is distinct from a null one, on both produce and consume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_and_empty_are_two_things() {
+async fn null_and_empty_values_are_distinct() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
     let headers = json!([{"key": "none", "value": null}, {"key": "empty", "value": ""}]);
-    let new = json!({"topic": "t", "messages": [
+    let batch = json!({"topic": "t", "messages": [
         {"value": "a", "key": "a"}, {"value": "b", "key": "", "headers": headers}, {"value": "c"},
     ]});
-    assert_eq!(send(address, "POST /api/v1/messages/batch", new).await.0, 200);
-    for (query, wanted) in [("key=", "b"), ("header=none", "b"), ("header=none:", ""), ("header=empty:", "b")]
+    assert_eq!(send(address, "POST /api/v1/messages/batch", batch).await.0, 200);
+    for (query, expected) in
+        [("key=", "b"), ("header=none", "b"), ("header=none:", ""), ("header=empty:", "b")]
     {
         let (_, page) = get(address, &format!("/api/v1/topics/t/messages?{query}")).await;
-        assert_eq!(values(&page).concat(), wanted, "{query}");
+        assert_eq!(values(&page).concat(), expected, "{query}");
     }
     let (_, page) = get(address, "/api/v1/topics/t/messages").await;
     assert_eq!(page["messages"][1]["headers"], headers);
@@ -1116,34 +1160,34 @@ async fn nothing_and_empty_are_two_things() {
 /// A consumer that resumes too late is told which offsets were deleted in the meantime. Each kind of consumer
 /// resumes after the first message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_learn_what_they_have_missed() {
+async fn consumers_are_notified_of_deleted_offsets() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
     let messages: Vec<Value> = (0..9).map(|n| json!({"value": n})).collect();
     send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
-    let mut member = socket(address, "topic=t&group=g").await;
-    let first = heard(&mut member, "message").await;
-    say(&mut member, json!({"ack": first["ack"]})).await;
+    let mut member = open_socket(address, "topic=t&group=g").await;
+    let first = next_frame_with(&mut member, "message").await;
+    send_frame(&mut member, json!({"ack": first["ack"]})).await;
     member.close(None).await.unwrap();
     while member.next().await.is_some() {}
-    let context = RequestContext::anonymous("test", Instant::now() + PATIENCE);
-    let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-    broker.node.api().delete_records(&context, at, Some(Offset(5))).await.unwrap();
+    let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+    broker.node.api().delete_records(&context, partition, Some(Offset(5))).await.unwrap();
 
     let missed = json!({"topic": "t", "partition": 0, "from": 1, "to": 5});
-    let events = "accept: text/event-stream\r\nlast-event-id: t:0-1\r\n";
-    let (_, _, live) = call(address, "GET /api/v1/topics/t/messages?limit=1", events, "").await;
-    let told: Vec<&str> = live.lines().filter(|line| line.starts_with("event: ")).collect();
-    assert_eq!(told, ["event: missed", "event: message"]);
-    let data = live.lines().find_map(|line| line.strip_prefix("data: ")).unwrap();
+    let sse_headers = "accept: text/event-stream\r\nlast-event-id: t:0-1\r\n";
+    let (_, _, events) = call(address, "GET /api/v1/topics/t/messages?limit=1", sse_headers, "").await;
+    let event_types: Vec<&str> = events.lines().filter(|line| line.starts_with("event: ")).collect();
+    assert_eq!(event_types, ["event: missed", "event: message"]);
+    let data = events.lines().find_map(|line| line.strip_prefix("data: ")).unwrap();
     assert_eq!(serde_json::from_str::<Value>(data).unwrap(), missed);
     let (_, page) = get(address, "/api/v1/topics/t/messages?from=t:0-1").await;
     assert_eq!((&page["missed"], values(&page).concat().as_str()), (&json!([missed]), "5678"), "{page}");
     for query in ["topic=t&last_event_id=t:0-1", "topic=t&group=g"] {
-        let mut frames = socket(address, query).await;
-        assert_eq!(heard(&mut frames, "missed").await["missed"], missed, "{query}");
-        assert_eq!(heard(&mut frames, "message").await["message"]["offset"], 5, "{query}");
+        let mut websocket = open_socket(address, query).await;
+        assert_eq!(next_frame_with(&mut websocket, "missed").await["missed"], missed, "{query}");
+        assert_eq!(next_frame_with(&mut websocket, "message").await["message"]["offset"], 5, "{query}");
     }
     let (_, page) = get(address, "/api/v1/topics/t/messages").await;
     assert_eq!((page.get("missed"), values(&page).len()), (None, 4), "a new consumer has missed nothing");
@@ -1152,13 +1196,13 @@ async fn readers_learn_what_they_have_missed() {
 
 /// A consumer that resumes on a topic that was recreated with fewer messages restarts at the first message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_from_behind_the_end_begins_at_the_first_message() {
+async fn cursor_past_the_end_restarts_at_first_message() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
     send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "a cake"})).await;
-    let line = "GET /api/v1/topics/t/messages?limit=1&last_event_id=t:0-9";
-    let (status, _, events) = call(address, line, "accept: text/event-stream\r\n", "").await;
+    let request_line = "GET /api/v1/topics/t/messages?limit=1&last_event_id=t:0-9";
+    let (status, _, events) = call(address, request_line, "accept: text/event-stream\r\n", "").await;
     assert!(status == 200 && events.contains("a cake"), "{events}");
     let (_, page) = get(address, "/api/v1/topics/t/messages?from=t:0-9").await;
     assert_eq!(values(&page), ["a cake"]);
@@ -1167,7 +1211,7 @@ async fn a_stream_from_behind_the_end_begins_at_the_first_message() {
 
 /// An SSE stream delivers messages produced after it started, and does not delay broker shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_come_live_and_end_with_the_broker() {
+async fn sse_delivers_new_messages_and_ends_on_shutdown() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 2).await;
@@ -1175,33 +1219,35 @@ async fn events_come_live_and_end_with_the_broker() {
     let request = "GET /api/v1/topics/t/messages HTTP/1.0\r\naccept: text/event-stream\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut lines = BufReader::new(stream).lines();
-    let mut until = async |wanted: &str| loop {
-        let line =
-            tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("line should be read").unwrap();
+    let mut read_until = async |expected: &str| loop {
+        let line = tokio::time::timeout(TEST_TIMEOUT, lines.next_line())
+            .await
+            .expect("line should be read")
+            .unwrap();
         match line {
-            Some(line) if line.contains(wanted) => return true,
+            Some(line) if line.contains(expected) => return true,
             Some(_) => {}
             None => return false,
         }
     };
-    assert!(until("caught up").await);
+    assert!(read_until("caught up").await);
     for value in ["<b>one</b>", "two"] {
         send(address, "POST /api/v1/messages", json!({"topic": "t", "value": value})).await;
-        assert!(until(value).await);
+        assert!(read_until(value).await);
     }
     send(address, "PATCH /api/v1/topics/t", json!({"partitions": 3})).await;
     send(address, "POST /api/v1/messages", json!({"topic": "t", "partition": 2, "value": "three"})).await;
     {
-        let mut looking = std::pin::pin!(until("three"));
+        let mut find_record = std::pin::pin!(read_until("three"));
         let busy = json!({"topic": "t", "partition": 0, "value": "busy"});
         let is_found = loop {
             tokio::select! {
-                is_found = &mut looking => break is_found,
+                is_found = &mut find_record => break is_found,
                 _ = send(address, "POST /api/v1/messages", busy.clone()) => {}
             }
         };
         assert!(is_found, "the stream should include a partition that was added later");
     }
-    let ((), ended) = tokio::join!(broker.stop(), until("nothing says this"));
-    assert!(!ended);
+    let ((), matched) = tokio::join!(broker.stop(), read_until("nothing says this"));
+    assert!(!matched);
 }

@@ -18,7 +18,7 @@ use client::{
     Client, ClientConfig, ClientError, ConsumerConfig, ErrorCode, GroupConfig, NewTopic, PartitionIndex,
     Position, ProducerConfig, ProducerRecord, TopicChange, TopicPartition,
 };
-use support::{PATIENCE, TestBroker, start};
+use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::pb;
 use wire::record::{BatchHeader, split_batches};
@@ -44,30 +44,30 @@ async fn produce(client: &Client, count: u64) {
     assert!(metrics.bytes_sent >= count && metrics.latency.max >= metrics.latency.mean().unwrap());
 }
 
-fn code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
+fn error_code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
     result.expect_err("should be rejected").code()
 }
 
 #[tokio::test]
-async fn topics_are_administered_without_a_word_of_the_protocol() {
+async fn topics_are_managed_through_typed_admin_api() {
     let broker = start().await;
     let client = client(&broker).await;
     let admin = client.admin();
 
-    let wanted =
+    let new_topic =
         || NewTopic::new("orders").partitions(2).replication_factor(1).config("retention_ms", 60_000);
-    assert_eq!(admin.create_topic(wanted().dry_run()).await.unwrap().partitions.len(), 2);
-    assert_eq!(code(admin.topic("orders").await), ErrorCode::UnknownTopic);
-    let made = admin.create_topic(wanted()).await.unwrap();
-    assert_eq!((made.name.as_str(), made.replication_factor), ("orders", 1));
-    assert_eq!(code(admin.create_topic(wanted()).await), ErrorCode::TopicExists);
+    assert_eq!(admin.create_topic(new_topic().dry_run()).await.unwrap().partitions.len(), 2);
+    assert_eq!(error_code(admin.topic("orders").await), ErrorCode::UnknownTopic);
+    let created = admin.create_topic(new_topic()).await.unwrap();
+    assert_eq!((created.name.as_str(), created.replication_factor), ("orders", 1));
+    assert_eq!(error_code(admin.create_topic(new_topic()).await), ErrorCode::TopicExists);
 
     let topic = admin.topic("orders").await.unwrap();
-    let me = admin.brokers().await.unwrap().remove(0);
-    assert_eq!((me.state, me.replicas, me.leaders), (BrokerState::Alive, 2, 2));
-    assert_eq!(me.address, broker.node.addresses().grpc.to_string());
-    assert!(topic.partitions.iter().all(|partition| partition.leader == Some(me.id)), "{topic:?}");
-    assert_eq!((topic.config["retention_ms"].as_str(), topic.id), ("60000", made.id));
+    let broker_info = admin.brokers().await.unwrap().remove(0);
+    assert_eq!((broker_info.state, broker_info.replicas, broker_info.leaders), (BrokerState::Alive, 2, 2));
+    assert_eq!(broker_info.address, broker.node.addresses().grpc.to_string());
+    assert!(topic.partitions.iter().all(|partition| partition.leader == Some(broker_info.id)), "{topic:?}");
+    assert_eq!((topic.config["retention_ms"].as_str(), topic.id), ("60000", created.id));
     assert_eq!(topic.overridden, ["retention_ms"]);
 
     let change = TopicChange::new("orders").partitions(3).reset("retention_ms").config("description", "new");
@@ -82,7 +82,7 @@ async fn topics_are_administered_without_a_word_of_the_protocol() {
 
     assert_eq!(admin.topics().await.unwrap().len(), 1);
     admin.delete_topic("orders").await.unwrap();
-    assert_eq!(code(admin.delete_topic("orders").await), ErrorCode::UnknownTopic);
+    assert_eq!(error_code(admin.delete_topic("orders").await), ErrorCode::UnknownTopic);
 
     // The same methods also accept and return the protobuf messages.
     let request = pb::CreateTopicRequest { name: "orders".into(), wait_ms: 10_000, ..Default::default() };
@@ -93,18 +93,18 @@ async fn topics_are_administered_without_a_word_of_the_protocol() {
 }
 
 #[tokio::test]
-async fn a_group_is_looked_at_and_sent_back_without_a_word_of_the_protocol() {
+async fn groups_are_described_and_reset_through_typed_api() {
     let broker = start().await;
     let client = client(&broker).await;
     client.admin().create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
     produce(&client, 8).await;
     let groups = client.groups();
-    assert_eq!(code(groups.describe("billing").await), ErrorCode::UnknownGroup);
+    assert_eq!(error_code(groups.describe("billing").await), ErrorCode::UnknownGroup);
 
     let mut member = client.group_consumer(GroupConfig::new("billing")).unwrap();
     member.subscribe(["orders"]).unwrap();
     for read in 1..=8 {
-        assert!(member.next(PATIENCE).await.unwrap().is_some());
+        assert!(member.next(TEST_TIMEOUT).await.unwrap().is_some());
         let metrics = member.metrics();
         assert_eq!((metrics.records, metrics.lag), (read, Some(8 - read)), "{metrics:?}");
     }
@@ -117,12 +117,12 @@ async fn a_group_is_looked_at_and_sent_back_without_a_word_of_the_protocol() {
     produce(&client, 2).await;
     let group = groups.describe("billing").await.unwrap();
     assert_eq!((group.state, group.lag_records), (GroupState::Empty, Some(2)));
-    let at = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    let back = || GroupReset::new("billing", Position::Offset(3)).partition("orders", 0);
-    for (reset, then) in [(back().dry_run(), 8), (back(), 3)] {
+    let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+    let rewind = || GroupReset::new("billing", Position::Offset(3)).partition("orders", 0);
+    for (reset, expected_offset) in [(rewind().dry_run(), 8), (rewind(), 3)] {
         let moved = groups.reset(reset).await.unwrap();
-        assert_eq!((&moved[0].at, moved[0].before, moved[0].after), (&at, Some(8), 3));
-        assert_eq!(groups.offsets("billing").await.unwrap()[&at], then);
+        assert_eq!((&moved[0].at, moved[0].before, moved[0].after), (&partition, Some(8), 3));
+        assert_eq!(groups.offsets("billing").await.unwrap()[&partition], expected_offset);
     }
 
     groups.pause("billing").await.unwrap();
@@ -135,7 +135,7 @@ async fn a_group_is_looked_at_and_sent_back_without_a_word_of_the_protocol() {
 }
 
 #[tokio::test]
-async fn a_consumer_says_how_far_it_is_behind() {
+async fn consumer_metrics_report_lag() {
     let broker = start().await;
     let client = client(&broker).await;
     client.admin().create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_consumer_says_how_far_it_is_behind() {
     consumer.assign_topic("orders").await.unwrap();
     let mut read = 0;
     while read < 100 {
-        read += consumer.poll(PATIENCE).await.unwrap().len() as u64;
+        read += consumer.poll(TEST_TIMEOUT).await.unwrap().len() as u64;
         let metrics = consumer.metrics();
         assert_eq!(
             (metrics.records, metrics.lag, metrics.errors),
@@ -164,65 +164,71 @@ async fn a_consumer_says_how_far_it_is_behind() {
 }
 
 #[tokio::test]
-async fn topics_have_labels_and_a_protected_one_stays() {
+async fn topics_support_labels_and_deletion_protection() {
     let broker = start().await;
     let client = client(&broker).await;
     let admin = client.admin();
-    let new = NewTopic::new("orders").partitions(1).label("team", "shop").label("old", "").protect();
-    assert!(admin.create_topic(new.clone().dry_run()).await.unwrap().protected);
-    let made = admin.create_topic(new).await.unwrap();
-    assert_eq!((made.labels.len(), made.protected), (2, true));
-    assert_eq!(code(admin.delete_topic("orders").await), ErrorCode::TopicProtected);
-    let less = || TopicChange::new("orders").config("retention_ms", 1_000);
-    assert_eq!(code(admin.alter_topic(less()).await), ErrorCode::TopicProtected);
-    assert_eq!(code(admin.alter_topic(less().dry_run()).await), ErrorCode::TopicProtected);
+    let new_topic = NewTopic::new("orders").partitions(1).label("team", "shop").label("old", "").protect();
+    assert!(admin.create_topic(new_topic.clone().dry_run()).await.unwrap().protected);
+    let created = admin.create_topic(new_topic).await.unwrap();
+    assert_eq!((created.labels.len(), created.protected), (2, true));
+    assert_eq!(error_code(admin.delete_topic("orders").await), ErrorCode::TopicProtected);
+    let shorten_retention = || TopicChange::new("orders").config("retention_ms", 1_000);
+    assert_eq!(error_code(admin.alter_topic(shorten_retention()).await), ErrorCode::TopicProtected);
+    assert_eq!(error_code(admin.alter_topic(shorten_retention().dry_run()).await), ErrorCode::TopicProtected);
 
     let text = "Zoë <b>&\u{202e}";
     let change = TopicChange::new("orders").label("team", text).remove_label("old");
     let changed = admin.alter_topic(change).await.unwrap();
     assert_eq!(changed.labels, [("team".to_owned(), text.to_owned())].into());
     for (key, value) in [("", "x"), ("old-", "x"), ("team", "two\nlines")] {
-        let refused = admin.alter_topic(TopicChange::new("orders").label(key, value)).await;
-        assert_eq!(code(refused), ErrorCode::InvalidConfig, "{key}={value}");
+        let rejected = admin.alter_topic(TopicChange::new("orders").label(key, value)).await;
+        assert_eq!(error_code(rejected), ErrorCode::InvalidConfig, "{key}={value}");
     }
-    assert_eq!(admin.alter_topic(less().unprotect()).await.unwrap().config["retention_ms"], "1000");
+    assert_eq!(
+        admin.alter_topic(shorten_retention().unprotect()).await.unwrap().config["retention_ms"],
+        "1000"
+    );
     admin.delete_topic("orders").await.unwrap();
 
     let deleted = admin.deleted_topics().await.unwrap().remove(0);
-    assert!(deleted.left > PATIENCE && deleted.topic.labels == changed.labels);
+    assert!(deleted.left > TEST_TIMEOUT && deleted.topic.labels == changed.labels);
     admin.create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
-    assert_eq!(code(admin.undelete_topic("orders").await), ErrorCode::TopicExists);
-    for (name, wrong) in [("no name", ErrorCode::InvalidTopicName), ("orders", ErrorCode::TopicExists)] {
-        assert_eq!(code(admin.undelete_topic(Undelete::new("orders").named(name)).await), wrong);
+    assert_eq!(error_code(admin.undelete_topic("orders").await), ErrorCode::TopicExists);
+    for (name, expected) in [("no name", ErrorCode::InvalidTopicName), ("orders", ErrorCode::TopicExists)] {
+        assert_eq!(error_code(admin.undelete_topic(Undelete::new("orders").named(name)).await), expected);
     }
-    let back = Undelete::new("orders").named("orders-old");
-    assert_eq!(admin.undelete_topic(back.clone().dry_run()).await.unwrap().name, "orders-old");
-    let back = admin.undelete_topic(back).await.unwrap();
-    assert_eq!((back.name.as_str(), &back.id, &back.labels), ("orders-old", &made.id, &changed.labels));
+    let undelete = Undelete::new("orders").named("orders-old");
+    assert_eq!(admin.undelete_topic(undelete.clone().dry_run()).await.unwrap().name, "orders-old");
+    let restored = admin.undelete_topic(undelete).await.unwrap();
+    assert_eq!(
+        (restored.name.as_str(), &restored.id, &restored.labels),
+        ("orders-old", &created.id, &changed.labels)
+    );
     assert_eq!(admin.topics().await.unwrap().len(), 2);
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups() {
+async fn undelete_restores_records_and_group_offsets() {
     let broker = start().await;
     let client = client(&broker).await;
     let admin = client.admin();
-    let wanted = || NewTopic::new("orders").partitions(1).replication_factor(1);
-    let first = admin.create_topic(wanted()).await.unwrap();
+    let new_topic = || NewTopic::new("orders").partitions(1).replication_factor(1);
+    let first = admin.create_topic(new_topic()).await.unwrap();
     produce(&client, 10).await;
     let groups = client.groups();
-    let done = GroupReset::new("billing", Position::Offset(7)).partition("orders", 0);
-    groups.reset(done).await.unwrap();
+    let reset = GroupReset::new("billing", Position::Offset(7)).partition("orders", 0);
+    groups.reset(reset).await.unwrap();
 
     admin.delete_topic("orders").await.unwrap();
     let listed = admin.list_deleted_topics(pb::ListDeletedTopicsRequest {}).await.unwrap().topics;
     assert_eq!(listed.len(), 1);
     assert!(listed[0].removed_ms > listed[0].deleted_ms);
     // A new topic has taken the name in the meantime.
-    admin.create_topic(wanted()).await.unwrap();
+    admin.create_topic(new_topic()).await.unwrap();
     let request = || pb::UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
-    assert_eq!(code(admin.undelete_topic(request()).await), ErrorCode::TopicExists);
+    assert_eq!(error_code(admin.undelete_topic(request()).await), ErrorCode::TopicExists);
     admin.delete_topic("orders").await.unwrap();
     let newest = pb::UndeleteTopicRequest { dry_run: true, ..request() };
     let newest = admin.undelete_topic(newest).await.unwrap().topic.unwrap().topic_id;
@@ -235,7 +241,7 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
     consumer.seek("orders", 0, Position::Earliest).unwrap();
     let mut read = 0;
     while read < 10 {
-        read += consumer.poll(PATIENCE).await.unwrap().len();
+        read += consumer.poll(TEST_TIMEOUT).await.unwrap().len();
     }
     produce(&client, 1).await;
     assert_eq!(
@@ -244,20 +250,20 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
         "11 records, committed offset 7"
     );
     let unknown = pb::UndeleteTopicRequest { name: "never".into(), ..Default::default() };
-    assert_eq!(code(admin.undelete_topic(unknown).await), ErrorCode::UnknownTopic);
+    assert_eq!(error_code(admin.undelete_topic(unknown).await), ErrorCode::UnknownTopic);
 }
 
 /// Fetches "prices" from the beginning and returns the batch headers. `gaps` says whether the client supports
 /// offset gaps within a batch.
-async fn fetched(broker: &TestBroker, gaps: bool) -> Vec<BatchHeader> {
+async fn fetch_batch_headers(broker: &TestBroker, gaps: bool) -> Vec<BatchHeader> {
     let item = pb::PartitionFetch { topic: "prices".into(), ..Default::default() };
     let request = pb::FetchRequest { partitions: vec![item], gaps, ..Default::default() };
-    let answer = broker.broker().await.fetch(request).await.unwrap().into_inner();
-    split_batches(answer.partitions[0].batches.clone()).map(|batch| batch.unwrap().0).collect()
+    let response = broker.broker().await.fetch(request).await.unwrap().into_inner();
+    split_batches(response.partitions[0].batches.clone()).map(|batch| batch.unwrap().0).collect()
 }
 
 #[tokio::test]
-async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
+async fn compacted_topic_keeps_latest_record_per_key() {
     let broker = start().await;
     let client = client(&broker).await;
     let topic =
@@ -282,17 +288,17 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
 
     let request = pb::CompactTopicRequest { name: "prices".into(), partitions: Vec::new() };
     assert_eq!(client.admin().compact_topic(request).await.unwrap().partitions, 1);
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let gapped = loop {
-        let batches = fetched(&broker, true).await;
+        let batches = fetch_batch_headers(&broker, true).await;
         if batches.iter().map(|batch| batch.record_count).sum::<i32>() == 8 {
             break batches;
         }
-        assert!(Instant::now() < until, "{batches:?}");
+        assert!(Instant::now() < deadline, "{batches:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     assert!(gapped.iter().any(BatchHeader::has_gaps));
-    let dense = fetched(&broker, false).await;
+    let dense = fetch_batch_headers(&broker, false).await;
     assert!(
         !dense.iter().any(BatchHeader::has_gaps)
             && dense.iter().map(|batch| batch.record_count).sum::<i32>() == 8
@@ -301,19 +307,22 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     let mut consumer = client.consumer(ConsumerConfig::default()).unwrap();
     consumer.on_notice(|notice| panic!("unexpected notice: {notice:?}"));
     consumer.assign_topic("prices").await.unwrap();
-    let mut left = BTreeMap::new();
-    while left.len() < 8 {
+    let mut remaining = BTreeMap::new();
+    while remaining.len() < 8 {
         let text = |bytes: Option<Bytes>| bytes.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
-        left.extend(
+        remaining.extend(
             consumer
-                .poll(PATIENCE)
+                .poll(TEST_TIMEOUT)
                 .await
                 .unwrap()
                 .into_iter()
-                .map(|one| (text(one.key).unwrap(), text(one.value))),
+                .map(|consumed| (text(consumed.key).unwrap(), text(consumed.value))),
         );
     }
-    let of = |key: &str| left[key].as_deref();
-    assert_eq!((of("9"), of("3"), of("5"), of("6")), (Some("last"), None, Some("299"), Some("293")));
+    let value_of = |key: &str| remaining[key].as_deref();
+    assert_eq!(
+        (value_of("9"), value_of("3"), value_of("5"), value_of("6")),
+        (Some("last"), None, Some("299"), Some("293"))
+    );
     broker.stop().await;
 }

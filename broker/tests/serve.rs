@@ -10,8 +10,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Together with `POLL_INTERVAL`, this gives a timeout of 30 seconds.
-const LOOKS: u32 = 3_000;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(10);
+const MAX_POLLS: u32 = 3_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn altair(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
@@ -23,7 +23,7 @@ fn run(args: &[&str]) -> Output {
     altair(args).output().expect("altair should start")
 }
 
-fn said(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -65,29 +65,29 @@ fn signal(child: &Child, signal: Signal) {
 }
 
 /// Calls `poll` until it returns a value. Panics on timeout.
-fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..LOOKS {
-        if let Some(seen) = look() {
-            return seen;
+fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    for _ in 0..MAX_POLLS {
+        if let Some(value) = poll() {
+            return value;
         }
-        std::thread::sleep(BETWEEN_LOOKS);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    panic!("timed out waiting for {what}");
+    panic!("timed out waiting for {description}");
 }
 
-fn wait(child: &mut Child) -> std::process::ExitStatus {
+fn wait_for_exit(child: &mut Child) -> std::process::ExitStatus {
     wait_for("the broker to exit", || child.try_wait().expect("status should be available"))
 }
 
 #[test]
-fn a_wrong_config_is_refused_with_exit_code_2_file_line_and_nearest_name() {
+fn invalid_config_exits_with_code_2_and_reports_location_and_suggestion() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("altair.yaml");
     std::fs::write(&file, "node:\n  id: 1\nstorage:\n  datadir: x\n").unwrap();
     for command in ["serve", "check-config"] {
-        let refused = run(&[command, "--config", file.to_str().unwrap()]);
-        assert_eq!(refused.status.code(), Some(2), "{command}");
-        let text = said(&refused);
+        let rejected = run(&[command, "--config", file.to_str().unwrap()]);
+        assert_eq!(rejected.status.code(), Some(2), "{command}");
+        let text = stderr_text(&rejected);
         assert!(text.starts_with("error[ALT-2105]: "), "{text}");
         assert!(text.contains("altair.yaml:4:3: storage.datadir: unknown key"), "{text}");
         assert!(text.contains("try: storage.data_dir"), "{text}");
@@ -118,12 +118,12 @@ fn check_config_prints_effective_addresses_and_no_passwords() {
 }
 
 #[test]
-fn a_broker_stops_cleanly_on_sigterm_and_its_directory_can_be_used_again() {
+fn broker_stops_cleanly_on_sigterm_and_data_dir_is_reusable() {
     let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let (mut child, mut log, _) = serve(dir.path());
         signal(&child, Signal::TERM);
-        assert_eq!(wait(&mut child).code(), Some(0));
+        assert_eq!(wait_for_exit(&mut child).code(), Some(0));
         let mut rest = String::new();
         log.read_to_string(&mut rest).expect("log should be readable");
         assert!(rest.contains("the broker has stopped"), "{rest}");
@@ -131,88 +131,94 @@ fn a_broker_stops_cleanly_on_sigterm_and_its_directory_can_be_used_again() {
 }
 
 #[test]
-fn a_second_broker_on_one_directory_is_refused_and_the_first_lives_on() {
+fn second_broker_on_same_data_dir_fails_without_affecting_first() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, _) = serve(dir.path());
     let second = serve_command(dir.path()).output().expect("altair should start");
     assert_eq!(second.status.code(), Some(1));
-    let last = said(&second).lines().last().unwrap_or_default().to_owned();
-    assert!(last.starts_with("error[ALT-6003]: another broker runs in"), "{last}");
+    let last_line = stderr_text(&second).lines().last().unwrap_or_default().to_owned();
+    assert!(last_line.starts_with("error[ALT-6003]: another broker runs in"), "{last_line}");
     assert!(child.try_wait().expect("status should be available").is_none());
     let mut other = serve_command(dir.path());
     signal(&child, Signal::INT);
-    assert_eq!(wait(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
     let wrong_id = other.args(["--id", "2"]).output().expect("altair should start");
-    assert!(said(&wrong_id).contains("belongs to broker 1, but node.id is 2"), "{}", said(&wrong_id));
+    assert!(
+        stderr_text(&wrong_id).contains("belongs to broker 1, but node.id is 2"),
+        "{}",
+        stderr_text(&wrong_id)
+    );
 }
 
 #[test]
-fn a_taken_port_is_said_with_its_key() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
+fn port_in_use_error_names_the_setting() {
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = occupied.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
-    let refused =
+    let rejected =
         serve_command(dir.path()).args(["--grpc-addr", &address]).output().expect("altair should start");
     // clap rejects the repeated flag, so the next attempt sets the address through the environment.
-    assert_eq!(refused.status.code(), Some(2));
-    let refused = altair(&["serve", "--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"])
+    assert_eq!(rejected.status.code(), Some(2));
+    let rejected = altair(&["serve", "--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"])
         .arg("--data-dir")
         .arg(dir.path())
         .env("ALTAIR_GRPC__ADDR", &address)
         .output()
         .expect("altair should start");
-    assert_eq!(refused.status.code(), Some(1));
+    assert_eq!(rejected.status.code(), Some(1));
     assert!(
-        said(&refused).contains(&format!("cannot listen on {address} (grpc.addr)")),
+        stderr_text(&rejected).contains(&format!("cannot listen on {address} (grpc.addr)")),
         "{}",
-        said(&refused)
+        stderr_text(&rejected)
     );
 }
 
 /// Returns the state and the observation of each `altair doctor` result for the given check.
-fn found(document: &serde_json::Value, check: &str) -> Vec<(String, String)> {
+fn check_results(document: &serde_json::Value, check: &str) -> Vec<(String, String)> {
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let checks = document["checks"].as_array().expect("checks should be an array").iter();
     checks
-        .filter(|about| about["check"] == check)
-        .map(|about| (text(&about["state"]), text(&about["seen"])))
+        .filter(|entry| entry["check"] == check)
+        .map(|entry| (text(&entry["state"]), text(&entry["seen"])))
         .collect()
 }
 
 #[test]
-fn the_doctor_knows_the_broker_beside_it_and_leaves_nothing_behind() {
+fn doctor_recognizes_running_broker_and_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, started) = serve(dir.path());
     let started: serde_json::Value = serde_json::from_str(&started).expect("should be valid JSON");
     let mut doctor = altair(&["doctor", "-o", "json"]);
-    for door in ["grpc", "http", "peer"] {
-        doctor.arg(format!("--{door}-addr")).arg(started[door].as_str().expect("address should be logged"));
+    for listener in ["grpc", "http", "peer"] {
+        doctor
+            .arg(format!("--{listener}-addr"))
+            .arg(started[listener].as_str().expect("address should be logged"));
     }
     doctor
         .arg("--set")
         .arg(format!("kafka.addr={}", started["kafka"].as_str().expect("address should be logged")));
     let output = doctor.arg("--data-dir").arg(dir.path()).output().expect("altair should start");
     let document: serde_json::Value = serde_json::from_slice(&output.stdout).expect("should be valid JSON");
-    let [(state, seen)] = &found(&document, "data directory")[..] else {
+    let [(state, detail)] = &check_results(&document, "data directory")[..] else {
         panic!("expected one result: {document:#}")
     };
-    assert!(state == "ok" && seen.contains(&format!("runs as process {}", child.id())), "{seen}");
-    let ports = found(&document, "port");
+    assert!(state == "ok" && detail.contains(&format!("runs as process {}", child.id())), "{detail}");
+    let ports = check_results(&document, "port");
     assert!(ports.len() == 4 && ports.iter().all(|(state, _)| state == "ok"), "{ports:?}");
     let names = std::fs::read_dir(dir.path()).unwrap().flatten().map(|entry| entry.file_name());
     assert!(!names.into_iter().any(|name| name.to_string_lossy().contains("doctor")));
     signal(&child, Signal::TERM);
-    assert_eq!(wait(&mut child).code(), Some(0), "the broker should survive and exit cleanly");
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0), "the broker should survive and exit cleanly");
 }
 
 #[test]
-fn the_doctor_names_what_would_keep_a_broker_from_its_start() {
+fn doctor_reports_problems_that_prevent_startup() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, _) = serve(dir.path());
     signal(&child, Signal::TERM);
-    wait(&mut child);
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
+    wait_for_exit(&mut child);
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = occupied.local_addr().unwrap().to_string();
     let mut doctor = altair(&["doctor", "--id", "2", "--grpc-addr", &address]);
     let output = doctor
         .args(["--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0", "--data-dir"])
@@ -221,14 +227,16 @@ fn the_doctor_names_what_would_keep_a_broker_from_its_start() {
         .expect("altair should start");
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(10), "{text}");
-    for seen in ["belongs to broker 1, but node.id is 2", "is taken by another program", "-> set grpc.addr"] {
-        assert!(text.contains(seen), "{seen}: {text}");
+    for expected in
+        ["belongs to broker 1, but node.id is 2", "is taken by another program", "-> set grpc.addr"]
+    {
+        assert!(text.contains(expected), "{expected}: {text}");
     }
     assert_eq!(run(&["doctor", "--set", "node.id=x"]).status.code(), Some(2));
 }
 
 #[test]
-fn health_tells_a_dead_broker_by_its_exit_code() {
+fn health_command_reports_broker_state_in_exit_code() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     assert_eq!(run(&["health", "--addr", &closed]).status.code(), Some(1));
     let dir = tempfile::tempdir().unwrap();
@@ -237,27 +245,27 @@ fn health_tells_a_dead_broker_by_its_exit_code() {
     let http = line["http"].as_str().expect("address should be logged").to_owned();
     wait_for("readiness", || (run(&["health", "--addr", &http]).status.code() == Some(0)).then_some(()));
     signal(&child, Signal::TERM);
-    wait(&mut child);
+    wait_for_exit(&mut child);
 }
 
 #[test]
-fn a_bare_broker_works_in_memory() {
+fn memory_storage_warns_and_writes_nothing_to_disk() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = serve_command(dir.path());
     let mut child =
         command.args(["--storage", "memory"]).stderr(Stdio::piped()).spawn().expect("altair should start");
     let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
-    let (mut line, mut is_warned) = (String::new(), false);
+    let (mut line, mut has_warned) = (String::new(), false);
     while !line.contains("cluster formed") {
         line.clear();
         assert!(
             log.read_line(&mut line).expect("line should be read") > 0,
             "the broker exited during startup"
         );
-        is_warned |= line.contains("nothing is kept when this process ends");
+        has_warned |= line.contains("nothing is kept when this process ends");
     }
-    assert!(is_warned, "memory storage should log a data loss warning");
+    assert!(has_warned, "memory storage should log a data loss warning");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "memory storage must not write to disk");
     signal(&child, Signal::TERM);
-    assert_eq!(wait(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
 use engine::runtime::Clock;
-use support::{PATIENCE, TestBroker, config, record, start_at, start_on};
+use support::{TEST_TIMEOUT, TestBroker, config, record, start_on, start_with_clock};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 use wire::pb::partition_offset_query::At;
@@ -22,7 +22,7 @@ use wire::pb::reset_offsets_request::To;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
-async fn create(broker: &TestBroker, name: &str, config: &[(&str, &str)]) {
+async fn create_topic(broker: &TestBroker, name: &str, config: &[(&str, &str)]) {
     let request = pb::CreateTopicRequest {
         name: name.into(),
         partitions: 1,
@@ -41,22 +41,22 @@ async fn produce(broker: &TestBroker, topic: &str, record: pb::Record) {
         ..Default::default()
     };
     let request = pb::ProduceRequest { partitions: vec![item], timeout_ms: 10_000, ..Default::default() };
-    let answer = broker.broker().await.produce(request).await.expect("should get a response").into_inner();
-    assert_eq!(answer.results[0].error, None);
+    let response = broker.broker().await.produce(request).await.expect("should get a response").into_inner();
+    assert_eq!(response.results[0].error, None);
 }
 
 async fn log_start(broker: &TestBroker, topic: &str) -> u64 {
     let query = pb::PartitionOffsetQuery { topic: topic.into(), partition: 0, at: Some(At::Earliest(true)) };
     let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: false };
-    let answer =
+    let response =
         broker.broker().await.list_offsets(request).await.expect("should get a response").into_inner();
-    answer.partitions[0].offset
+    response.partitions[0].offset
 }
 
 /// Waits until retention has deleted records from `topic`. Retention checks topics in creation order, so by
 /// then it has also checked all older topics.
-async fn removed(broker: &TestBroker, topic: &str) {
-    let deadline = tokio::time::Instant::now() + 2 * PATIENCE;
+async fn wait_for_retention(broker: &TestBroker, topic: &str) {
+    let deadline = tokio::time::Instant::now() + 2 * TEST_TIMEOUT;
     while log_start(broker, topic).await == 0 {
         assert!(tokio::time::Instant::now() < deadline, "retention deleted nothing from {topic}");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -64,36 +64,36 @@ async fn removed(broker: &TestBroker, topic: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_and_groups_outlive_wrong_times() {
-    let disk: Arc<dyn disk::Disk> = Arc::new(FaultyDisk::quiet());
+async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
+    let disk: Arc<dyn disk::Disk> = Arc::new(FaultyDisk::without_crashes());
     let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     let now_ms = Clock::system().now_ms();
-    create(&broker, "import", &[]).await;
+    create_topic(&broker, "import", &[]).await;
     produce(&broker, "import", pb::Record { timestamp_ms: now_ms - 8 * DAY_MS, ..record("k", "old") }).await;
-    create(&broker, "brief", &[("retention_ms", "1000")]).await;
+    create_topic(&broker, "brief", &[("retention_ms", "1000")]).await;
     produce(&broker, "brief", pb::Record { timestamp_ms: i64::MAX, ..record("k", "future") }).await;
-    let commit = pb::ResetOffsetsRequest {
+    let reset = pb::ResetOffsetsRequest {
         group_id: "billing".into(),
         scope: vec![pb::ResetScope { topic: "import".into(), partitions: Vec::new() }],
         to: Some(To::Latest(true)),
         dry_run: false,
     };
     GroupsClient::new(broker.channel().await)
-        .reset_offsets(commit)
+        .reset_offsets(reset)
         .await
         .expect("offset request should succeed");
-    removed(&broker, "brief").await;
+    wait_for_retention(&broker, "brief").await;
     assert_eq!(log_start(&broker, "import").await, 0, "the record was appended just now");
     broker.stop().await;
 
     // The machine restarts with a clock that is eight days ahead. Size-based retention still applies.
-    let ahead = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
-    let broker = start_at(config(), disk, ahead).await.expect("broker should restart");
-    create(&broker, "large", &[("retention_bytes", "1MiB"), ("segment_bytes", "1MiB")]).await;
+    let fast_clock = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
+    let broker = start_with_clock(config(), disk, fast_clock).await.expect("broker should restart");
+    create_topic(&broker, "large", &[("retention_bytes", "1MiB"), ("segment_bytes", "1MiB")]).await;
     for _ in 0..4 {
         produce(&broker, "large", record("k", &"v".repeat(900_000))).await;
     }
-    removed(&broker, "large").await;
+    wait_for_retention(&broker, "large").await;
     assert_eq!(log_start(&broker, "import").await, 0, "no other clock confirms the jump");
     let request = pb::FetchOffsetsRequest { group_id: "billing".into(), ..Default::default() };
     let offsets = GroupsClient::new(broker.channel().await)

@@ -5,44 +5,46 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_name;
 
-use crate::args::{Cli, Command, Partition, Topic, TopicUndelete};
+use crate::args::{Cli, Command, PartitionCommand, TopicCommand, TopicUndeleteArgs};
 use crate::command::group::args::Group;
 use crate::command::queue::args::Queue;
 use crate::command::sub::args::Sub;
-use crate::convert::partition_name;
+use crate::convert::parse_partition_name;
 
 /// The parts of the user's command line that are needed to suggest a follow-up command.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Named {
+pub(crate) struct HintContext {
     topics: Vec<String>,
     groups: Vec<String>,
     /// True if broker addresses were given on the command line or in the environment.
     has_address: bool,
     /// The command to suggest if the outcome is unknown. It shows whether the change took effect or, for a
     /// subscription, issues a new secret.
-    after_doubt: Option<&'static str>,
+    unknown_outcome_command: Option<&'static str>,
     /// The permission that the command needs on its topic, in addition to `describe`.
-    topic_right: Option<&'static str>,
+    topic_permission: Option<&'static str>,
     /// The arguments of `topic undelete`, if that is the command.
-    undelete: Option<TopicUndelete>,
+    undelete: Option<TopicUndeleteArgs>,
 }
 
-impl Named {
+impl HintContext {
     /// Extracts the context from a parsed command line.
-    pub(crate) fn by(cli: &Cli) -> Self {
+    pub(crate) fn from_cli(cli: &Cli) -> Self {
         let command = &cli.command;
         let topics = match command {
-            Command::Topic(Topic::Create(args)) => args.names.clone(),
-            Command::Topic(Topic::Describe { names, .. } | Topic::Delete { names, .. }) => names.clone(),
-            Command::Topic(Topic::Update(args)) => vec![args.name.clone()],
-            Command::Topic(Topic::Undelete(args)) => {
+            Command::Topic(TopicCommand::Create(args)) => args.names.clone(),
+            Command::Topic(TopicCommand::Describe { names, .. } | TopicCommand::Delete { names, .. }) => {
+                names.clone()
+            }
+            Command::Topic(TopicCommand::Update(args)) => vec![args.name.clone()],
+            Command::Topic(TopicCommand::Undelete(args)) => {
                 args.names.iter().chain(&args.new_name).cloned().collect()
             }
-            Command::Partition(Partition::List { topic, .. }) => topic.iter().cloned().collect(),
-            Command::Partition(Partition::TransferLeader { partition, .. }) => {
-                partition_name(partition).into_iter().map(|(topic, _)| topic).collect()
+            Command::Partition(PartitionCommand::List { topic, .. }) => topic.iter().cloned().collect(),
+            Command::Partition(PartitionCommand::TransferLeader { partition, .. }) => {
+                parse_partition_name(partition).into_iter().map(|(topic, _)| topic).collect()
             }
-            Command::Partition(Partition::Recover { names, .. }) => {
+            Command::Partition(PartitionCommand::Recover { names, .. }) => {
                 names.iter().filter_map(|name| name.split('/').next()).map(str::to_owned).collect()
             }
             Command::Produce(args) => vec![args.topic.clone()],
@@ -58,8 +60,8 @@ impl Named {
             Command::Consume(args) => args.group.iter().cloned().collect(),
             Command::Group(Group::Create(args)) => vec![args.name.clone()],
             Command::Group(Group::Update(args)) => vec![args.name.clone()],
-            Command::Queue(command) => vec![queue_of(command).to_owned()],
-            Command::Sub(command) => subscriptions_of(command),
+            Command::Queue(command) => vec![queue_name(command).to_owned()],
+            Command::Sub(command) => subscription_names(command),
             Command::Group(
                 Group::Describe { names, .. }
                 | Group::Lag { names, .. }
@@ -70,9 +72,12 @@ impl Named {
             Command::Group(Group::Seek(args)) => vec![args.name.clone()],
             _ => Vec::new(),
         };
-        let after_doubt = match command {
+        let unknown_outcome_command = match command {
             Command::Topic(
-                Topic::Create(_) | Topic::Update(_) | Topic::Delete { .. } | Topic::Undelete(_),
+                TopicCommand::Create(_)
+                | TopicCommand::Update(_)
+                | TopicCommand::Delete { .. }
+                | TopicCommand::Undelete(_),
             ) => Some("altair-cli topic list"),
             Command::Sub(Sub::Create(_) | Sub::RotateSecret { .. }) => {
                 Some("altair-cli sub rotate-secret <group>")
@@ -82,15 +87,22 @@ impl Named {
             _ => None,
         };
         let undelete = match command {
-            Command::Topic(Topic::Undelete(args)) => Some(args.clone()),
+            Command::Topic(TopicCommand::Undelete(args)) => Some(args.clone()),
             _ => None,
         };
-        let topic_right = match command {
+        let topic_permission = match command {
             Command::Produce(_) => Some("write"),
             Command::Consume(_) => Some("read"),
             _ => None,
         };
-        Self { topics, groups, has_address: !cli.global.addr.is_empty(), after_doubt, topic_right, undelete }
+        Self {
+            topics,
+            groups,
+            has_address: !cli.global.addr.is_empty(),
+            unknown_outcome_command,
+            topic_permission,
+            undelete,
+        }
     }
 
     /// Returns the command to suggest for an error, if there is one and all its placeholders can be filled
@@ -104,32 +116,33 @@ impl Named {
             return Some("altair dev".to_owned());
         }
         if error.code == ErrorCode::Denied {
-            return missing_right(&error.message, self.topic_right);
+            return grant_command_for_denial(&error.message, self.topic_permission);
         }
         // The topic is unsuitable for dead letters, so creating it does not help.
         if error.code == ErrorCode::NoDeadLetterTopic && error.next_step().contains("another topic") {
             return None;
         }
-        let after_doubt = self.after_doubt.filter(|_| error.code == ErrorCode::OutcomeUnknown);
-        let known = after_doubt.or_else(|| error.code.command());
-        let mut command = self.of_undelete(error.code).or_else(|| known.map(str::to_owned))?;
-        for (place, names) in [("<topic>", &self.topics), ("<group>", &self.groups)] {
-            if command.contains(place) {
-                command = command.replace(place, &word(concerned(names, &error.message)?)?);
+        let unknown_outcome_command =
+            self.unknown_outcome_command.filter(|_| error.code == ErrorCode::OutcomeUnknown);
+        let template = unknown_outcome_command.or_else(|| error.code.command());
+        let mut command = self.undelete_command(error.code).or_else(|| template.map(str::to_owned))?;
+        for (placeholder, names) in [("<topic>", &self.topics), ("<group>", &self.groups)] {
+            if command.contains(placeholder) {
+                command = command.replace(placeholder, &shell_quote(name_in_error(names, &error.message)?)?);
             }
         }
         Some(command)
     }
 }
 
-impl Named {
+impl HintContext {
     /// Returns the command to suggest if `topic undelete` fails with `code`.
-    fn of_undelete(&self, code: ErrorCode) -> Option<String> {
+    fn undelete_command(&self, code: ErrorCode) -> Option<String> {
         let undelete = self.undelete.as_ref()?;
         match code {
             ErrorCode::UnknownTopic => Some("altair-cli topic list --deleted".to_owned()),
             ErrorCode::TopicExists if undelete.new_name.is_none() => {
-                let id = undelete.id.iter().filter_map(|id| word(id)).map(|id| format!(" --id {id}"));
+                let id = undelete.id.iter().filter_map(|id| shell_quote(id)).map(|id| format!(" --id {id}"));
                 Some(format!("altair-cli topic undelete <topic> --as <topic>-old{}", id.collect::<String>()))
             }
             _ => None,
@@ -137,7 +150,7 @@ impl Named {
     }
 }
 
-fn queue_of(command: &Queue) -> &str {
+fn queue_name(command: &Queue) -> &str {
     match command {
         Queue::Receive(args) => &args.name,
         Queue::Ack { leases }
@@ -148,7 +161,7 @@ fn queue_of(command: &Queue) -> &str {
     }
 }
 
-fn subscriptions_of(command: &Sub) -> Vec<String> {
+fn subscription_names(command: &Sub) -> Vec<String> {
     match command {
         Sub::Create(args) => vec![args.name.clone()],
         Sub::Update(args) => vec![args.name.clone()],
@@ -163,41 +176,47 @@ fn subscriptions_of(command: &Sub) -> Vec<String> {
 }
 
 /// Returns the `acl add` command that grants `user` a permission on a resource.
-pub(crate) fn grant(user: &str, right: &str, (kind, name): (&str, &str)) -> Option<String> {
-    let thing = match name.split_once(['*', '>']) {
+pub(crate) fn grant_command(user: &str, permission: &str, (kind, name): (&str, &str)) -> Option<String> {
+    let resource = match name.split_once(['*', '>']) {
         _ if kind == "cluster" => String::new(),
         // ACLs do not support topic patterns, so use a wildcard or a prefix.
         Some(("", _)) if kind == "topic" => " '*'".to_owned(),
-        Some((begin, _)) if kind == "topic" => format!(" {} --prefix", word(begin)?),
-        _ => format!(" {}", word(name)?),
+        Some((prefix, _)) if kind == "topic" => format!(" {} --prefix", shell_quote(prefix)?),
+        _ => format!(" {}", shell_quote(name)?),
     };
     Some(
-        ["altair-cli acl add", &format!("--principal {} --allow {right} --{kind}{thing}", word(user)?)]
-            .join(" "),
+        [
+            "altair-cli acl add",
+            &format!("--principal {} --allow {permission} --{kind}{resource}", shell_quote(user)?),
+        ]
+        .join(" "),
     )
 }
 
 /// Parses a broker's denial message, such as `user "alice" may not read topic "orders"`, and returns the
 /// command that grants the missing permission.
-fn missing_right(message: &str, topic_right: Option<&str>) -> Option<String> {
-    let (user, rest) = quoted(message.strip_prefix("user ")?)?;
-    let (right, thing) = rest.strip_prefix(" may not ")?.split_once(' ')?;
-    let (kind, name) = thing.split_once(' ').unwrap_or((thing, "\"\""));
-    let (name, behind) = quoted(name)?;
-    if !behind.is_empty() || !kind.chars().chain(right.chars()).all(|c| c.is_ascii_lowercase() || c == '-') {
+fn grant_command_for_denial(message: &str, topic_permission: Option<&str>) -> Option<String> {
+    let (user, rest) = split_quoted(message.strip_prefix("user ")?)?;
+    let (permission, resource) = rest.strip_prefix(" may not ")?.split_once(' ')?;
+    let (kind, name) = resource.split_once(' ').unwrap_or((resource, "\"\""));
+    let (name, trailing) = split_quoted(name)?;
+    if !trailing.is_empty()
+        || !kind.chars().chain(permission.chars()).all(|c| c.is_ascii_lowercase() || c == '-')
+    {
         return None;
     }
-    let right = topic_right.filter(|_| (right, kind) == ("describe", "topic")).unwrap_or(right);
-    grant(user, right, (kind, name))
+    let permission =
+        topic_permission.filter(|_| (permission, kind) == ("describe", "topic")).unwrap_or(permission);
+    grant_command(user, permission, (kind, name))
 }
 
 /// Splits off a leading quoted string and returns it with the rest. Returns `None` if it contains escapes.
-fn quoted(text: &str) -> Option<(&str, &str)> {
+fn split_quoted(text: &str) -> Option<(&str, &str)> {
     text.strip_prefix('"')?.split_once('"').filter(|(inner, _)| !inner.contains('\\'))
 }
 
 /// Returns the name that the error refers to: the only one, or the first one that `message` quotes.
-fn concerned<'n>(names: &'n [String], message: &str) -> Option<&'n str> {
+fn name_in_error<'n>(names: &'n [String], message: &str) -> Option<&'n str> {
     match names {
         [only] => Some(only),
         _ => names.iter().find(|name| message.contains(&format!("{name:?}"))).map(String::as_str),
@@ -205,7 +224,7 @@ fn concerned<'n>(names: &'n [String], message: &str) -> Option<&'n str> {
 }
 
 /// Quotes a name for a shell. Returns `None` if it looks like a flag or contains control characters.
-pub(crate) fn word(name: &str) -> Option<String> {
+pub(crate) fn shell_quote(name: &str) -> Option<String> {
     if name.starts_with('-') || name.chars().any(char::is_control) {
         return None;
     }
@@ -219,13 +238,13 @@ mod tests {
 
     use super::*;
 
-    fn advised(line: &[&str], code: ErrorCode, message: &str) -> Option<String> {
+    fn suggestion(line: &[&str], code: ErrorCode, message: &str) -> Option<String> {
         let cli = Cli::try_parse_from([&["altair-cli"], line].concat()).unwrap();
-        Named::by(&cli).command_for(&ApiError::new(code, message))
+        HintContext::from_cli(&cli).command_for(&ApiError::new(code, message))
     }
 
     #[test]
-    fn the_command_is_about_what_the_user_called() {
+    fn suggestion_uses_names_from_the_command_line() {
         for (line, code, command) in [
             (&["produce", "orders", "x"][..], ErrorCode::NoLeader, Some("altair-cli topic describe orders")),
             (
@@ -281,14 +300,14 @@ mod tests {
             (&["topic", "list"], ErrorCode::NoLeader, None),
             (&["topic", "list"], ErrorCode::InvalidRequest, None),
         ] {
-            let advised = advised(line, code, "topic \"b\" already exists");
-            assert_eq!(advised.as_deref(), command, "{line:?}");
+            let suggestion = suggestion(line, code, "topic \"b\" already exists");
+            assert_eq!(suggestion.as_deref(), command, "{line:?}");
         }
-        assert_eq!(word("-g"), None);
+        assert_eq!(shell_quote("-g"), None);
     }
 
     #[test]
-    fn whoever_was_refused_can_say_what_an_administrator_has_to_type() {
+    fn denial_suggests_acl_add_command() {
         for (message, command) in [
             (
                 r#"user "alice" may not read topic "orders""#,
@@ -314,8 +333,8 @@ mod tests {
             (r#"user "alice" may not read topic "orders" today"#, None),
             ("a message in an unknown format", None),
         ] {
-            let advised = advised(&["topic", "list"], ErrorCode::Denied, message);
-            assert_eq!(advised.as_deref(), command, "{message}");
+            let suggestion = suggestion(&["topic", "list"], ErrorCode::Denied, message);
+            assert_eq!(suggestion.as_deref(), command, "{message}");
             if let Some(command) = command.filter(|command| !command.contains('\'')) {
                 Cli::try_parse_from(command.split(' ')).unwrap();
             }
@@ -323,31 +342,31 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_not_see_a_topic_is_told_the_right_that_the_command_needs() {
-        let refused = r#"user "alice" may not describe topic "orders""#;
-        for (line, right) in [
+    fn describe_denial_suggests_the_permission_that_the_command_needs() {
+        let denial = r#"user "alice" may not describe topic "orders""#;
+        for (line, permission) in [
             (&["produce", "orders", "x"][..], "write"),
             (&["consume", "orders"], "read"),
             (&["topic", "describe", "orders"], "describe"),
         ] {
-            let command = format!("altair-cli acl add --principal alice --allow {right} --topic orders");
-            assert_eq!(advised(line, ErrorCode::Denied, refused), Some(command));
+            let command = format!("altair-cli acl add --principal alice --allow {permission} --topic orders");
+            assert_eq!(suggestion(line, ErrorCode::Denied, denial), Some(command));
         }
     }
 
     #[test]
-    fn an_unsuitable_dead_letter_topic_is_not_suggested_for_creation() {
-        let named = Named { topics: vec!["jobs".into()], ..Named::default() };
+    fn unsuitable_dead_letter_topic_is_not_suggested_for_creation() {
+        let hint_context = HintContext { topics: vec!["jobs".into()], ..HintContext::default() };
         let error = ApiError::new(ErrorCode::NoDeadLetterTopic, "the queue reads \"jobs\" itself");
-        assert_eq!(named.command_for(&error.hint("name another topic")), None);
+        assert_eq!(hint_context.command_for(&error.hint("name another topic")), None);
     }
 
     #[test]
-    fn every_command_of_the_table_can_be_typed() {
+    fn every_command_in_the_error_catalog_parses() {
         let (topics, groups) = (vec!["orders".into()], vec!["billing".into()]);
-        let named = Named { topics, groups, has_address: true, ..Named::default() };
+        let hint_context = HintContext { topics, groups, has_address: true, ..HintContext::default() };
         for code in ErrorCode::ALL.iter().filter(|code| code.command().is_some()) {
-            let command = named.command_for(&ApiError::new(*code, "x")).unwrap();
+            let command = hint_context.command_for(&ApiError::new(*code, "x")).unwrap();
             Cli::try_parse_from(command.split(' ')).unwrap_or_else(|error| panic!("{code}: {error}"));
         }
     }

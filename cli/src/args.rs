@@ -18,7 +18,7 @@ use crate::command::debug::args::Debug;
 use crate::command::dlq::args::Dlq;
 use crate::command::explain::args::Explain;
 use crate::command::group::args::Group;
-use crate::command::job::args::{Job, Manner};
+use crate::command::job::args::{Job, JobFlags};
 use crate::command::message::args::Message;
 use crate::command::produce::args::{InputArgs, TimeArgs};
 use crate::command::queue::args::Queue;
@@ -31,8 +31,8 @@ use crate::command::user::args::User;
 use crate::command::verify::args::Verify;
 use crate::convert;
 use crate::escape;
-use crate::output::Format;
-use crate::watch::Watch;
+use crate::output::OutputFormat;
+use crate::watch::WatchArgs;
 
 /// Command-line client for the Altair message broker
 #[derive(Debug, Parser)]
@@ -50,7 +50,7 @@ use crate::watch::Watch;
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -58,13 +58,13 @@ pub(crate) struct Cli {
 /// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
-pub(crate) struct Global {
+pub(crate) struct GlobalArgs {
     /// Comma-separated bootstrap broker addresses; one reachable broker is enough [default: 127.0.0.1:7400,
     /// and the other brokers of `altair dev`]
     #[arg(
         long,
         global = true,
-        env = ADDRESSES,
+        env = ADDR_ENV_VAR,
         value_delimiter = ',',
         value_name = "HOST:PORT",
         hide_env_values = true
@@ -97,7 +97,7 @@ pub(crate) struct Global {
         hide_possible_values = true,
         value_name = "table|wide|json|yaml|ndjson|name|value|help"
     )]
-    pub(crate) output: Option<Format>,
+    pub(crate) output: Option<OutputFormat>,
     /// Print only names, without hints
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
@@ -105,14 +105,14 @@ pub(crate) struct Global {
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     /// Request timeout; `consume` also uses it as the maximum wait for the next record
-    #[arg(long, global = true, value_parser = convert::duration, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, global = true, value_parser = convert::parse_duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }
 
 /// The environment variable that holds the broker addresses.
-const ADDRESSES: &str = "ALTAIR_ADDR";
+const ADDR_ENV_VAR: &str = "ALTAIR_ADDR";
 
-impl Global {
+impl GlobalArgs {
     /// The bootstrap addresses, trimmed and without empty entries.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let given = self.addr.iter().map(|address| address.trim());
@@ -123,7 +123,7 @@ impl Global {
     ///
     /// # Errors
     /// Fails if a referenced file cannot be read.
-    pub(crate) fn secured(&self, config: ClientConfig) -> Result<ClientConfig, ConfigProblems> {
+    pub(crate) fn apply_security(&self, config: ClientConfig) -> Result<ClientConfig, ConfigProblems> {
         let user = self.user.clone().filter(|user| !user.is_empty());
         config.secured_by(&|name| match name {
             "ALTAIR_USER" => user.clone().map(Into::into),
@@ -149,7 +149,7 @@ impl Global {
     fn flags_for(&self, user: Option<&str>, env: impl Fn(&str) -> Option<String>) -> String {
         let mut flags = String::new();
         for (flag, variable, value) in [
-            ("--addr", ADDRESSES, self.addr.join(",")),
+            ("--addr", ADDR_ENV_VAR, self.addr.join(",")),
             ("--ca", "ALTAIR_CA", self.ca.clone().unwrap_or_default()),
             ("--user", "ALTAIR_USER", user.unwrap_or_default().to_owned()),
         ] {
@@ -172,14 +172,14 @@ impl Global {
 pub(crate) enum Command {
     /// Create, list, describe, update and delete topics
     #[command(subcommand)]
-    Topic(Topic),
+    Topic(TopicCommand),
     /// List partitions, transfer leadership, reassign replicas and recover partitions
     #[command(subcommand)]
-    Partition(Partition),
+    Partition(PartitionCommand),
     /// Produce records: one from the command line, or many from a file or standard input
-    Produce(Box<Produce>),
+    Produce(Box<ProduceArgs>),
     /// Consume records from a topic
-    Consume(Consume),
+    Consume(ConsumeArgs),
     /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete
     #[command(subcommand)]
     Group(Group),
@@ -203,13 +203,13 @@ pub(crate) enum Command {
     Message(Message),
     /// List, describe, drain and decommission brokers
     #[command(subcommand)]
-    Broker(Broker),
+    Broker(BrokerCommand),
     /// Diagnose the cluster, a broker, topic, group, queue or subscription: show the problem, its cause and
     /// the fix
     Explain(Explain),
     /// Check cluster health, rebalance, finalize a rolling upgrade, or recover from quorum loss
     #[command(subcommand)]
-    Cluster(Cluster),
+    Cluster(ClusterCommand),
     /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
     Backup(Backup),
@@ -252,7 +252,7 @@ pub(crate) enum Command {
     Debug(Debug),
     /// Inspect the data directory of a stopped broker
     #[command(subcommand)]
-    Log(Log),
+    Log(LogCommand),
     /// Explain an error code, or list all of them
     Error {
         /// The error code, for example ALT-2107 or 2107
@@ -291,17 +291,17 @@ pub(crate) struct TopicSettings {
     /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
     /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
     /// min_compaction_lag_ms, max_compaction_lag_ms or description; can be repeated
-    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = convert::topic_setting)]
+    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = convert::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Topic {
+pub(crate) enum TopicCommand {
     /// Create topics
     #[command(after_help = "Examples:\n  \
         altair-cli topic create orders --rf 3 --partitions 12 --retention 7d\n  \
         altair-cli topic create invoices --label team=shop --description 'what customers owe' --protect")]
-    Create(TopicCreate),
+    Create(TopicCreateArgs),
     /// List topics
     #[command(after_help = "Examples:\n  \
         altair-cli topic list --label team=shop -o wide\n  \
@@ -310,13 +310,13 @@ pub(crate) enum Topic {
         /// List only topics whose name contains this text
         filter: Option<String>,
         /// List only topics that have this label, or this label value; if repeated, all must match
-        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = convert::label_selector)]
+        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = convert::parse_label_selector)]
         labels: Vec<Selector>,
         /// List deleted topics that can still be undeleted
         #[arg(long)]
         deleted: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show topics with their partitions and settings
     Describe {
@@ -324,13 +324,13 @@ pub(crate) enum Topic {
         #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
         names: Vec<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Update the settings, labels or deletion protection of a topic, or add partitions
     #[command(after_help = "Examples:\n  \
         altair-cli topic update orders --retention 30d --label team=billing --label old-\n  \
         altair-cli topic update orders --unprotect")]
-    Update(TopicUpdate),
+    Update(TopicUpdateArgs),
     /// Compact topics now, keeping only the latest record for each key
     Compact {
         /// Topic names
@@ -341,7 +341,7 @@ pub(crate) enum Topic {
     #[command(after_help = "Examples:\n  \
         altair-cli topic undelete orders\n  \
         altair-cli topic undelete orders --as orders-old")]
-    Undelete(TopicUndelete),
+    Undelete(TopicUndeleteArgs),
     /// Delete topics with all their records
     Delete {
         /// Topic names
@@ -357,7 +357,7 @@ pub(crate) enum Topic {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct TopicCreate {
+pub(crate) struct TopicCreateArgs {
     /// Names of the new topics
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
@@ -375,7 +375,7 @@ pub(crate) struct TopicCreate {
     #[command(flatten)]
     pub(crate) settings: TopicSettings,
     /// Add a label, which `topic list` can filter by; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = convert::label)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = convert::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Protect the topic from deletion and from reduced retention, until `topic update --unprotect`
     #[arg(long)]
@@ -389,7 +389,7 @@ pub(crate) struct TopicCreate {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct TopicUndelete {
+pub(crate) struct TopicUndeleteArgs {
     /// Topic names
     #[arg(required = true, add = ArgValueCompleter::new(candidates::deleted_topics))]
     pub(crate) names: Vec<String>,
@@ -405,7 +405,7 @@ pub(crate) struct TopicUndelete {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct TopicUpdate {
+pub(crate) struct TopicUpdateArgs {
     /// Name of the topic
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) name: String,
@@ -429,7 +429,7 @@ pub(crate) struct TopicUpdate {
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub(crate) reset: Vec<String>,
     /// Set a label, or remove it with KEY-; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = convert::label_change)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = convert::parse_label_change)]
     pub(crate) labels: Vec<(String, Option<String>)>,
     /// Protect the topic from deletion and from reduced retention
     #[arg(long)]
@@ -447,14 +447,14 @@ pub(crate) struct TopicUpdate {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Partition {
+pub(crate) enum PartitionCommand {
     /// List partitions with leader, replicas, offsets and size
     List {
         /// List only the partitions of this topic
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Transfer the leadership of a partition to another replica
     TransferLeader {
@@ -495,7 +495,7 @@ pub(crate) enum Partition {
         #[arg(long, value_name = "BROKER", value_delimiter = ',', required = true)]
         to: Vec<u32>,
         #[command(flatten)]
-        manner: Manner,
+        manner: JobFlags,
     },
 }
 
@@ -522,7 +522,7 @@ Examples:\n  \
     altair-cli consume a -o json | altair-cli produce b --format json\n  \
     altair-cli produce reminders --delay 10m 'call back'\n  \
     apt-cache dumpavail | altair-cli produce packages --delimiter '\\n\\n' --key-field Package --compression zstd")]
-pub(crate) struct Produce {
+pub(crate) struct ProduceArgs {
     /// Topic to write to
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
@@ -547,14 +547,14 @@ pub(crate) struct Produce {
     #[arg(long, short, conflicts_with_all = ["key_separator", "key_field"])]
     pub(crate) key: Option<String>,
     /// Separator between the key and the value in each record, for example :
-    #[arg(long, value_parser = escape::separator, value_name = "TEXT", conflicts_with = "key_field")]
+    #[arg(long, value_parser = escape::parse_separator, value_name = "TEXT", conflicts_with = "key_field")]
     pub(crate) key_separator: Option<std::vec::Vec<u8>>,
     /// Take the key from the line of the record that starts with `NAME:`, for example Package; the value is still the
     /// whole record
     #[arg(long, value_name = "NAME")]
     pub(crate) key_field: Option<String>,
     /// Header for all records; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = convert::header)]
+    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = convert::parse_header)]
     pub(crate) headers: Vec<(String, String)>,
     /// Write to this partition, instead of choosing one by key
     #[arg(long, short, value_name = "N")]
@@ -570,7 +570,7 @@ pub(crate) struct Produce {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
     /// Fail a record that is not delivered within this time, including retries
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = convert::parse_duration)]
     pub(crate) delivery_timeout: Duration,
     /// Write all records or none; consumers see them all at once. The input is limited to 12 MiB, counting 32
     /// bytes of overhead per record
@@ -601,7 +601,7 @@ pub(crate) struct Produce {
     altair-cli consume orders --from @-15m -n 10\n  \
     altair-cli consume orders --group billing --follow"
 )]
-pub(crate) struct Consume {
+pub(crate) struct ConsumeArgs {
     /// Topic to read
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
@@ -638,18 +638,18 @@ pub(crate) struct Consume {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Broker {
+pub(crate) enum BrokerCommand {
     /// List the brokers of the cluster
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show one broker and the partitions it leads and follows
     Describe {
         /// Broker ID
         id: u32,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Move all replicas off a broker; it stays in the cluster but gets no new replicas until `undrain`
     #[command(after_help = "Example: altair-cli broker drain 3 --dry-run")]
@@ -657,7 +657,7 @@ pub(crate) enum Broker {
         /// Broker ID
         id: u32,
         #[command(flatten)]
-        manner: Manner,
+        manner: JobFlags,
     },
     /// Return a drained broker to service
     Undrain {
@@ -677,16 +677,16 @@ pub(crate) enum Broker {
         #[arg(long, short = 'y')]
         yes: bool,
         #[command(flatten)]
-        manner: Manner,
+        manner: JobFlags,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Cluster {
+pub(crate) enum ClusterCommand {
     /// Show the brokers, the number of topics and all current problems
     Status {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Check whether the cluster is healthy; if not, the exit code is 10
     Health {
@@ -703,11 +703,11 @@ pub(crate) enum Cluster {
     /// The cluster automatically keeps the imbalance within 10%; this command removes the rest.
     Rebalance {
         #[command(flatten)]
-        manner: Manner,
+        manner: JobFlags,
     },
     /// Monitor and finalize a rolling upgrade
     #[command(subcommand)]
-    Upgrade(Upgrade),
+    Upgrade(UpgradeCommand),
     /// Recover the cluster after it has permanently lost a majority of its metadata voters (disaster
     /// recovery)
     ///
@@ -734,13 +734,13 @@ pub(crate) enum Cluster {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Upgrade {
+pub(crate) enum UpgradeCommand {
     /// Show the progress of an upgrade, the features that finalizing enables, whether a downgrade is
     /// possible, and the next step
     #[command(after_help = "Example: altair-cli cluster upgrade status --watch")]
     Status {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Enable the features of the new version. Every broker must run that version, and this cannot be undone
     #[command(after_help = "Example: altair-cli cluster upgrade finalize --dry-run")]
@@ -752,7 +752,7 @@ pub(crate) enum Upgrade {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Log {
+pub(crate) enum LogCommand {
     /// List the files of a data directory: write-ahead log, checkpoints and partitions. Read-only
     Dump {
         /// Data directory of the broker (storage.data_dir)

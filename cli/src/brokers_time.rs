@@ -17,7 +17,7 @@ pub(crate) async fn ago(client: &Client, ms: u64) -> Result<i64, ClientError> {
 }
 
 /// Resolves an absolute or relative time argument to Unix milliseconds.
-pub(crate) async fn of(client: &Client, time: Option<Place>) -> Result<Option<i64>, ClientError> {
+pub(crate) async fn resolve(client: &Client, time: Option<Place>) -> Result<Option<i64>, ClientError> {
     Ok(match time {
         Some(Place::Time(ms)) => Some(ms),
         Some(Place::Ago(ms)) => Some(ago(client, ms).await?),

@@ -31,15 +31,15 @@ pub(crate) mod user;
 pub(crate) mod verify;
 mod version;
 
-use crate::advice::Named;
+use crate::advice::HintContext;
 use crate::args::{Cli, Command};
 use crate::context::Context;
 use crate::exit::Failure;
 
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
-pub(crate) async fn execute(cli: Cli, named: Named) -> Result<(), Failure> {
-    let context = Context::new(cli.global, named);
+pub(crate) async fn execute(cli: Cli, hint_context: HintContext) -> Result<(), Failure> {
+    let context = Context::new(cli.global, hint_context);
     match cli.command {
         Command::Topic(command) => topic::run(&context, command).await,
         Command::Partition(command) => partition::run(&context, command).await,

@@ -12,16 +12,16 @@ use crate::args::Cli;
 use crate::exit::Failure;
 
 /// The environment variable with which a shell requests completion candidates.
-const VARIABLE: &str = "COMPLETE";
+const COMPLETE_ENV_VAR: &str = "COMPLETE";
 
 /// Prints completion candidates if the shell requested them, and returns whether it did.
-pub(crate) fn answer_shell(args: &[OsString]) -> Result<bool, Failure> {
+pub(crate) fn try_complete(args: &[OsString]) -> Result<bool, Failure> {
     if args.is_empty() {
         return Ok(false);
     }
     let directory = std::env::current_dir().ok();
     CompleteEnv::with_factory(Cli::command)
-        .var(VARIABLE)
+        .var(COMPLETE_ENV_VAR)
         .try_complete(args.to_vec(), directory.as_deref())
         .map_err(|error| {
             Failure::usage(format!("shell completion failed: {error}"), "altair-cli completion --help")
@@ -45,7 +45,7 @@ pub(crate) fn script(shell: &str) -> Result<Vec<u8>, Failure> {
         Some(path) if path.ends_with(name) => path,
         _ => name.to_owned(),
     };
-    completer.write_registration(VARIABLE, "altair_cli", name, &program, &mut script)?;
+    completer.write_registration(COMPLETE_ENV_VAR, "altair_cli", name, &program, &mut script)?;
     script.flush()?;
     Ok(script)
 }

@@ -8,59 +8,60 @@ use client::{Client, ClientConfig, RetryConfig};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::advice::Named;
-use crate::args::Global;
+use crate::advice::HintContext;
+use crate::args::GlobalArgs;
 use crate::exit::{DENIED, Failure, TIMEOUT, UNAVAILABLE, exit_code};
 use crate::interrupt::Interrupts;
-use crate::output::{Format, Kind, Output, Row, View};
+use crate::output::{Output, OutputFormat, OutputSchema, Row, View};
 use crate::terminal;
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 use crate::wrong_port;
 
 /// Maximum retries of a request. With the SDK's backoff, this outlasts a leader election but still reports an
 /// unreachable cluster within seconds.
-const RETRIES: u32 = 12;
+const MAX_RETRIES: u32 = 12;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     pub(crate) out: Output,
-    global: Global,
-    named: Named,
+    global: GlobalArgs,
+    hint_context: HintContext,
 }
 
 impl Context {
-    pub(crate) fn new(global: Global, named: Named) -> Self {
-        Self { out: Output::new(global.output, global.quiet), global, named }
+    pub(crate) fn new(global: GlobalArgs, hint_context: HintContext) -> Self {
+        Self { out: Output::new(global.output, global.quiet), global, hint_context }
     }
 
     /// Creates a client for interactive requests, with a limited number of retries.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let retry = RetryConfig { retries: RETRIES, ..RetryConfig::default() };
+        let retry = RetryConfig { retries: MAX_RETRIES, ..RetryConfig::default() };
         Ok(Client::start(ClientConfig { retry, ..self.config()? })?)
     }
 
     /// Creates a client for streaming records, which retries until the stream's own deadlines expire.
-    pub(crate) fn patient_client(&self) -> Result<Client, Failure> {
+    pub(crate) fn streaming_client(&self) -> Result<Client, Failure> {
         Ok(Client::start(self.config()?)?)
     }
 
     /// Builds the client configuration from the global flags.
     pub(crate) fn config(&self) -> Result<ClientConfig, Failure> {
         // The SDK allows three times the attempt timeout for a whole call.
-        let attempt = (self.global.timeout / 3).clamp(Duration::from_millis(1), Duration::from_secs(600));
+        let attempt_timeout =
+            (self.global.timeout / 3).clamp(Duration::from_millis(1), Duration::from_secs(600));
         let config = ClientConfig {
-            request_timeout_ms: millis(attempt),
+            request_timeout_ms: millis(attempt_timeout),
             client_id: "altair-cli".to_owned(),
             ..ClientConfig::new(self.global.addresses())
         };
         self.global
-            .secured(config)
+            .apply_security(config)
             .map_err(|error| Failure::Api(ApiError::new(ErrorCode::InvalidRequest, error.to_string())))
     }
 
     /// The output format that the user selected, if any. `-q` selects names.
-    pub(crate) fn chosen_format(&self) -> Option<Format> {
-        self.global.output.or(self.global.quiet.then_some(Format::Name))
+    pub(crate) fn chosen_format(&self) -> Option<OutputFormat> {
+        self.global.output.or(self.global.quiet.then_some(OutputFormat::Name))
     }
 
     pub(crate) fn is_verbose(&self) -> bool {
@@ -73,10 +74,10 @@ impl Context {
     }
 
     /// Improves a connection error by probing what is listening at the bootstrap addresses.
-    pub(crate) async fn explained(&self, error: ApiError) -> ApiError {
+    pub(crate) async fn diagnose_connection_error(&self, error: ApiError) -> ApiError {
         // A plaintext probe cannot identify a TLS port.
         let is_encrypted = self.global.tls || self.global.ca.is_some();
-        if is_encrypted { error } else { wrong_port::explained(error, &self.global.addresses()).await }
+        if is_encrypted { error } else { wrong_port::diagnose(error, &self.global.addresses()).await }
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -88,94 +89,94 @@ impl Context {
     }
 
     /// Prints the request if `-v` is set, and returns it unchanged.
-    pub(crate) fn call<T: Debug>(&self, method: &str, request: T) -> T {
+    pub(crate) fn log_request<T: Debug>(&self, method: &str, request: T) -> T {
         if self.global.verbose {
             // Security requests can contain passwords.
-            let shown =
+            let formatted =
                 if method.starts_with("Security/") { "…".to_owned() } else { format!("{request:?}") };
-            terminal::note(&format!("call altair.v1.{method} {shown}"));
+            terminal::note(&format!("call altair.v1.{method} {formatted}"));
         }
         request
     }
 
     /// Runs `action` for each name. A failure for one name does not stop the others, unless it would affect
     /// them too (unavailable, timeout or denied). Returns the successful results and the command's outcome.
-    pub(crate) async fn each<T>(
+    pub(crate) async fn for_each_name<T>(
         &self,
         names: &[String],
-        does: impl AsyncFn(&str) -> Result<T, Failure>,
+        action: impl AsyncFn(&str) -> Result<T, Failure>,
     ) -> (Vec<T>, Result<(), Failure>) {
-        let (mut done, mut end) = (Vec::new(), Ok(()));
-        for (at, name) in names.iter().enumerate() {
-            let failure = match does(name).await {
-                Ok(one) => {
-                    done.push(one);
+        let (mut results, mut outcome) = (Vec::new(), Ok(()));
+        for (index, name) in names.iter().enumerate() {
+            let failure = match action(name).await {
+                Ok(result) => {
+                    results.push(result);
                     continue;
                 }
                 Err(failure) => failure,
             };
-            if let Err(Failure::Api(earlier)) = std::mem::replace(&mut end, Err(failure)) {
-                terminal::print_error(&earlier, self.named.command_for(&earlier));
+            if let Err(Failure::Api(earlier)) = std::mem::replace(&mut outcome, Err(failure)) {
+                terminal::print_error(&earlier, self.hint_context.command_for(&earlier));
             }
-            if !matches!(&end, Err(Failure::Api(error)) if is_about_one(error)) {
-                if let Some(rest @ [_, ..]) = names.get(at + 1..) {
+            if !matches!(&outcome, Err(Failure::Api(error)) if is_name_specific(error)) {
+                if let Some(rest @ [_, ..]) = names.get(index + 1..) {
                     terminal::note(&format!("not attempted: {}", rest.join(", ")));
                 }
                 break;
             }
         }
-        (done, end)
+        (results, outcome)
     }
 
     /// Like [`Self::for_each_name`], and prints the resulting rows as a list.
     pub(crate) async fn show_each(
         &self,
-        kind: &'static Kind,
+        kind: &'static OutputSchema,
         names: &[String],
-        does: impl AsyncFn(&str) -> Result<Row, Failure>,
+        action: impl AsyncFn(&str) -> Result<Row, Failure>,
     ) -> Result<(), Failure> {
-        let (rows, end) = self.each(names, does).await;
+        let (rows, outcome) = self.for_each_name(names, action).await;
         if !rows.is_empty() {
             self.out.show(View::list(kind, rows))?;
         }
-        end
+        outcome
     }
 
     /// Runs `refresh` once or, with `--watch`, repeatedly until Ctrl-C.
-    pub(crate) async fn watch<F, Fut>(&self, watch: &Watch, look: F) -> Result<(), Failure>
+    pub(crate) async fn watch<F, Fut>(&self, watch: &WatchArgs, refresh: F) -> Result<(), Failure>
     where
         F: Fn() -> Fut,
         Fut: Future<Output = Result<(), Failure>>,
     {
-        let Some(every) = watch.watch else { return look().await };
+        let Some(interval) = watch.watch else { return refresh().await };
         let mut interrupts = Interrupts::listen_for_ctrl_c()?;
         loop {
-            if self.out.is_for_people() {
+            if self.out.is_human_readable() {
                 terminal::clear_screen();
             }
-            let looked = tokio::select! {
-                looked = look() => looked,
+            let result = tokio::select! {
+                result = refresh() => result,
                 () = interrupts.next() => return Ok(()),
             };
-            match looked {
+            match result {
                 // Keep watching after a retriable error, because the next refresh may succeed.
                 Err(Failure::Api(error)) if error.retriable() => {
-                    terminal::print_error(&error, self.named.command_for(&error));
+                    terminal::print_error(&error, self.hint_context.command_for(&error));
                 }
                 Err(failure) => return Err(failure),
                 Ok(()) => {}
             }
             tokio::select! {
                 () = interrupts.next() => return Ok(()),
-                () = terminal::abandoned() => return Err(Failure::BrokenPipe),
-                () = tokio::time::sleep(every.max(Duration::from_millis(100))) => {}
+                () = terminal::stdout_closed() => return Err(Failure::BrokenPipe),
+                () = tokio::time::sleep(interval.max(Duration::from_millis(100))) => {}
             }
         }
     }
 }
 
 /// Returns true if the error is specific to one name, so the same request may succeed for another.
-fn is_about_one(error: &ApiError) -> bool {
+fn is_name_specific(error: &ApiError) -> bool {
     !matches!(exit_code(error.code), UNAVAILABLE | TIMEOUT | DENIED)
 }
 

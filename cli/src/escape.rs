@@ -42,7 +42,7 @@ fn hex_byte(chars: &mut std::str::Chars<'_>) -> Result<u8, String> {
 ///
 /// # Errors
 /// A message for the user if the separator is empty or an escape is invalid.
-pub(crate) fn separator(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn parse_separator(text: &str) -> Result<Vec<u8>, String> {
     let bytes = unescape(text)?;
     if bytes.is_empty() { Err("the separator is empty".to_owned()) } else { Ok(bytes) }
 }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_become_their_bytes() {
+    fn escapes_are_converted_to_bytes() {
         for (text, bytes) in [
             (r"\n\n", &b"\n\n"[..]),
             (r"\t|\r", b"\t|\r"),
@@ -65,10 +65,10 @@ mod tests {
     }
 
     #[test]
-    fn wrong_escapes_are_refused() {
+    fn invalid_escapes_are_rejected() {
         for text in [r"\q", r"\", r"\x1", r"\xzz", r"\x+1", r"\xü"] {
             assert!(unescape(text).is_err(), "{text}");
         }
-        assert!(separator("").is_err());
+        assert!(parse_separator("").is_err());
     }
 }

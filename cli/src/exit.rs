@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     /// An error that has not been printed yet.
     Api(ApiError),
     /// The command has already printed its result, and only has to exit with this code.
-    Told(u8),
+    Reported(u8),
     /// Standard output was closed (`altair-cli … | head`). This is not an error.
     BrokenPipe,
 }
@@ -48,7 +48,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Api(error) => exit_code(error.code),
-            Self::Told(code) => *code,
+            Self::Reported(code) => *code,
             Self::BrokenPipe => 0,
         }
     }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_end_with_the_code_that_scripts_expect() {
+    fn errors_map_to_documented_exit_codes() {
         for (error, expected) in [
             (ErrorCode::UnknownTopic, NOT_FOUND),
             (ErrorCode::TopicExists, CONFLICT),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_success() {
+    fn broken_pipe_exits_successfully() {
         assert_eq!(Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).exit_code(), 0);
     }
 }

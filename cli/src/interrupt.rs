@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::terminal;
 
 /// Signals within this window count as one, because `timeout` signals both the process and its process group.
-const SAME_WITHIN: Duration = Duration::from_millis(500);
+const DEBOUNCE_WINDOW: Duration = Duration::from_millis(500);
 /// Bit of SIGHUP in the masks of proc(5).
 const HANGUP_BIT: u64 = 1;
 
@@ -35,7 +35,7 @@ impl Interrupts {
     /// # Errors
     /// Fails if a handler cannot be installed.
     pub(crate) fn listen() -> io::Result<Self> {
-        let hangup = (!survives_hangup()).then(SignalKind::hangup);
+        let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
         Ok(Self { signals: kinds.map(signal).collect::<io::Result<_>>()?, last: None })
     }
@@ -55,11 +55,11 @@ impl Interrupts {
     pub(crate) async fn next(&mut self) {
         loop {
             poll_fn(|cx| {
-                let heard = self.signals.iter_mut().any(|signal| signal.poll_recv(cx).is_ready());
-                if heard { Poll::Ready(()) } else { Poll::Pending }
+                let received = self.signals.iter_mut().any(|signal| signal.poll_recv(cx).is_ready());
+                if received { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
-            let is_new = self.last.is_none_or(|last| last.elapsed() >= SAME_WITHIN);
+            let is_new = self.last.is_none_or(|last| last.elapsed() >= DEBOUNCE_WINDOW);
             if is_new {
                 self.last = Some(Instant::now());
                 return;
@@ -69,7 +69,7 @@ impl Interrupts {
 
     /// Runs `work`, which must shut down gracefully once `stop` is cancelled. The first signal prints `note`
     /// and cancels `stop`. A second signal drops `work` and returns `None`.
-    pub(crate) async fn over<T>(
+    pub(crate) async fn run_interruptible<T>(
         &mut self,
         stop: &CancellationToken,
         note: &str,
@@ -78,7 +78,7 @@ impl Interrupts {
         let mut work = pin!(work);
         tokio::select! {
             biased;
-            done = &mut work => return Some(done),
+            output = &mut work => return Some(output),
             () = self.next() => {}
         }
         if !note.is_empty() {
@@ -87,7 +87,7 @@ impl Interrupts {
         stop.cancel();
         tokio::select! {
             biased;
-            done = work => Some(done),
+            output = work => Some(output),
             () = self.next() => None,
         }
     }
@@ -95,7 +95,7 @@ impl Interrupts {
 
 /// Returns true if SIGHUP is ignored, as under `nohup`; installing a handler would undo that. Also returns
 /// true if this cannot be determined, which leaves the signal's handling unchanged.
-fn survives_hangup() -> bool {
+fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     ignored

@@ -34,56 +34,56 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::advice::Named;
+use crate::advice::HintContext;
 use crate::args::Cli;
 use crate::exit::Failure;
 
 /// The program name when the CLI runs as a subcommand of the broker binary.
-const PART_OF_ALTAIR: &str = "altair cli";
+const SUBCOMMAND_NAME: &str = "altair cli";
 
 /// Runs one command line. The first argument is the program name, as in [`std::env::args_os`].
 ///
 /// Must not be called from within an async runtime, because it creates its own.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    run_line(args.into_iter().collect(), None)
+    run_command_line(args.into_iter().collect(), None)
 }
 
 /// Like [`run`], for the `altair cli` subcommand of the broker binary. If neither the command line nor the
 /// environment gives an address, commands connect to `broker`, the address of the locally configured broker.
-pub fn run_beside(broker: Option<SocketAddr>, args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args = std::iter::once(OsString::from(PART_OF_ALTAIR)).chain(args);
-    run_line(args.collect(), broker)
+pub fn run_as_subcommand(broker: Option<SocketAddr>, args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let args = std::iter::once(OsString::from(SUBCOMMAND_NAME)).chain(args);
+    run_command_line(args.collect(), broker)
 }
 
 /// Kept non-generic so that each caller of [`run`] does not compile every command again.
-fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
-    match completion::answer_shell(&args) {
+fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
+    match completion::try_complete(&args) {
         Ok(true) => return ExitCode::SUCCESS,
         Ok(false) => {}
-        Err(failure) => return report(&failure, &Named::default()),
+        Err(failure) => return report_failure(&failure, &HintContext::default()),
     }
-    let is_part_of_altair = args.first().is_some_and(|program| program == PART_OF_ALTAIR);
+    let is_subcommand = args.first().is_some_and(|program| program == SUBCOMMAND_NAME);
     let mut cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
-        Err(error) => return usage(&suggestions::improve(error, &args)),
+        Err(error) => return report_usage(&suggestions::improve_suggestion(error, &args)),
     };
-    let program = if is_part_of_altair { PART_OF_ALTAIR } else { "altair-cli" };
+    let program = if is_subcommand { SUBCOMMAND_NAME } else { "altair-cli" };
     let env = |name: &str| std::env::var(name).ok();
-    terminal::propose(program, &cli.global.connection_flags(env), &cli.global.admin_flags(env));
-    let named = Named::by(&cli);
+    terminal::set_command_prefix(program, &cli.global.connection_flags(env), &cli.global.admin_flags(env));
+    let hint_context = HintContext::from_cli(&cli);
     if cli.global.addr.is_empty() {
-        cli.global.addr = dev_cluster::addresses(broker.map(|address| address.to_string()));
+        cli.global.addr = dev_cluster::default_addresses(broker.map(|address| address.to_string()));
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(&error.into(), &named),
+        Err(error) => return report_failure(&error.into(), &hint_context),
     };
     let (addresses, is_encrypted) = (cli.global.addresses(), cli.global.tls || cli.global.ca.is_some());
     let outcome = runtime.block_on(async {
-        match Box::pin(command::execute(cli, named.clone())).await {
+        match Box::pin(command::execute(cli, hint_context.clone())).await {
             // A plaintext probe cannot identify a TLS port.
             Err(Failure::Api(error)) if !is_encrypted => {
-                Err(Failure::Api(wrong_port::explained(error, &addresses).await))
+                Err(Failure::Api(wrong_port::diagnose(error, &addresses).await))
             }
             outcome => outcome,
         }
@@ -92,20 +92,20 @@ fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure, &named),
+        Err(failure) => report_failure(&failure, &hint_context),
     }
 }
 
 /// Prints a clap error. `--help` and `--version` exit successfully; everything else is a usage error.
-fn usage(error: &clap::Error) -> ExitCode {
+fn report_usage(error: &clap::Error) -> ExitCode {
     // Ignore a broken pipe while printing help.
     let _ = error.print();
     if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }
 
-fn report(failure: &Failure, named: &Named) -> ExitCode {
+fn report_failure(failure: &Failure, hint_context: &HintContext) -> ExitCode {
     if let Failure::Api(error) = failure {
-        terminal::print_error(error, named.command_for(error));
+        terminal::print_error(error, hint_context.command_for(error));
     }
     ExitCode::from(failure.exit_code())
 }

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use serde_json::{Value, json};
 
-pub(crate) use self::row::{Column, Form, Kind, Row, columns, extend, kind};
+pub(crate) use self::row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
 use crate::exit::Failure;
 use crate::terminal;
 use crate::visible;
@@ -22,7 +22,7 @@ const SCHEMA_VERSION: u32 = 1;
 
 /// The values of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// A table
     Table,
     /// A table with more columns
@@ -44,7 +44,7 @@ pub(crate) enum Format {
 /// The result of a command, independent of the output format.
 #[derive(Debug)]
 pub(crate) struct View {
-    kind: &'static Kind,
+    schema: &'static OutputSchema,
     rows: Vec<Row>,
     single: bool,
     detail: Option<String>,
@@ -53,18 +53,18 @@ pub(crate) struct View {
 
 impl View {
     /// A list of items.
-    pub(crate) fn list(kind: &'static Kind, rows: Vec<Row>) -> Self {
-        Self { kind, rows, single: false, detail: None, notes: Vec::new() }
+    pub(crate) fn list(schema: &'static OutputSchema, rows: Vec<Row>) -> Self {
+        Self { schema, rows, single: false, detail: None, notes: Vec::new() }
     }
 
     /// A single item. Its JSON output is the object itself, without a list around it.
-    pub(crate) fn one(kind: &'static Kind, row: Row) -> Self {
-        Self { single: true, ..Self::list(kind, vec![row]) }
+    pub(crate) fn single(schema: &'static OutputSchema, row: Row) -> Self {
+        Self { single: true, ..Self::list(schema, vec![row]) }
     }
 
     /// Items that were requested by name: a single item if there is exactly one, otherwise a list.
-    pub(crate) fn named(kind: &'static Kind, rows: Vec<Row>) -> Self {
-        Self { single: rows.len() == 1, ..Self::list(kind, rows) }
+    pub(crate) fn single_or_list(schema: &'static OutputSchema, rows: Vec<Row>) -> Self {
+        Self { single: rows.len() == 1, ..Self::list(schema, rows) }
     }
 
     /// Sets text that is printed instead of the table.
@@ -85,16 +85,16 @@ impl View {
     }
 
     /// Adds a note if there are no rows.
-    pub(crate) fn if_empty(self, line: &str) -> Self {
+    pub(crate) fn note_if_empty(self, line: &str) -> Self {
         let is_empty = self.rows.is_empty();
         self.note_if(is_empty, line)
     }
 
     /// Adds a note that suggests the next command or, after a dry run, says that nothing was done. `verb` is
     /// a past participle such as "changed".
-    pub(crate) fn next(self, done: &str, dry_run: bool, command: impl Display) -> Self {
+    pub(crate) fn suggest_next(self, verb: &str, dry_run: bool, command: impl Display) -> Self {
         self.note(match dry_run {
-            true => format!("nothing was {done}; run the command without --dry-run to apply it"),
+            true => format!("nothing was {verb}; run the command without --dry-run to apply it"),
             false => format!("next: {command}"),
         })
     }
@@ -103,44 +103,44 @@ impl View {
 /// Prints views in the selected output format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
-    format: Format,
+    format: OutputFormat,
     quiet: bool,
 }
 
 impl Output {
-    pub(crate) fn new(format: Option<Format>, quiet: bool) -> Self {
-        let default = if quiet { Format::Name } else { Format::Table };
+    pub(crate) fn new(format: Option<OutputFormat>, quiet: bool) -> Self {
+        let default = if quiet { OutputFormat::Name } else { OutputFormat::Table };
         Self { format: format.unwrap_or(default), quiet }
     }
 
     /// Returns true if the output is a human-readable table with notes.
-    pub(crate) fn is_for_people(self) -> bool {
-        !self.quiet && matches!(self.format, Format::Table | Format::Wide)
+    pub(crate) fn is_human_readable(self) -> bool {
+        !self.quiet && matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
     }
 
     /// With `-o help`, prints the JSON fields and returns true. The command must then do nothing else.
-    pub(crate) fn explain(self, kind: &Kind) -> Result<bool, Failure> {
-        if self.format != Format::Help {
+    pub(crate) fn print_field_help(self, schema: &OutputSchema) -> Result<bool, Failure> {
+        if self.format != OutputFormat::Help {
             return Ok(false);
         }
         let mut table = plain_table();
         table.set_header(["FIELD", "TYPE", "MEANING"]);
-        for (name, kind, meaning) in kind.fields {
-            table.add_row([*name, *kind, *meaning]);
+        for (name, field_type, description) in schema.fields {
+            table.add_row([*name, *field_type, *description]);
         }
         let mut out = io::stdout().lock();
-        writeln!(out, "{}", text_of(table))?;
+        writeln!(out, "{}", table_to_string(table))?;
         writeln!(
             out,
             "\nschema version {SCHEMA_VERSION}; -o json prints a list as {{\"schema_version\": {SCHEMA_VERSION}, {:?}: […]}}",
-            kind.many
+            schema.list_key
         )?;
         Ok(true)
     }
 
     /// With `-o help`, prints the JSON fields and ends the command with exit code 0.
-    pub(crate) fn explained(self, kind: &Kind) -> Result<(), Failure> {
-        if self.explain(kind)? { Err(Failure::Told(0)) } else { Ok(()) }
+    pub(crate) fn exit_if_field_help(self, schema: &OutputSchema) -> Result<(), Failure> {
+        if self.print_field_help(schema)? { Err(Failure::Reported(0)) } else { Ok(()) }
     }
 
     /// Prints a view.
@@ -148,36 +148,36 @@ impl Output {
         debug_assert!(
             fields_are_documented(&view),
             "every JSON field of {} must be listed in its schema",
-            view.kind.many
+            view.schema.list_key
         );
         let mut out = io::stdout().lock();
         match self.format {
-            Format::Table | Format::Wide => {
+            OutputFormat::Table | OutputFormat::Wide => {
                 let text = match view.detail {
                     Some(text) => text,
-                    None => render(view.kind, &view.rows, self.format == Format::Wide),
+                    None => render(view.schema, &view.rows, self.format == OutputFormat::Wide),
                 };
-                writeln!(out, "{}", shown(&text, visible::text))?;
+                writeln!(out, "{}", sanitize_for_stdout(&text, visible::escape_text))?;
             }
-            Format::Json => {
-                let document = format!("{:#}", document(view.kind, view.rows, view.single));
-                writeln!(out, "{}", shown(&document, visible::json))?;
+            OutputFormat::Json => {
+                let document = format!("{:#}", to_document(view.schema, view.rows, view.single));
+                writeln!(out, "{}", sanitize_for_stdout(&document, visible::escape_json))?;
             }
-            Format::Yaml => {
-                let document = to_yaml(&document(view.kind, view.rows, view.single));
-                write!(out, "{}", shown(&document, visible::json))?;
+            OutputFormat::Yaml => {
+                let document = to_yaml(&to_document(view.schema, view.rows, view.single));
+                write!(out, "{}", sanitize_for_stdout(&document, visible::escape_json))?;
             }
-            Format::Ndjson => {
+            OutputFormat::Ndjson => {
                 for row in view.rows {
-                    writeln!(out, "{}", shown(&row.json.to_string(), visible::json))?;
+                    writeln!(out, "{}", sanitize_for_stdout(&row.json.to_string(), visible::escape_json))?;
                 }
             }
-            Format::Name => {
+            OutputFormat::Name => {
                 for row in view.rows {
-                    writeln!(out, "{}", shown(&row.name, visible::line))?;
+                    writeln!(out, "{}", sanitize_for_stdout(&row.name, visible::escape_line))?;
                 }
             }
-            Format::Value | Format::Help => {
+            OutputFormat::Value | OutputFormat::Help => {
                 return Err(Failure::usage(
                     "-o value is supported only by consume",
                     "use table, wide, json, yaml, ndjson or name",
@@ -186,7 +186,7 @@ impl Output {
         }
         out.flush()?;
         drop(out);
-        if !self.quiet && matches!(self.format, Format::Table | Format::Wide) {
+        if !self.quiet && matches!(self.format, OutputFormat::Table | OutputFormat::Wide) {
             for line in view.notes {
                 terminal::note(&line);
             }
@@ -197,59 +197,60 @@ impl Output {
 
 /// Escapes control characters in untrusted text if standard output is a terminal. Otherwise returns the text
 /// unchanged.
-fn shown<'t>(text: &'t str, visible: impl Fn(&'t str) -> Cow<'t, str>) -> Cow<'t, str> {
-    if io::stdout().is_terminal() { visible(text) } else { Cow::Borrowed(text) }
+fn sanitize_for_stdout<'t>(text: &'t str, escape: impl Fn(&'t str) -> Cow<'t, str>) -> Cow<'t, str> {
+    if io::stdout().is_terminal() { escape(text) } else { Cow::Borrowed(text) }
 }
 
 /// Joins the first `limit` names and appends the number of remaining ones.
-pub(crate) fn first_of(names: &[String], most: usize, between: &str) -> String {
-    let shown = names.get(..most).unwrap_or(names);
-    match names.len() - shown.len() {
-        0 => shown.join(between),
-        more => format!("{} and {more} more", shown.join(between)),
+pub(crate) fn join_truncated(names: &[String], limit: usize, separator: &str) -> String {
+    let listed = names.get(..limit).unwrap_or(names);
+    match names.len() - listed.len() {
+        0 => listed.join(separator),
+        more => format!("{} and {more} more", listed.join(separator)),
     }
 }
 
 /// Returns the number of items to display: `terminal_limit` on a terminal, otherwise unlimited.
-pub(crate) fn most(few: usize) -> usize {
-    if io::stdout().is_terminal() { few } else { usize::MAX }
+pub(crate) fn display_limit(terminal_limit: usize) -> usize {
+    if io::stdout().is_terminal() { terminal_limit } else { usize::MAX }
 }
 
 fn fields_are_documented(view: &View) -> bool {
     view.rows.iter().all(|row| match &row.json {
-        Value::Object(map) => map.keys().all(|key| view.kind.fields.iter().any(|(name, ..)| name == key)),
+        Value::Object(map) => map.keys().all(|key| view.schema.fields.iter().any(|(name, ..)| name == key)),
         _ => false,
     })
 }
 
-fn document(kind: &Kind, rows: Vec<Row>, single: bool) -> Value {
+fn to_document(schema: &OutputSchema, rows: Vec<Row>, single: bool) -> Value {
     let mut items = rows.into_iter().map(|row| row.json);
     let mut document = match single {
         true => items.next().unwrap_or_default(),
-        false => json!({ (kind.many): items.collect::<Value>() }),
+        false => json!({ (schema.list_key): items.collect::<Value>() }),
     };
-    extend(&mut document, json!({ "schema_version": SCHEMA_VERSION }));
+    merge_json(&mut document, json!({ "schema_version": SCHEMA_VERSION }));
     document
 }
 
 /// Renders a table with two spaces between columns. Cells wrap at the terminal's width and are never
 /// truncated.
-pub(crate) fn render(kind: &Kind, rows: &[Row], wide: bool) -> String {
-    let columns: Vec<usize> = (0..kind.columns.len()).filter(|i| wide || !kind.columns[*i].wide).collect();
+pub(crate) fn render(schema: &OutputSchema, rows: &[Row], wide: bool) -> String {
+    let columns: Vec<usize> =
+        (0..schema.columns.len()).filter(|i| wide || !schema.columns[*i].wide).collect();
     let mut table = plain_table();
-    table.set_header(columns.iter().map(|i| kind.columns[*i].title));
+    table.set_header(columns.iter().map(|i| schema.columns[*i].title));
     for row in rows {
         let cells = columns.iter().map(|i| row.cells.get(*i).map_or("", String::as_str));
-        table.add_row(cells.map(|cell| shown(cell, visible::line)));
+        table.add_row(cells.map(|cell| sanitize_for_stdout(cell, visible::escape_line)));
     }
     for (position, i) in columns.iter().enumerate() {
-        if kind.columns[*i].is_right()
+        if schema.columns[*i].is_right_aligned()
             && let Some(column) = table.column_mut(position)
         {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    text_of(table)
+    table_to_string(table)
 }
 
 fn plain_table() -> Table {
@@ -263,7 +264,7 @@ fn plain_table() -> Table {
     table
 }
 
-fn text_of(mut table: Table) -> String {
+fn table_to_string(mut table: Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
@@ -274,8 +275,8 @@ fn text_of(mut table: Table) -> String {
 mod tests {
     use super::*;
 
-    const KIND: Kind = Kind {
-        many: "things",
+    const SCHEMA: OutputSchema = OutputSchema {
+        list_key: "things",
         columns: &[Column::text("NAME"), Column::number("SIZE"), Column::text("ID").wide()],
         fields: &[("name", "string", "what it is called"), ("size", "number", "how large it is")],
     };
@@ -291,29 +292,29 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_aligned_and_nothing_is_cut() {
-        assert_eq!(render(&KIND, &rows(), false), "NAME        SIZE\na              5\nlong name  12345");
-        assert!(render(&KIND, &rows(), true).starts_with("NAME        SIZE  ID\n"));
+    fn table_is_aligned_and_not_truncated() {
+        assert_eq!(render(&SCHEMA, &rows(), false), "NAME        SIZE\na              5\nlong name  12345");
+        assert!(render(&SCHEMA, &rows(), true).starts_with("NAME        SIZE  ID\n"));
     }
 
     #[test]
-    fn a_list_is_versioned_and_keyed_by_its_kind() {
-        let list = document(&KIND, rows(), false);
+    fn json_list_has_schema_version_and_list_key() {
+        let list = to_document(&SCHEMA, rows(), false);
         assert_eq!(list["schema_version"], 1);
         assert_eq!(list["things"][1]["name"], "long name");
-        assert_eq!(document(&KIND, Vec::new(), false)["things"], json!([]));
+        assert_eq!(to_document(&SCHEMA, Vec::new(), false)["things"], json!([]));
     }
 
     #[test]
-    fn one_thing_is_the_object_itself() {
-        let one = document(&KIND, rows().into_iter().take(1).collect(), true);
-        assert_eq!(one, json!({"name": "a", "size": 5, "schema_version": 1}));
+    fn single_item_is_a_bare_json_object() {
+        let output = to_document(&SCHEMA, rows().into_iter().take(1).collect(), true);
+        assert_eq!(output, json!({"name": "a", "size": 5, "schema_version": 1}));
     }
 
     #[test]
-    fn quiet_means_names() {
-        assert_eq!(Output::new(None, true).format, Format::Name);
-        assert_eq!(Output::new(Some(Format::Json), true).format, Format::Json);
-        assert!(!Output::new(Some(Format::Table), true).is_for_people());
+    fn quiet_defaults_to_name_format() {
+        assert_eq!(Output::new(None, true).format, OutputFormat::Name);
+        assert_eq!(Output::new(Some(OutputFormat::Json), true).format, OutputFormat::Json);
+        assert!(!Output::new(Some(OutputFormat::Table), true).is_human_readable());
     }
 }

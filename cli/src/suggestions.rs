@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const NACK: &str = "to return a record, use 'queue fail' (retry after the backoff), 'queue release' (redeliver now) or \
+const NACK_TIP: &str = "to return a record, use 'queue fail' (retry after the backoff), 'queue release' (redeliver now) or \
     'queue reject' (dead-letter it)";
 
 /// Each entry has the parent command (empty at the top level), the unknown subcommands, and the tip to show
@@ -20,7 +20,7 @@ const TIPS: &[(&str, &[&str], &str)] = &[
     ),
     ("", &["consumer-group", "consumer-groups"], "use 'group', for example 'group list'"),
     ("", &["publish", "send"], "use 'produce'"),
-    ("queue", &["nack", "nak", "unack", "noack", "no-ack", "requeue", "retry", "abandon"], NACK),
+    ("queue", &["nack", "nak", "unack", "noack", "no-ack", "requeue", "retry", "abandon"], NACK_TIP),
     ("queue", &["create", "add"], "use 'group create NAME --topic TOPIC --mode queue'"),
     ("queue", &["list", "ls"], "use 'group list', which includes queues"),
     ("queue", &["describe", "show", "info"], "use 'group describe'"),
@@ -40,7 +40,7 @@ const TIPS: &[(&str, &[&str], &str)] = &[
 ];
 
 /// Replaces the parser's suggestion for an unknown subcommand if there is a better one.
-pub(crate) fn improve(mut error: clap::Error, args: &[OsString]) -> clap::Error {
+pub(crate) fn improve_suggestion(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     if let Some(tip) = find_tip(&error, args) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -54,15 +54,15 @@ fn find_tip(error: &clap::Error, args: &[OsString]) -> Option<&'static str> {
         return None;
     }
     let tree = <crate::args::Cli as clap::CommandFactory>::command();
-    let before = args.iter().skip(1).filter_map(|arg| arg.to_str()).take_while(|arg| arg != unknown);
-    let parent = before.filter(|arg| tree.find_subcommand(arg).is_some()).last().unwrap_or_default();
+    let preceding_args = args.iter().skip(1).filter_map(|arg| arg.to_str()).take_while(|arg| arg != unknown);
+    let parent = preceding_args.filter(|arg| tree.find_subcommand(arg).is_some()).last().unwrap_or_default();
     // A typo is never corrected to `ack` alone, because an acknowledgement cannot be undone.
     let suggests_ack = matches!(
         error.get(ContextKind::SuggestedSubcommand),
         Some(ContextValue::Strings(similar)) if similar.iter().any(|name| name == "ack")
     );
-    let known = TIPS.iter().find(|(known, names, _)| *known == parent && names.contains(&unknown.as_str()));
-    known.map(|(.., tip)| *tip).or(suggests_ack.then_some(
+    let entry = TIPS.iter().find(|(entry, names, _)| *entry == parent && names.contains(&unknown.as_str()));
+    entry.map(|(.., tip)| *tip).or(suggests_ack.then_some(
         "'queue ack' completes a record permanently; 'queue fail', 'queue release' and 'queue reject' do not",
     ))
 }
@@ -77,7 +77,7 @@ mod tests {
     fn error_text(line: &str) -> String {
         let args: Vec<OsString> =
             std::iter::once("altair-cli").chain(line.split(' ')).map(Into::into).collect();
-        improve(Cli::try_parse_from(&args).unwrap_err(), &args).to_string()
+        improve_suggestion(Cli::try_parse_from(&args).unwrap_err(), &args).to_string()
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn other_typos_keep_the_suggestion_of_the_parser() {
+    fn other_typos_keep_the_clap_suggestion() {
         assert!(error_text("topic craete x").contains("'create'"));
         assert!(!error_text("user send x").contains("produce"));
     }

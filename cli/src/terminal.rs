@@ -14,36 +14,36 @@ use crate::exit::Failure;
 use crate::visible;
 
 /// The prefix of suggested commands: the program name and the user's connection flags.
-static PROGRAM: OnceLock<String> = OnceLock::new();
+static COMMAND_PREFIX: OnceLock<String> = OnceLock::new();
 /// [`COMMAND_PREFIX`] without `--user`, for commands that an administrator has to run.
-static ADMIN_PROGRAM: OnceLock<String> = OnceLock::new();
+static ADMIN_COMMAND_PREFIX: OnceLock<String> = OnceLock::new();
 
 /// Makes suggested commands start with the same program name and connection flags as the user's command.
 /// Otherwise they would connect to other brokers, or would not be found if only the broker binary is
 /// installed.
-pub(crate) fn propose(program: &str, connection_flags: &str, admin_flags: &str) {
+pub(crate) fn set_command_prefix(program: &str, connection_flags: &str, admin_flags: &str) {
     // A second call in one process changes nothing.
-    let _ = PROGRAM.set(format!("{program}{connection_flags} "));
-    let _ = ADMIN_PROGRAM.set(format!("{program}{admin_flags} "));
+    let _ = COMMAND_PREFIX.set(format!("{program}{connection_flags} "));
+    let _ = ADMIN_COMMAND_PREFIX.set(format!("{program}{admin_flags} "));
 }
 
 /// Prints an error with its reason, its hint and the suggested command, if there is one.
 pub(crate) fn print_error(error: &ApiError, command: Option<String>) {
     let command = command.map(|command| format!("\n  run: {command}")).unwrap_or_default();
     // The user who was denied cannot grant the permission.
-    let program = if error.code == ErrorCode::Denied { &ADMIN_PROGRAM } else { &PROGRAM };
-    let text = sanitize(with_program(&format!("{error}{command}"), program));
+    let program = if error.code == ErrorCode::Denied { &ADMIN_COMMAND_PREFIX } else { &COMMAND_PREFIX };
+    let text = sanitize(with_command_prefix(&format!("{error}{command}"), program));
     let mut err = io::stderr().lock();
     // There is nowhere to report a failure to write to standard error.
     let _ = match text.split_once(": ") {
-        Some((head, rest)) if colours() => writeln!(err, "\u{1b}[1;31m{head}\u{1b}[0m: {rest}"),
+        Some((head, rest)) if colors_enabled() => writeln!(err, "\u{1b}[1;31m{head}\u{1b}[0m: {rest}"),
         _ => writeln!(err, "{text}"),
     };
 }
 
 /// Prints one line to standard error.
 pub(crate) fn note(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", said(line));
+    let _ = writeln!(io::stderr().lock(), "{}", prepare_for_stderr(line));
 }
 
 /// Prints each warning to standard error.
@@ -53,25 +53,25 @@ pub(crate) fn warn(warnings: &[String]) {
 
 /// Rewrites the commands in a text so that they reach the same cluster as the user's own.
 pub(crate) fn with_connection_flags(text: &str) -> String {
-    with_program(text, &PROGRAM)
+    with_command_prefix(text, &COMMAND_PREFIX)
 }
 
-fn with_program(text: &str, program: &OnceLock<String>) -> String {
+fn with_command_prefix(text: &str, program: &OnceLock<String>) -> String {
     text.replace("altair-cli ", program.get().map_or("altair-cli ", String::as_str))
 }
 
 /// Prepares text for standard error: adds the connection flags to suggested commands, and escapes control
 /// characters on a terminal.
-fn said(text: &str) -> String {
+fn prepare_for_stderr(text: &str) -> String {
     sanitize(with_connection_flags(text))
 }
 
 fn sanitize(text: String) -> String {
-    if io::stderr().is_terminal() { visible::text(&text).into_owned() } else { text }
+    if io::stderr().is_terminal() { visible::escape_text(&text).into_owned() } else { text }
 }
 
 /// Returns true if standard error is a terminal and `NO_COLOR` is not set (<https://no-color.org>).
-pub(crate) fn colours() -> bool {
+pub(crate) fn colors_enabled() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
@@ -80,14 +80,14 @@ pub(crate) fn colours() -> bool {
 ///
 /// # Errors
 /// Fails if the user declines, or if standard input is not a terminal.
-pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), Failure> {
+pub(crate) fn confirm(question: &str, yes: bool, alternative: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(
             format!("{question}: confirmation required, but standard input is not a terminal"),
-            ["pass --yes to confirm", otherwise]
+            ["pass --yes to confirm", alternative]
                 .map(str::to_owned)
                 .into_iter()
                 .filter(|part| !part.is_empty())
@@ -97,16 +97,16 @@ pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), 
     }
     {
         let mut err = io::stderr().lock();
-        write!(err, "{}? [y/N] ", said(question))?;
+        write!(err, "{}? [y/N] ", prepare_for_stderr(question))?;
         err.flush()?;
     }
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply)?;
+    if matches!(reply.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }
     note("nothing was changed");
-    Err(Failure::Told(crate::exit::ERROR))
+    Err(Failure::Reported(crate::exit::ERROR))
 }
 
 /// Waits until the reader of standard output closes it (`… | head`), even while nothing is being written.
@@ -115,9 +115,9 @@ pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), 
     deprecated,
     reason = "the replacement is unsafe because of borrowed descriptors, but this descriptor is owned"
 )]
-pub(crate) async fn abandoned() {
-    let watched = io::stdout().as_fd().try_clone_to_owned();
-    let Ok(output) = watched.and_then(|output| AsyncFd::with_interest(output, Interest::ERROR)) else {
+pub(crate) async fn stdout_closed() {
+    let descriptor = io::stdout().as_fd().try_clone_to_owned();
+    let Ok(output) = descriptor.and_then(|output| AsyncFd::with_interest(output, Interest::ERROR)) else {
         return std::future::pending().await;
     };
     if output.ready(Interest::ERROR).await.is_err() {

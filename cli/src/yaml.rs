@@ -5,16 +5,17 @@ use serde_json::Value;
 
 /// Formats a value as a YAML document that ends with a newline.
 pub(crate) fn to_yaml(value: &Value) -> String {
-    lines(value).join("\n") + "\n"
+    to_lines(value).join("\n") + "\n"
 }
 
-fn lines(value: &Value) -> Vec<String> {
+fn to_lines(value: &Value) -> Vec<String> {
     match value {
-        Value::Object(map) if is_block(value) => {
-            map.iter().flat_map(|(key, value)| entry(&format!("{}:", text(key)), value)).collect()
-        }
-        Value::Array(items) if is_block(value) => items.iter().flat_map(item).collect(),
-        other => vec![scalar(other)],
+        Value::Object(map) if is_block(value) => map
+            .iter()
+            .flat_map(|(key, value)| entry_lines(&format!("{}:", format_string(key)), value))
+            .collect(),
+        Value::Array(items) if is_block(value) => items.iter().flat_map(list_item_lines).collect(),
+        other => vec![format_scalar(other)],
     }
 }
 
@@ -24,37 +25,37 @@ fn is_block(value: &Value) -> bool {
         || value.as_array().is_some_and(|items| !items.is_empty())
 }
 
-fn entry(head: &str, value: &Value) -> Vec<String> {
+fn entry_lines(head: &str, value: &Value) -> Vec<String> {
     if !is_block(value) {
-        return vec![format!("{head} {}", scalar(value))];
+        return vec![format!("{head} {}", format_scalar(value))];
     }
-    let inner = lines(value).into_iter().map(|line| format!("  {line}"));
+    let inner = to_lines(value).into_iter().map(|line| format!("  {line}"));
     std::iter::once(head.to_owned()).chain(inner).collect()
 }
 
 /// Formats a list item. The first field of an object goes on the same line as the dash.
-fn item(value: &Value) -> Vec<String> {
+fn list_item_lines(value: &Value) -> Vec<String> {
     if !value.is_object() || !is_block(value) {
-        return entry("-", value);
+        return entry_lines("-", value);
     }
-    let begin = |at: usize| if at == 0 { "- " } else { "  " };
-    lines(value).into_iter().enumerate().map(|(at, line)| begin(at).to_owned() + &line).collect()
+    let prefix = |index: usize| if index == 0 { "- " } else { "  " };
+    to_lines(value).into_iter().enumerate().map(|(index, line)| prefix(index).to_owned() + &line).collect()
 }
 
-fn scalar(value: &Value) -> String {
+fn format_scalar(value: &Value) -> String {
     match value {
-        Value::String(string) => text(string),
+        Value::String(string) => format_string(string),
         other => other.to_string(),
     }
 }
 
 /// Formats a string, without quotes only if no YAML version could parse it as anything else.
-fn text(string: &str) -> String {
+fn format_string(string: &str) -> String {
     let starts_plain = string.starts_with(|c: char| c.is_ascii_alphabetic());
     let is_plain = string.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/'));
-    let word = string.to_ascii_lowercase();
-    let is_reserved =
-        ["null", "true", "false", "yes", "no", "on", "off", "y", "n", "nan", "inf"].contains(&word.as_str());
+    let lowercase = string.to_ascii_lowercase();
+    let is_reserved = ["null", "true", "false", "yes", "no", "on", "off", "y", "n", "nan", "inf"]
+        .contains(&lowercase.as_str());
     if starts_plain && is_plain && !is_reserved { string.to_owned() } else { Value::from(string).to_string() }
 }
 
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_has_its_golden_text() {
+    fn document_matches_golden_text() {
         let value = json!({
             "name": "orders", "empty": [], "none": {}, "absent": null, "flag": true,
             "list": [1, "no", {"a": 1, "b": [2]}], "odd key": "line\nbreak", "version": "1.0",
@@ -77,11 +78,11 @@ mod tests {
     }
 
     #[test]
-    fn another_reader_reads_back_what_was_written() {
+    fn output_round_trips_through_a_yaml_parser() {
         let value = json!({
             "a": ["x", {"deep": [[1, 2], []]}, "~", "- no", "#", ": ", "0x1", "1e3", "", " "], "b": {"c": "é\u{1}\t\"'"},
         });
-        let read: Value = serde_saphyr::from_str(&to_yaml(&value)).unwrap();
-        assert_eq!(read, value);
+        let parsed: Value = serde_saphyr::from_str(&to_yaml(&value)).unwrap();
+        assert_eq!(parsed, value);
     }
 }

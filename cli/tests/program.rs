@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The loopback discard port, on which nothing listens on a test machine.
-const NOBODY: &str = "127.0.0.1:9";
+const CLOSED_ADDR: &str = "127.0.0.1:9";
 
 fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair-cli"));
@@ -25,7 +25,7 @@ fn run(args: &[&str]) -> Output {
     command(args).output().unwrap()
 }
 
-fn code(output: &Output) -> i32 {
+fn exit_code(output: &Output) -> i32 {
     output.status.code().unwrap()
 }
 
@@ -34,34 +34,34 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn an_error_has_code_cause_and_next_step_on_standard_error() {
-    let output = run(&["--addr", NOBODY, "topic", "list", "--timeout", "2s"]);
-    assert_eq!(code(&output), 6);
+fn error_prints_code_cause_and_hint_to_stderr() {
+    let output = run(&["--addr", CLOSED_ADDR, "topic", "list", "--timeout", "2s"]);
+    assert_eq!(exit_code(&output), 6);
     assert!(output.stdout.is_empty());
-    let said = text(&output.stderr);
-    let lines: Vec<&str> = said.lines().collect();
-    assert!(lines[0].starts_with("error[ALT-7001]: "), "{said}");
-    assert!(lines.last().unwrap().starts_with("  try: "), "{said}");
-    assert!(lines[1..].iter().all(|line| line.starts_with("  ")), "{said}");
-    assert!(!said.contains('\u{1b}'), "piped output should not be colored: {said}");
+    let stderr = text(&output.stderr);
+    let lines: Vec<&str> = stderr.lines().collect();
+    assert!(lines[0].starts_with("error[ALT-7001]: "), "{stderr}");
+    assert!(lines.last().unwrap().starts_with("  try: "), "{stderr}");
+    assert!(lines[1..].iter().all(|line| line.starts_with("  ")), "{stderr}");
+    assert!(!stderr.contains('\u{1b}'), "piped output should not be colored: {stderr}");
 }
 
 /// `script` runs the binary in a pseudo-terminal, which has no size if `script` itself is not run in a
 /// terminal.
 #[test]
-fn a_terminal_without_a_size_gets_whole_lines() {
+fn output_is_not_truncated_on_terminal_without_size() {
     let line = format!("'{}' error", env!("CARGO_BIN_EXE_altair-cli"));
     let terminal = Command::new("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output();
     let Ok(output) = terminal else {
         eprintln!("skipped: this test requires `script` from util-linux");
         return;
     };
-    let said = text(&output.stdout);
-    assert!(said.contains("ALT-1001  invalid_request "), "{said}");
+    let stdout = text(&output.stdout);
+    assert!(stdout.contains("ALT-1001  invalid_request "), "{stdout}");
 }
 
 #[test]
-fn a_cluster_that_is_not_there_is_told_within_the_timeout() {
+fn unreachable_cluster_is_reported_within_timeout() {
     for args in [
         &["cluster", "health"][..],
         &["produce", "orders", "x"],
@@ -69,15 +69,15 @@ fn a_cluster_that_is_not_there_is_told_within_the_timeout() {
         &["topic", "create", "orders"],
         &["verify", "run"],
     ] {
-        let begun = Instant::now();
-        let output = command(args).args(["--addr", NOBODY, "--timeout", "3s"]).output().unwrap();
-        assert_eq!(code(&output), 6, "{args:?}: {}", text(&output.stderr));
-        assert!(begun.elapsed() < Duration::from_secs(20), "{args:?}");
+        let started = Instant::now();
+        let output = command(args).args(["--addr", CLOSED_ADDR, "--timeout", "3s"]).output().unwrap();
+        assert_eq!(exit_code(&output), 6, "{args:?}: {}", text(&output.stderr));
+        assert!(started.elapsed() < Duration::from_secs(20), "{args:?}");
     }
 }
 
 #[test]
-fn wrong_usage_ends_with_2() {
+fn usage_errors_exit_with_code_2() {
     for args in [
         &["topic"][..],
         &["topic", "create"],
@@ -100,24 +100,24 @@ fn wrong_usage_ends_with_2() {
         &["cluster", "health", "-o", "value", "--help-me"],
     ] {
         let output = run(args);
-        assert_eq!(code(&output), 2, "{args:?}: {}", text(&output.stderr));
+        assert_eq!(exit_code(&output), 2, "{args:?}: {}", text(&output.stderr));
         assert!(output.stdout.is_empty(), "{args:?}");
     }
 }
 
 #[test]
-fn help_and_version_are_no_errors() {
+fn help_and_version_exit_successfully() {
     for args in
         [&["--help"][..], &["topic", "create", "--help"], &["--version"], &["version"], &["help", "consume"]]
     {
         let output = run(args);
-        assert_eq!(code(&output), 0, "{args:?}");
+        assert_eq!(exit_code(&output), 0, "{args:?}");
         assert!(!output.stdout.is_empty());
     }
 }
 
 #[test]
-fn an_error_code_is_explained_in_every_form() {
+fn error_code_is_explained_in_every_output_format() {
     assert!(text(&run(&["error", "ALT-2107"]).stdout).contains("Next: "));
     let json: serde_json::Value =
         serde_json::from_slice(&run(&["error", "2107", "-o", "json"]).stdout).unwrap();
@@ -131,7 +131,7 @@ fn an_error_code_is_explained_in_every_form() {
 }
 
 #[test]
-fn output_form_comes_from_the_environment_and_a_flag_wins() {
+fn output_flag_overrides_environment_variable() {
     let output = command(&["version"]).env("ALTAIR_OUTPUT", "json").output().unwrap();
     assert!(text(&output.stdout).starts_with('{'));
     let output = command(&["version", "-o", "name"]).env("ALTAIR_OUTPUT", "json").output().unwrap();
@@ -139,7 +139,7 @@ fn output_form_comes_from_the_environment_and_a_flag_wins() {
 }
 
 #[test]
-fn the_fields_of_the_json_are_listed_without_a_cluster() {
+fn json_fields_are_listed_without_cluster() {
     for args in [
         &["topic", "list"][..],
         &["partition", "list"],
@@ -151,37 +151,37 @@ fn the_fields_of_the_json_are_listed_without_a_cluster() {
         &["verify", "run"],
         &["verify", "report", "nowhere"],
     ] {
-        let output = command(args).args(["-o", "help", "--addr", NOBODY]).output().unwrap();
-        assert_eq!(code(&output), 0, "{args:?}");
+        let output = command(args).args(["-o", "help", "--addr", CLOSED_ADDR]).output().unwrap();
+        assert_eq!(exit_code(&output), 0, "{args:?}");
         assert!(text(&output.stdout).contains("MEANING"), "{args:?}");
     }
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_error() {
+fn broken_pipe_is_not_an_error() {
     // The pipe is closed before or during the output; the write fails in both cases.
     let mut child =
         command(&["error", "-o", "json"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
-    assert_eq!((code(&output), text(&output.stderr)), (0, String::new()));
+    assert_eq!((exit_code(&output), text(&output.stderr)), (0, String::new()));
 }
 
 #[test]
-fn destruction_is_confirmed_or_refused_but_never_asked_of_a_pipe() {
-    let mut child = command(&["topic", "delete", "orders", "--addr", NOBODY])
+fn destructive_command_does_not_accept_confirmation_from_pipe() {
+    let mut child = command(&["topic", "delete", "orders", "--addr", CLOSED_ADDR])
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     child.stdin.take().unwrap().write_all(b"y\n").unwrap();
     let output = child.wait_with_output().unwrap();
-    assert_eq!(code(&output), 2);
+    assert_eq!(exit_code(&output), 2);
     assert!(text(&output.stderr).contains("--yes"), "{}", text(&output.stderr));
 }
 
 #[test]
-fn every_shell_gets_its_script_and_candidates() {
+fn shell_completion_provides_scripts_and_candidates() {
     for shell in ["bash", "zsh", "fish", "powershell", "elvish"] {
         let script = text(&run(&["completion", shell]).stdout);
         assert!(script.contains("COMPLETE"), "{shell}: {script}");
@@ -193,22 +193,22 @@ fn every_shell_gets_its_script_and_candidates() {
         .unwrap();
     assert_eq!(text(&output.stdout).trim(), "describe");
     // Topic names come from the cluster. Without a cluster, completion returns quickly with no candidates.
-    let begun = Instant::now();
+    let started = Instant::now();
     let output = command(&["--", "altair-cli", "consume", ""])
         .env("COMPLETE", "bash")
         .env("_CLAP_COMPLETE_INDEX", "2")
-        .env("ALTAIR_ADDR", NOBODY)
+        .env("ALTAIR_ADDR", CLOSED_ADDR)
         .output()
         .unwrap();
     assert!(output.status.success());
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed() < Duration::from_secs(5));
 }
 
 #[test]
-fn a_directory_that_is_no_data_directory_is_refused() {
+fn log_dump_rejects_non_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let output = run(&["log", "dump", dir.path().to_str().unwrap()]);
-    assert_eq!(code(&output), 4);
+    assert_eq!(exit_code(&output), 4);
     assert!(text(&output.stderr).starts_with("error[ALT-6004]: "), "{}", text(&output.stderr));
     assert_eq!(
         std::fs::read_dir(dir.path()).unwrap().count(),
@@ -220,20 +220,23 @@ fn a_directory_that_is_no_data_directory_is_refused() {
 /// A second interrupt makes `verify run` exit without waiting, and report the topic that it may have left
 /// behind. The test uses a port that accepts connections but never responds.
 #[test]
-fn a_run_that_is_interrupted_twice_while_it_prepares_ends_and_names_its_topic() {
+fn verify_run_interrupted_twice_during_setup_exits_and_reports_topic() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let args = ["verify", "run", "--rf", "1", "--timeout", "20s", "--addr", &address];
     let mut child = command(&args).stderr(Stdio::piped()).spawn().unwrap();
     // The signal handler is installed before the first connection is opened.
-    let _open = silent.accept().unwrap();
-    let id = child.id().to_string();
-    let interrupt = || Command::new("kill").args(["-INT", &id]).status().unwrap();
+    let _connection = silent.accept().unwrap();
+    let pid = child.id().to_string();
+    let interrupt = || Command::new("kill").args(["-INT", &pid]).status().unwrap();
     while interrupt().success() && child.try_wait().unwrap().is_none() {
         std::thread::sleep(Duration::from_millis(600));
     }
     let output = child.wait_with_output().unwrap();
-    assert_eq!(code(&output), 1);
-    let said = text(&output.stderr);
-    assert!(said.contains("may still be there") && said.contains("topic delete altair-verify-"), "{said}");
+    assert_eq!(exit_code(&output), 1);
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.contains("may still be there") && stderr.contains("topic delete altair-verify-"),
+        "{stderr}"
+    );
 }

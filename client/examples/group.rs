@@ -34,18 +34,18 @@ async fn main() -> anyhow::Result<()> {
         Ok::<(), Infallible>(())
     };
     // Service managers and container runtimes stop a process with SIGTERM.
-    let mut terminated = signal(SignalKind::terminate())?;
-    let until = async {
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let shutdown = async {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => {}
-            _ = terminated.recv() => {}
+            _ = sigterm.recv() => {}
         }
     };
     let on_error = |problem: Problem<'_, Infallible>| {
         println!("{problem:?}");
         AfterError::Retry(Duration::from_secs(1))
     };
-    consumer.on_message(handler, on_error, until).await?;
+    consumer.on_message(handler, on_error, shutdown).await?;
     consumer.close().await?;
     Ok(())
 }

@@ -36,13 +36,13 @@ async fn main() -> anyhow::Result<()> {
         Ok::<_, std::str::Utf8Error>(Outcome::Done)
     };
     // Service managers and container runtimes stop a process with SIGTERM.
-    let mut terminated = signal(SignalKind::terminate())?;
-    let until = async {
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let shutdown = async {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => {}
-            _ = terminated.recv() => {}
+            _ = sigterm.recv() => {}
         }
     };
-    client.queue(queue).parallel(8).run_until(handler, until).await?;
+    client.queue(queue).parallel(8).run_until(handler, shutdown).await?;
     Ok(())
 }

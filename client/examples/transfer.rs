@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
         let config = GroupConfig { guarantee: Guarantee::Manual, ..GroupConfig::new("bank") };
         let mut orders = client.group_consumer(config)?;
         orders.subscribe(["transfers"])?;
-        let failed = loop {
+        let commit_error = loop {
             let mut transfer = producer.begin();
             for order in orders.poll(Duration::from_secs(1)).await? {
                 let text = String::from_utf8_lossy(order.value.as_deref().unwrap_or_default()).into_owned();
@@ -46,7 +46,7 @@ async fn main() -> anyhow::Result<()> {
                 break error;
             }
         };
-        println!("transaction aborted: {failed}");
+        println!("transaction aborted: {commit_error}");
         orders.abandon().await?;
     }
 }

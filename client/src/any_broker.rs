@@ -11,8 +11,8 @@ use wire::pb;
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::race::{self, Pace};
-use crate::retry::{Repeat, retry};
+use crate::race::{self, HedgeTiming};
+use crate::retry::{RetryPolicy, retry};
 use crate::time::ms;
 
 /// Sends an RPC to any available broker. See [`ClientCore::call_any_broker`].
@@ -22,7 +22,7 @@ macro_rules! ask {
         let call = |connection: crate::connection::Connection, request| async move {
             connection.$service().$call(request).await
         };
-        $core.any_broker(crate::retry::Repeat::$repeat, wait, call, $request).await
+        $core.call_any_broker(crate::retry::RetryPolicy::$repeat, wait, call, $request).await
     }};
 }
 
@@ -30,14 +30,14 @@ pub(crate) use ask;
 
 /// Timeouts for a single attempt and for the whole call, including retries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct CallTimeouts {
     pub(crate) attempt: Duration,
-    pub(crate) whole: Duration,
+    pub(crate) total: Duration,
 }
 
 /// The broker to try first for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum PreferredBroker {
     Any,
     /// The consumer group coordinator, if it is known.
     Coordinator,
@@ -47,7 +47,7 @@ impl ClientCore {
     /// Returns the ID and address of the consumer group coordinator, unless it is unknown or recently failed
     /// to respond.
     pub(crate) fn coordinator(&self) -> Option<(u32, String)> {
-        let id = self.coordinator.broker(Instant::now())?;
+        let id = self.coordinator.preferred_broker(Instant::now())?;
         Some((id, self.metadata.view().brokers.get(&id)?.address.clone()))
     }
 
@@ -56,21 +56,25 @@ impl ClientCore {
     ///
     /// Brokers create a topic on the first produce request for it. Records cannot be partitioned before the
     /// partition count is known, so this sends a request without records, which the broker rejects.
-    pub(crate) async fn is_made_for_writing(&self, topic: &str) -> bool {
-        let first = pb::PartitionProduce { topic: topic.to_owned(), ..pb::PartitionProduce::default() };
+    pub(crate) async fn try_auto_create_topic(&self, topic: &str) -> bool {
+        let empty_produce =
+            pb::PartitionProduce { topic: topic.to_owned(), ..pb::PartitionProduce::default() };
         let timeout_ms = self.config.request_timeout_ms;
-        let request =
-            pb::ProduceRequest { partitions: vec![first], timeout_ms, ..pb::ProduceRequest::default() };
-        let answer = ask!(self, IfDefinite, broker.produce(request));
-        let refusal = answer.ok().and_then(|answer| answer.results.into_iter().next()?.error);
-        refusal.is_some_and(|error| ApiError::from(error).code != ErrorCode::UnknownTopic)
+        let request = pb::ProduceRequest {
+            partitions: vec![empty_produce],
+            timeout_ms,
+            ..pb::ProduceRequest::default()
+        };
+        let response = ask!(self, IfDefinite, broker.produce(request));
+        let rejection = response.ok().and_then(|response| response.results.into_iter().next()?.error);
+        rejection.is_some_and(|error| ApiError::from(error).code != ErrorCode::UnknownTopic)
     }
 
     /// Sends a request to any broker, failing over to another broker on retry. `wait` is the time that the
     /// broker may spend on the request, and is added to the timeout.
-    pub(crate) async fn any_broker<Q, T, F, Fut>(
+    pub(crate) async fn call_any_broker<Q, T, F, Fut>(
         &self,
-        repeat: Repeat,
+        policy: RetryPolicy,
         wait: Duration,
         call: F,
         request: Q,
@@ -80,10 +84,10 @@ impl ClientCore {
         F: Fn(Connection, Q) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let attempt = ms(self.config.request_timeout_ms) + wait;
-        let patience = Patience { attempt, whole: attempt * 3 };
+        let attempt_timeout = ms(self.config.request_timeout_ms) + wait;
+        let timeouts = CallTimeouts { attempt: attempt_timeout, total: attempt_timeout * 3 };
         let call = |connection| call(connection, request.clone());
-        self.any_broker_within(patience, repeat, First::Any, call).await
+        self.call_any_broker_with_timeouts(timeouts, policy, PreferredBroker::Any, call).await
     }
 
     /// Like `call_any_broker`, but with explicit timeouts.
@@ -91,11 +95,11 @@ impl ClientCore {
     /// A request that is safe to duplicate is hedged: it is also sent to the next broker as soon as one is
     /// slow. Any other request is sent to a single broker that has just responded to a probe, because its
     /// outcome would be unknown if it were sent to a stalled broker.
-    pub(crate) async fn any_broker_within<T, F, Fut>(
+    pub(crate) async fn call_any_broker_with_timeouts<T, F, Fut>(
         &self,
-        patience: Patience,
-        repeat: Repeat,
-        first: First,
+        timeouts: CallTimeouts,
+        policy: RetryPolicy,
+        preferred: PreferredBroker,
         call: F,
     ) -> Result<T, ClientError>
     where
@@ -103,28 +107,29 @@ impl ClientCore {
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let call = &call;
-        let attempt = |number: u32| async move {
-            match repeat {
-                Repeat::Always | Repeat::Idempotent => {
-                    let coordinator =
-                        self.coordinator().filter(|_| first == First::Coordinator && number == 0);
-                    self.ask(patience.attempt, coordinator, call).await
+        let attempt = |attempt_index: u32| async move {
+            match policy {
+                RetryPolicy::Always | RetryPolicy::Idempotent => {
+                    let coordinator = self
+                        .coordinator()
+                        .filter(|_| preferred == PreferredBroker::Coordinator && attempt_index == 0);
+                    self.call_hedged(timeouts.attempt, coordinator, call).await
                 }
-                Repeat::Recognised | Repeat::IfDefinite => {
-                    let address = self.metadata.living_broker().await.map_err(unsent)?;
-                    self.connections.call(&address, patience.attempt, call).await
+                RetryPolicy::Deduplicated | RetryPolicy::IfDefinite => {
+                    let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
+                    self.connections.call(&address, timeouts.attempt, call).await
                 }
             }
         };
-        let deadline = Instant::now() + patience.whole;
-        Ok(retry(&self.config.retry, &self.random, deadline, repeat, attempt).await?)
+        let deadline = Instant::now() + timeouts.total;
+        Ok(retry(&self.config.retry, &self.random, deadline, policy, attempt).await?)
     }
 
     /// Sends a hedged request to the brokers one after another, starting with the coordinator if one is
     /// given.
-    pub(crate) async fn ask<T, F, Fut>(
+    pub(crate) async fn call_hedged<T, F, Fut>(
         &self,
-        attempt: Duration,
+        attempt_timeout: Duration,
         coordinator: Option<(u32, String)>,
         call: &F,
     ) -> Result<T, CallFailure>
@@ -133,32 +138,32 @@ impl ClientCore {
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let mut addresses = self.metadata.addresses();
-        if let Some((_, first)) = &coordinator {
-            addresses.retain(|address| address != first);
-            addresses.insert(0, first.clone());
+        if let Some((_, coordinator_address)) = &coordinator {
+            addresses.retain(|address| address != coordinator_address);
+            addresses.insert(0, coordinator_address.clone());
         }
-        let pace = Pace { head_start: HEAD_START, attempt };
-        let answer = race::first_answer(&self.connections, addresses, pace, call).await;
-        if let Some((id, first)) = coordinator {
-            let did_answer = match &answer {
-                Ok((address, _)) => *address == first,
+        let timing = HedgeTiming { hedge_delay: HEDGE_DELAY, attempt_timeout };
+        let result = race::first_response(&self.connections, addresses, timing, call).await;
+        if let Some((id, coordinator_address)) = coordinator {
+            let coordinator_responded = match &result {
+                Ok((address, _)) => *address == coordinator_address,
                 Err(failure) => !failure.error.retriable(),
             };
-            if !did_answer {
-                self.coordinator.shun(id, Instant::now());
+            if !coordinator_responded {
+                self.coordinator.avoid(id, Instant::now());
             }
         }
-        answer.map(|(_, answer)| answer)
+        result.map(|(_, response)| response)
     }
 }
 
 /// Delay before a request is also sent to the next broker. Longer than most responses take, even those that
 /// need an RPC between brokers.
-const HEAD_START: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Converts a failed broker probe into a definite failure: the actual request was never sent, so it had no
 /// effect.
-fn unsent(failure: CallFailure) -> CallFailure {
+fn not_sent_failure(failure: CallFailure) -> CallFailure {
     if failure.definite {
         return failure;
     }

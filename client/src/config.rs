@@ -41,7 +41,7 @@ macro_rules! settings {
         }
 
         impl $name {
-            fn check_ranges(&self, check: &mut crate::config::Check) {
+            fn check_ranges(&self, check: &mut crate::config::ConfigValidator) {
                 $($(check.range(stringify!($field), self.$field, $range);)?)+
             }
         }
@@ -84,7 +84,7 @@ impl fmt::Debug for Clock {
 fn system_time_ms() -> i64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+        .map_or(0, |elapsed| i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Retry settings for failed requests.
@@ -108,7 +108,7 @@ impl Default for RetryConfig {
 }
 
 /// The environment variable from which [`ClientConfig::from_env`] reads the bootstrap addresses.
-const ADDRESSES: &str = "ALTAIR_ADDR";
+const ADDR_ENV_VAR: &str = "ALTAIR_ADDR";
 
 settings! {
     /// Configuration of a client's connections to a cluster.
@@ -153,7 +153,7 @@ impl ClientConfig {
     /// Sets the credentials used to authenticate every connection.
     #[must_use]
     pub fn login(mut self, login: Login) -> Self {
-        self.connect = Arc::new(LoggedIn { connect: self.connect, login });
+        self.connect = Arc::new(AuthenticatedConnect { connect: self.connect, login });
         self
     }
 
@@ -178,17 +178,17 @@ impl ClientConfig {
         Self::from_variables(|name| std::env::var_os(name))
     }
 
-    fn from_variables(value_of: impl Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
-        let secured = |config: Self| config.secured_by(&value_of);
-        let Some(addresses) = value_of(ADDRESSES) else { return secured(Self::default()) };
+    fn from_variables(get_var: impl Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
+        let with_security = |config: Self| config.secured_by(&get_var);
+        let Some(addresses) = get_var(ADDR_ENV_VAR) else { return with_security(Self::default()) };
         let addresses = addresses.to_string_lossy();
-        let mut check = Check::default();
+        let mut validator = ConfigValidator::default();
         for address in addresses.split(',').map(str::trim) {
             let message = format!("`{address}` is not host:port, such as 127.0.0.1:7400");
-            check.that(is_address(address), ADDRESSES, &message);
+            validator.require(is_host_port(address), ADDR_ENV_VAR, &message);
         }
-        check.done()?;
-        secured(Self::new(addresses.split(',').map(str::trim)))
+        validator.finish()?;
+        with_security(Self::new(addresses.split(',').map(str::trim)))
     }
 
     /// Applies the authentication and TLS variables described in [`from_env`](Self::from_env), using the
@@ -196,36 +196,45 @@ impl ClientConfig {
     ///
     /// # Errors
     /// Fails if a variable has an invalid value. Each reported problem names the variable.
-    pub fn secured_by(self, value_of: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
-        let text = |name: &str| {
-            let text = value_of(name).map(|value| value.to_string_lossy().into_owned());
+    pub fn secured_by(self, get_var: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
+        let non_empty_var = |name: &str| {
+            let text = get_var(name).map(|value| value.to_string_lossy().into_owned());
             text.filter(|text| !text.is_empty())
         };
-        let mut check = Check::default();
-        let mut file = |name: &'static str| {
-            let read = std::fs::read(text(name)?);
-            let problem = read.as_ref().err().map(|error| format!("cannot read the file: {error}"));
-            check.that(read.is_ok(), name, &problem.unwrap_or_default());
-            read.ok()
+        let mut validator = ConfigValidator::default();
+        let mut read_file = |name: &'static str| {
+            let contents = std::fs::read(non_empty_var(name)?);
+            let problem = contents.as_ref().err().map(|error| format!("cannot read the file: {error}"));
+            validator.require(contents.is_ok(), name, &problem.unwrap_or_default());
+            contents.ok()
         };
-        let (roots, own, key) = (file("ALTAIR_CA"), file("ALTAIR_CERT"), file("ALTAIR_KEY"));
-        check.that(own.is_some() == key.is_some(), "ALTAIR_CERT", "must be set together with ALTAIR_KEY");
-        let is_wanted = text("ALTAIR_TLS").is_some_and(|text| text == "true" || text == "1");
-        let login = match (text("ALTAIR_TOKEN"), text("ALTAIR_USER")) {
+        let (roots, certificate, key) =
+            (read_file("ALTAIR_CA"), read_file("ALTAIR_CERT"), read_file("ALTAIR_KEY"));
+        validator.require(
+            certificate.is_some() == key.is_some(),
+            "ALTAIR_CERT",
+            "must be set together with ALTAIR_KEY",
+        );
+        let tls_enabled = non_empty_var("ALTAIR_TLS").is_some_and(|text| text == "true" || text == "1");
+        let login = match (non_empty_var("ALTAIR_TOKEN"), non_empty_var("ALTAIR_USER")) {
             (Some(token), _) => Some(Login::token(token)),
             (None, Some(user)) => {
-                let password = text("ALTAIR_PASSWORD");
-                check.that(password.is_some(), "ALTAIR_PASSWORD", "must be set when ALTAIR_USER is set");
+                let password = non_empty_var("ALTAIR_PASSWORD");
+                validator.require(
+                    password.is_some(),
+                    "ALTAIR_PASSWORD",
+                    "must be set when ALTAIR_USER is set",
+                );
                 Some(Login::password(user, password.unwrap_or_default()))
             }
             (None, None) => None,
         };
-        check.done()?;
+        validator.finish()?;
         let mut config = self;
-        if is_wanted || roots.is_some() || own.is_some() {
+        if tls_enabled || roots.is_some() || certificate.is_some() {
             let tls = roots.map_or_else(Tls::of_system, Tls::trusting);
-            config = config.tls(match (own, key) {
-                (Some(own), Some(key)) => tls.showing(own, key),
+            config = config.tls(match (certificate, key) {
+                (Some(certificate), Some(key)) => tls.showing(certificate, key),
                 _ => tls,
             });
         }
@@ -240,30 +249,30 @@ impl ClientConfig {
     /// # Errors
     /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
-        let mut check = Check::default();
-        check.that(
+        let mut validator = ConfigValidator::default();
+        validator.require(
             !self.bootstrap.is_empty(),
             "bootstrap",
             "at least one broker address is required, such as 127.0.0.1:7400",
         );
         for address in &self.bootstrap {
-            check.that(is_address(address), "bootstrap", &format!("`{address}` is not host:port"));
+            validator.require(is_host_port(address), "bootstrap", &format!("`{address}` is not host:port"));
         }
-        self.check_ranges(&mut check);
-        check.range("retry.backoff_ms", self.retry.backoff_ms, 1..=60_000);
-        check.range("retry.backoff_max_ms", self.retry.backoff_max_ms, self.retry.backoff_ms..=600_000);
-        check.done()
+        self.check_ranges(&mut validator);
+        validator.range("retry.backoff_ms", self.retry.backoff_ms, 1..=60_000);
+        validator.range("retry.backoff_max_ms", self.retry.backoff_max_ms, self.retry.backoff_ms..=600_000);
+        validator.finish()
     }
 }
 
 /// Wraps a transport and supplies the credentials for its connections.
 #[derive(Debug)]
-struct LoggedIn {
+struct AuthenticatedConnect {
     connect: Arc<dyn Connect>,
     login: Login,
 }
 
-impl Connect for LoggedIn {
+impl Connect for AuthenticatedConnect {
     fn connect(&self, address: &str) -> BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>> {
         self.connect.connect(address)
     }
@@ -329,7 +338,7 @@ settings! {
         /// Maximum number of in-flight batches per partition. Default: 16, the number of batches that brokers
         /// remember for deduplication. Range: 1..=16. Without idempotence the limit is always 1, to preserve
         /// ordering across retries.
-        max_in_flight: u32 = BATCHES_REMEMBERED, in 1..=BATCHES_REMEMBERED;
+        max_in_flight: u32 = DEDUP_WINDOW_BATCHES, in 1..=DEDUP_WINDOW_BATCHES;
         /// Maximum number of records per second that `send` accepts, or 0 for no limit. Default: 0.
         rate_limit_per_s: u32 = 0;
         /// Whether to stop the producer when a record fails. Queued records are then not sent, and in-flight
@@ -342,7 +351,7 @@ settings! {
 }
 
 /// Number of recent batches per producer that a partition remembers for deduplication.
-pub(crate) const BATCHES_REMEMBERED: u32 = 16;
+pub(crate) const DEDUP_WINDOW_BATCHES: u32 = 16;
 
 impl ProducerConfig {
     /// Returns whether this configuration enables idempotence, so that retries cannot write duplicates.
@@ -352,10 +361,10 @@ impl ProducerConfig {
 
     /// Clamps conflicting settings: a batch must be sent well before its delivery timeout, and a request must
     /// fit into a gRPC message.
-    pub(crate) fn within(self, client: &ClientConfig) -> Self {
+    pub(crate) fn clamp_to_limits(self, client: &ClientConfig) -> Self {
         // Reserve one sixteenth of the message for topic names and other overhead besides the batches.
-        let message = client.message_bytes_max - client.message_bytes_max / 16;
-        let max_request_bytes = self.max_request_bytes.min(message);
+        let max_payload_bytes = client.message_bytes_max - client.message_bytes_max / 16;
+        let max_request_bytes = self.max_request_bytes.min(max_payload_bytes);
         Self {
             linger_ms: self.linger_ms.min(self.delivery_timeout_ms / 2),
             batch_size: self.batch_size.min(max_request_bytes),
@@ -369,20 +378,20 @@ impl ProducerConfig {
     /// # Errors
     /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
-        let mut check = Check::default();
-        check.that(
+        let mut validator = ConfigValidator::default();
+        validator.require(
             self.idempotent != Some(true) || self.acks == Acks::All,
             "idempotent",
             "requires acks=all: the other levels are acknowledged before the broker checks for \
                  duplicates",
         );
-        self.check_ranges(&mut check);
-        check.that(
+        self.check_ranges(&mut validator);
+        validator.require(
             self.batch_size <= self.max_request_bytes,
             "batch_size",
             "must not exceed max_request_bytes",
         );
-        check.done()
+        validator.finish()
     }
 }
 
@@ -438,39 +447,39 @@ impl ConsumerConfig {
     /// # Errors
     /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
-        let mut check = Check::default();
-        self.check_ranges(&mut check);
-        check.done()
+        let mut validator = ConfigValidator::default();
+        self.check_ranges(&mut validator);
+        validator.finish()
     }
 }
 
-fn is_address(text: &str) -> bool {
+fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains(['/', ' ']) && port.parse::<u16>().is_ok_and(|port| port != 0)
     })
 }
 
 #[derive(Default)]
-pub(crate) struct Check(Vec<ConfigProblem>);
+pub(crate) struct ConfigValidator(Vec<ConfigProblem>);
 
-impl Check {
-    pub(crate) fn that(&mut self, holds: bool, key: &str, message: &str) {
-        if !holds {
+impl ConfigValidator {
+    pub(crate) fn require(&mut self, condition: bool, key: &str, message: &str) {
+        if !condition {
             self.0.push(ConfigProblem { key: key.to_owned(), message: message.to_owned() });
         }
     }
 
     pub(crate) fn range(&mut self, key: &str, value: u32, range: RangeInclusive<u32>) {
         let message = format!("{value} is not between {} and {}", range.start(), range.end());
-        self.that(range.contains(&value), key, &message);
+        self.require(range.contains(&value), key, &message);
     }
 
     /// Adds the problems from another validation result.
-    pub(crate) fn and(&mut self, part: Result<(), ConfigProblems>) {
-        self.0.extend(part.err().into_iter().flat_map(|found| found.0));
+    pub(crate) fn merge(&mut self, result: Result<(), ConfigProblems>) {
+        self.0.extend(result.err().into_iter().flat_map(|problems| problems.0));
     }
 
-    pub(crate) fn done(self) -> Result<(), ConfigProblems> {
+    pub(crate) fn finish(self) -> Result<(), ConfigProblems> {
         if self.0.is_empty() { Ok(()) } else { Err(ConfigProblems(self.0)) }
     }
 }
@@ -480,7 +489,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_environment_says_where_the_brokers_are() {
+    fn bootstrap_addresses_are_read_from_environment() {
         let config = |value: Option<&str>| {
             ClientConfig::from_variables(|name| value.filter(|_| name == "ALTAIR_ADDR").map(OsString::from))
         };
@@ -495,15 +504,15 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_would_defeat_each_other_give_way() {
+    fn conflicting_producer_settings_are_clamped() {
         let client = ClientConfig { message_bytes_max: 64 << 10, ..ClientConfig::default() };
-        let wanted = ProducerConfig {
+        let requested = ProducerConfig {
             linger_ms: 60_000,
             delivery_timeout_ms: 10_000,
             batch_size: 1 << 20,
             ..ProducerConfig::default()
         };
-        let producer = wanted.within(&client);
+        let producer = requested.clamp_to_limits(&client);
         assert_eq!(producer.linger_ms, 5_000);
         assert!(producer.batch_size < 64 << 10 && producer.validate().is_ok());
     }

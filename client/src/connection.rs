@@ -25,53 +25,53 @@ use wire::pb::transactions_client::TransactionsClient;
 
 use crate::config::ClientConfig;
 use crate::error::CallFailure;
-use crate::login::{Identity, Session, Sessions};
-use crate::metrics::{ConnectionMetrics, Meter};
+use crate::login::{AuthInterceptor, Session, SessionCache};
+use crate::metrics::{ConnectionMetrics, SharedMetrics};
 use crate::sync::Mutex;
 use crate::time::ms;
 
 /// A gRPC channel that attaches the client's credentials to every call.
-pub(crate) type Lane = InterceptedService<Channel, Identity>;
+pub(crate) type AuthenticatedChannel = InterceptedService<Channel, AuthInterceptor>;
 
-type Opening = Shared<BoxFuture<'static, Result<(Channel, Session), ApiError>>>;
+type ConnectFuture = Shared<BoxFuture<'static, Result<(Channel, Session), ApiError>>>;
 
 /// Maximum number of in-flight calls per connection before another connection is opened. Brokers reject the
 /// 101st concurrent call, and from the 51st they stop long-polling heartbeats (`limits.in_flight_requests`).
-const CALLS_MAX: usize = 50;
+const MAX_CALLS_PER_CONNECTION: usize = 50;
 
 #[derive(Debug)]
-struct Slot {
+struct PooledConnection {
     generation: u64,
-    opening: Opening,
+    connect_future: ConnectFuture,
     /// Cloned for each in-flight call, so its reference count tracks the number of calls.
-    calls: Arc<()>,
+    in_flight: Arc<()>,
 }
 
-impl Slot {
-    fn has_room(&self) -> bool {
-        Arc::strong_count(&self.calls) <= CALLS_MAX
+impl PooledConnection {
+    fn has_capacity(&self) -> bool {
+        Arc::strong_count(&self.in_flight) <= MAX_CALLS_PER_CONNECTION
     }
 
-    fn place(&self) -> (u64, Opening, Arc<()>) {
-        (self.generation, self.opening.clone(), Arc::clone(&self.calls))
+    fn acquire(&self) -> (u64, ConnectFuture, Arc<()>) {
+        (self.generation, self.connect_future.clone(), Arc::clone(&self.in_flight))
     }
 }
 
 /// The connection pool. Its size is bounded by the number of concurrent calls and the number of brokers,
 /// because addresses come only from metadata, the bootstrap list and callers that target a specific broker.
 #[derive(Debug)]
-pub(crate) struct Connections {
+pub(crate) struct ConnectionPool {
     pub(crate) config: ClientConfig,
-    slots: Mutex<BTreeMap<String, Vec<Slot>>>,
-    sessions: Sessions,
+    pool: Mutex<BTreeMap<String, Vec<PooledConnection>>>,
+    sessions: SessionCache,
     opened: AtomicU64,
-    meter: Meter<ConnectionMetrics>,
+    meter: SharedMetrics<ConnectionMetrics>,
     /// Addresses that recently failed or were slow, with the time of the last failure.
-    distrusted: Mutex<BTreeMap<String, Instant>>,
+    unhealthy: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// How long a failed address is tried last, unless it responds successfully before then.
-const DISTRUSTED_FOR: Duration = Duration::from_secs(60);
+const UNHEALTHY_PERIOD: Duration = Duration::from_secs(60);
 
 /// An open connection, checked out of the pool for one call.
 #[derive(Debug)]
@@ -79,16 +79,16 @@ pub(crate) struct Connection {
     address: String,
     generation: u64,
     channel: Channel,
-    identity: Identity,
+    interceptor: AuthInterceptor,
     message_bytes_max: usize,
-    _place: Arc<()>,
+    _permit: Arc<()>,
 }
 
 macro_rules! clients {
     ($($service:ident: $client:ident;)+) => {
         impl Connection {
-            $(pub(crate) fn $service(&self) -> $client<Lane> {
-                $client::with_interceptor(self.channel.clone(), self.identity.clone())
+            $(pub(crate) fn $service(&self) -> $client<AuthenticatedChannel> {
+                $client::with_interceptor(self.channel.clone(), self.interceptor.clone())
                     .max_decoding_message_size(self.message_bytes_max)
                     .max_encoding_message_size(self.message_bytes_max)
             })+
@@ -106,18 +106,18 @@ clients! {
     admin: AdminClient;
 }
 
-impl Connections {
+impl ConnectionPool {
     pub(crate) fn new(config: ClientConfig) -> Self {
-        let (slots, opened, meter) = (Mutex::default(), AtomicU64::new(0), Meter::default());
-        let sessions = Sessions::default();
-        Self { config, slots, sessions, opened, meter, distrusted: Mutex::default() }
+        let (pool, opened, meter) = (Mutex::default(), AtomicU64::new(0), SharedMetrics::default());
+        let sessions = SessionCache::default();
+        Self { config, pool, sessions, opened, meter, unhealthy: Mutex::default() }
     }
 
     /// Returns the cumulative metrics of all connections.
     pub(crate) fn metrics(&self) -> ConnectionMetrics {
-        let connections = self.slots.lock().values().map(Vec::len).sum::<usize>() as u64;
+        let connections = self.pool.lock().values().map(Vec::len).sum::<usize>() as u64;
         let connects = self.opened.load(Ordering::Relaxed);
-        ConnectionMetrics { connections, connects, ..self.meter.read() }
+        ConnectionMetrics { connections, connects, ..self.meter.snapshot() }
     }
 
     /// Returns a connection to `address`, opening a new one if none has spare capacity. Concurrent callers
@@ -126,8 +126,8 @@ impl Connections {
     /// # Cancel safety
     /// Cancel safe: the next caller completes an abandoned connection attempt.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallFailure> {
-        let (generation, opening, place) = self.place(address);
-        match opening.await {
+        let (generation, connect_future, permit) = self.acquire(address);
+        match connect_future.await {
             // The session is about to expire. Retry on a new connection, which authenticates again.
             Ok((_, session)) if !session.is_fresh() => {
                 self.remove(address, generation);
@@ -137,16 +137,16 @@ impl Connections {
                 address: address.to_owned(),
                 generation,
                 channel,
-                identity: session.identity,
+                interceptor: session.interceptor,
                 message_bytes_max: self.config.message_bytes_max as usize,
-                _place: place,
+                _permit: permit,
             }),
             Err(error) => {
                 // If several callers shared the attempt, only the one that removes it counts the error.
                 if self.remove(address, generation) {
-                    self.meter.count(|now| now.connect_errors += 1);
+                    self.meter.update(|metrics| metrics.connect_errors += 1);
                 }
-                self.distrust(address);
+                self.mark_unhealthy(address);
                 // Nothing was sent, so the call had no effect.
                 Err(CallFailure::definite(error))
             }
@@ -155,32 +155,32 @@ impl Connections {
 
     /// Reserves capacity for one call on the first connection that has any, or starts opening a new
     /// connection.
-    fn place(&self, address: &str) -> (u64, Opening, Arc<()>) {
-        let mut slots = self.slots.lock();
-        let slots = slots.entry(address.to_owned()).or_default();
-        let known = slots.iter().find(|slot| slot.has_room()).map(Slot::place);
-        known.unwrap_or_else(|| {
-            let slot = Slot {
+    fn acquire(&self, address: &str) -> (u64, ConnectFuture, Arc<()>) {
+        let mut connections = self.pool.lock();
+        let connections = connections.entry(address.to_owned()).or_default();
+        let existing = connections.iter().find(|pooled| pooled.has_capacity()).map(PooledConnection::acquire);
+        existing.unwrap_or_else(|| {
+            let pooled = PooledConnection {
                 generation: self.opened.fetch_add(1, Ordering::Relaxed),
-                opening: open(&self.config, &self.sessions, address),
-                calls: Arc::default(),
+                connect_future: open(&self.config, &self.sessions, address),
+                in_flight: Arc::default(),
             };
-            let place = slot.place();
-            slots.push(slot);
-            place
+            let acquired = pooled.acquire();
+            connections.push(pooled);
+            acquired
         })
     }
 
     /// Removes a failed connection from the pool, so that the next call opens a new one.
-    pub(crate) fn forget(&self, connection: &Connection) {
-        self.give_up(&connection.address, connection.generation);
+    pub(crate) fn evict(&self, connection: &Connection) {
+        self.evict_up_to(&connection.address, connection.generation);
     }
 
     /// Removes the given connection and all older ones to the same address, because the same cause has
     /// probably broken them too.
-    fn give_up(&self, address: &str, generation: u64) {
-        if let Some(slots) = self.slots.lock().get_mut(address) {
-            slots.retain(|slot| slot.generation > generation);
+    fn evict_up_to(&self, address: &str, generation: u64) {
+        if let Some(connections) = self.pool.lock().get_mut(address) {
+            connections.retain(|pooled| pooled.generation > generation);
         }
     }
 
@@ -197,26 +197,26 @@ impl Connections {
     {
         let connection = self.get(address).await?;
         let generation = connection.generation;
-        let answer = tokio::time::timeout(timeout, call(connection)).await;
-        self.meter.count(|now| {
-            now.calls += 1;
-            now.call_errors += u64::from(!matches!(answer, Ok(Ok(_))));
+        let result = tokio::time::timeout(timeout, call(connection)).await;
+        self.meter.update(|metrics| {
+            metrics.calls += 1;
+            metrics.call_errors += u64::from(!matches!(result, Ok(Ok(_))));
         });
-        match answer {
+        match result {
             Ok(Ok(response)) => {
-                self.trust(address);
+                self.mark_healthy(address);
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => {
-                let failure = failure_of(&status, address);
+                let failure = failure_from_status(&status, address);
                 if failure.error.code == ErrorCode::LoginExpired {
-                    self.sessions.forget();
-                    self.give_up(address, generation);
+                    self.sessions.invalidate();
+                    self.evict_up_to(address, generation);
                 }
                 if status.details().is_empty() {
-                    self.distrust(address);
-                    if is_transport(status.code()) {
-                        self.give_up(address, generation);
+                    self.mark_unhealthy(address);
+                    if is_transport_error(status.code()) {
+                        self.evict_up_to(address, generation);
                     }
                 }
                 Err(failure)
@@ -224,8 +224,8 @@ impl Connections {
             Err(_elapsed) => {
                 // A broker that does not respond may be stalled or unreachable, so the next attempt uses a
                 // new connection.
-                self.give_up(address, generation);
-                self.distrust(address);
+                self.evict_up_to(address, generation);
+                self.mark_unhealthy(address);
                 let message = format!("broker {address} did not respond within {} ms", timeout.as_millis());
                 Err(CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, message)))
             }
@@ -233,42 +233,44 @@ impl Connections {
     }
 
     /// Records that a broker failed or was slow.
-    pub(crate) fn distrust(&self, address: &str) {
+    pub(crate) fn mark_unhealthy(&self, address: &str) {
         let now = Instant::now();
-        let mut distrusted = self.distrusted.lock();
-        distrusted.retain(|_, since| now.saturating_duration_since(*since) < DISTRUSTED_FOR);
-        distrusted.insert(address.to_owned(), now);
+        let mut unhealthy = self.unhealthy.lock();
+        unhealthy.retain(|_, failed_at| now.saturating_duration_since(*failed_at) < UNHEALTHY_PERIOD);
+        unhealthy.insert(address.to_owned(), now);
     }
 
-    fn trust(&self, address: &str) {
-        let mut distrusted = self.distrusted.lock();
-        distrusted.remove(address);
+    fn mark_healthy(&self, address: &str) {
+        let mut unhealthy = self.unhealthy.lock();
+        unhealthy.remove(address);
     }
 
     /// Moves recently failed addresses to the end, with the most recent failure last. The sort is stable.
-    pub(crate) fn trusted_first(&self, addresses: &mut [String]) {
+    pub(crate) fn sort_healthy_first(&self, addresses: &mut [String]) {
         let now = Instant::now();
-        let distrusted = self.distrusted.lock();
+        let unhealthy = self.unhealthy.lock();
         addresses.sort_by_key(|address| {
-            distrusted.get(address).filter(|since| now.saturating_duration_since(**since) < DISTRUSTED_FOR)
+            unhealthy
+                .get(address)
+                .filter(|failed_at| now.saturating_duration_since(**failed_at) < UNHEALTHY_PERIOD)
         });
     }
 
     /// Removes one connection from the pool. Returns false if it was already removed.
     fn remove(&self, address: &str, generation: u64) -> bool {
-        let mut slots = self.slots.lock();
-        let Some(slots) = slots.get_mut(address) else { return false };
-        let before = slots.len();
-        slots.retain(|slot| slot.generation != generation);
-        slots.len() < before
+        let mut pool = self.pool.lock();
+        let Some(connections) = pool.get_mut(address) else { return false };
+        let before = connections.len();
+        connections.retain(|pooled| pooled.generation != generation);
+        connections.len() < before
     }
 }
 
 /// Converts a gRPC status into a `CallFailure`, determining whether the call may have taken effect.
-pub(crate) fn failure_of(status: &Status, address: &str) -> CallFailure {
+pub(crate) fn failure_from_status(status: &Status, address: &str) -> CallFailure {
     let mut error = ApiError::from_status(status);
     if status.details().is_empty() {
-        if is_transport(status.code()) {
+        if is_transport_error(status.code()) {
             error =
                 ApiError::new(ErrorCode::ConnectionLost, format!("lost the connection to broker {address}"))
                     .reason(status.message());
@@ -277,13 +279,13 @@ pub(crate) fn failure_of(status: &Status, address: &str) -> CallFailure {
         }
     }
     // If the response was too large to decode, the call has already taken effect.
-    let may_be_answered = status.details().is_empty() && status.code() == Code::OutOfRange;
-    CallFailure { definite: error.definite() && !may_be_answered, error }
+    let may_have_succeeded = status.details().is_empty() && status.code() == Code::OutOfRange;
+    CallFailure { definite: error.definite() && !may_have_succeeded, error }
 }
 
 /// Returns whether `code` can result from a broken connection or from an intermediary aborting the call.
 /// Errors generated by a broker are distinguished by their status details.
-fn is_transport(code: Code) -> bool {
+fn is_transport_error(code: Code) -> bool {
     matches!(
         code,
         Code::Unavailable
@@ -295,12 +297,12 @@ fn is_transport(code: Code) -> bool {
     )
 }
 
-fn open(config: &ClientConfig, sessions: &Sessions, address: &str) -> Opening {
+fn open(config: &ClientConfig, sessions: &SessionCache, address: &str) -> ConnectFuture {
     let sessions = sessions.clone();
     let endpoint = endpoint(config, address);
-    let (connect, own) = (Arc::clone(&config.connect), Arc::clone(&config.connect));
+    let (connect, credentials_source) = (Arc::clone(&config.connect), Arc::clone(&config.connect));
     let timeout = ms(config.connect_timeout_ms);
-    let patience = ms(config.request_timeout_ms).max(timeout);
+    let login_timeout = ms(config.request_timeout_ms).max(timeout);
     let address = address.to_owned();
     async move {
         let endpoint = endpoint.map_err(|reason| {
@@ -312,21 +314,24 @@ fn open(config: &ClientConfig, sessions: &Sessions, address: &str) -> Opening {
             let opened = connect.connect(&target);
             async move { opened.await.map(TokioIo::new) }
         });
-        let failed = |reason: String| {
+        let connect_error = |reason: String| {
             ApiError::new(ErrorCode::ConnectionFailed, format!("cannot connect to broker {address}"))
                 .reason(reason)
         };
         let channel = match tokio::time::timeout(timeout, endpoint.connect_with_connector(connector)).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(failed(root_cause(&error))),
-            Err(_elapsed) => return Err(failed(format!("no response within {} ms", timeout.as_millis()))),
+            Ok(Err(error)) => return Err(connect_error(root_cause(&error))),
+            Err(_elapsed) => {
+                return Err(connect_error(format!("no response within {} ms", timeout.as_millis())));
+            }
         };
         // Use a longer timeout, because brokers delay logins after earlier failed attempts.
-        match tokio::time::timeout(patience, sessions.get(&channel, own.login())).await {
+        match tokio::time::timeout(login_timeout, sessions.get(&channel, credentials_source.login())).await {
             Ok(session) => Ok((channel, session?)),
-            Err(_elapsed) => {
-                Err(failed(format!("no response to the login request within {} ms", patience.as_millis())))
-            }
+            Err(_elapsed) => Err(connect_error(format!(
+                "no response to the login request within {} ms",
+                login_timeout.as_millis()
+            ))),
         }
     }
     .boxed()
@@ -349,12 +354,12 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, String> {
         .initial_connection_window_size(16 << 20)
         // Receive responses in large frames. With the default of 16 KiB a response needs many frames, and
         // each costs two socket reads.
-        .max_frame_size(FRAME_BYTES)
+        .max_frame_size(MAX_FRAME_BYTES)
         .tcp_nodelay(true))
 }
 
 /// Maximum size of an HTTP/2 frame accepted from a broker.
-const FRAME_BYTES: u32 = 1 << 20;
+const MAX_FRAME_BYTES: u32 = 1 << 20;
 
 /// Returns the message of the innermost error, which has the actual reason (such as "connection refused").
 /// The outer errors are generic.
@@ -371,31 +376,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_failed_comes_last_until_it_answers() {
-        let connections = Connections::new(ClientConfig::default());
+    fn failed_address_is_tried_last_until_it_responds() {
+        let connections = ConnectionPool::new(ClientConfig::default());
         let order = || {
             let mut addresses = ["a", "b", "c"].map(str::to_owned);
-            connections.trusted_first(&mut addresses);
+            connections.sort_healthy_first(&mut addresses);
             addresses.concat()
         };
-        connections.distrust("a");
+        connections.mark_unhealthy("a");
         assert_eq!(order(), "bca");
-        connections.distrust("b");
+        connections.mark_unhealthy("b");
         assert_eq!(order(), "cab", "the most recently failed address is tried last");
-        connections.trust("a");
+        connections.mark_healthy("a");
         assert_eq!(order(), "acb");
     }
 
     #[test]
-    fn only_what_proves_it_counts_as_no_effect() {
-        let failure = |status: Status| failure_of(&status, "a:1");
+    fn failure_is_definite_only_if_status_proves_no_effect() {
+        let failure = |status: Status| failure_from_status(&status, "a:1");
         for code in [Code::ResourceExhausted, Code::OutOfRange, Code::Internal, Code::Unavailable] {
             assert!(!failure(Status::new(code, "x")).definite, "{code:?}");
         }
         assert!(failure(Status::new(Code::Unimplemented, "x")).definite);
         // The same gRPC code, but returned by a broker, whose error details state whether the call took
         // effect.
-        let refused = failure(ApiError::new(ErrorCode::Overloaded, "busy").into());
-        assert!(refused.definite && refused.error.code == ErrorCode::Overloaded);
+        let rejected = failure(ApiError::new(ErrorCode::Overloaded, "busy").into());
+        assert!(rejected.definite && rejected.error.code == ErrorCode::Overloaded);
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use crate::config::ClientConfig;
-use crate::connection::Connections;
-use crate::coordinator::Coordinator;
+use crate::connection::ConnectionPool;
+use crate::coordinator::CoordinatorCache;
 use crate::error::{ClientError, ConfigProblem, ConfigProblems};
-use crate::metadata::Metadata;
+use crate::metadata::MetadataCache;
 use crate::random::Random;
 use crate::tasks::Tasks;
 
@@ -16,9 +16,9 @@ use crate::tasks::Tasks;
 #[derive(Debug)]
 pub(crate) struct ClientCore {
     pub(crate) config: ClientConfig,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) metadata: Arc<Metadata>,
-    pub(crate) coordinator: Coordinator,
+    pub(crate) connections: Arc<ConnectionPool>,
+    pub(crate) metadata: Arc<MetadataCache>,
+    pub(crate) coordinator: CoordinatorCache,
     pub(crate) random: Arc<Random>,
     /// The runtime on which the client was started, and on which all of its tasks run.
     pub(crate) runtime: Handle,
@@ -34,11 +34,11 @@ impl ClientCore {
             ConfigProblems(vec![ConfigProblem { key: "runtime".to_owned(), message: error.to_string() }])
         })?;
         let random = Arc::new(Random::new(config.random_seed));
-        let connections = Arc::new(Connections::new(config.clone()));
-        let metadata = Arc::new(Metadata::new(Arc::clone(&connections), Arc::clone(&random)));
+        let connections = Arc::new(ConnectionPool::new(config.clone()));
+        let metadata = Arc::new(MetadataCache::new(Arc::clone(&connections), Arc::clone(&random)));
         let tasks = Tasks::new(&runtime);
         tasks.spawn(Arc::clone(&metadata).run(tasks.token()));
-        let coordinator = Coordinator::default();
+        let coordinator = CoordinatorCache::default();
         Ok(Arc::new(Self { config, connections, metadata, coordinator, random, runtime, tasks }))
     }
 }

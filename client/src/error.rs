@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_one_line_without_flags_of_a_command_line() {
+    fn error_displays_as_one_line_without_cli_hints() {
         for code in ErrorCode::ALL {
             let text = ClientError::Failed(ApiError::new(*code, "what").reason("why")).to_string();
             assert_eq!(text, format!("{code}: what (why)"));

@@ -10,7 +10,7 @@ use crate::core::ClientCore;
 use crate::error::ClientError;
 
 /// Timeout for probing one broker.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a health check of the brokers known to the client.
 #[derive(Debug, Clone)]
@@ -34,32 +34,36 @@ pub struct BrokerHealth {
 
 pub(crate) async fn check(core: &ClientCore) -> Health {
     let mut addresses = core.metadata.addresses();
-    let known: Vec<String> =
+    let broker_addresses: Vec<String> =
         core.metadata.view().brokers.values().map(|broker| broker.address.clone()).collect();
-    if !known.is_empty() {
-        addresses = known;
+    if !broker_addresses.is_empty() {
+        addresses = broker_addresses;
     }
     let brokers = join_all(addresses.into_iter().map(|address| probe(core, address))).await;
     let view = core.metadata.view();
     let leaderless: Vec<String> = view
         .topics
         .iter()
-        .flat_map(|(name, topic)| topic.partitions.iter().enumerate().map(move |(at, lead)| (name, at, lead)))
+        .flat_map(|(name, topic)| {
+            topic.partitions.iter().enumerate().map(move |(index, leadership)| (name, index, leadership))
+        })
         .filter(|(_, _, leadership)| leadership.broker.is_none())
-        .map(|(name, at, _)| format!("{name}/{at}"))
+        .map(|(name, index, _)| format!("{name}/{index}"))
         .collect();
     let reachable = brokers.iter().any(|broker| broker.answered.is_ok());
     Health { healthy: reachable && leaderless.is_empty(), brokers, leaderless }
 }
 
 async fn probe(core: &ClientCore, address: String) -> BrokerHealth {
-    let asked = Instant::now();
+    let started_at = Instant::now();
     // Any topic name works. The response for an unknown topic is small, whereas an empty list would return
     // every topic.
     let request = pb::GetMetadataRequest { topics: vec!["health".to_owned()] };
-    let answer = core
-        .connections
-        .call(&address, PATIENCE, |connection| async move { connection.broker().get_metadata(request).await })
-        .await;
-    BrokerHealth { address, answered: answer.map(|_| asked.elapsed()).map_err(ClientError::from) }
+    let result =
+        core.connections
+            .call(&address, PROBE_TIMEOUT, |connection| async move {
+                connection.broker().get_metadata(request).await
+            })
+            .await;
+    BrokerHealth { address, answered: result.map(|_| started_at.elapsed()).map_err(ClientError::from) }
 }

@@ -59,7 +59,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::core::ClientCore;
-use crate::queue::Settlers;
+use crate::queue::SettlerRegistry;
 use crate::time::ms;
 
 pub use crate::admin::{
@@ -96,7 +96,7 @@ pub use wire::record::{Compression, is_null, null};
 #[derive(Debug, Clone)]
 pub struct Client {
     core: Arc<ClientCore>,
-    queues: Arc<Settlers>,
+    queues: Arc<SettlerRegistry>,
 }
 
 impl Client {
@@ -107,15 +107,15 @@ impl Client {
     /// Returns [`ClientError::Config`] if the configuration is invalid, and [`ClientError::Failed`] if no
     /// broker responds within three times `request_timeout_ms`.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
-        let wait = ms(config.request_timeout_ms) * 3;
+        let timeout = ms(config.request_timeout_ms) * 3;
         let client = Self::start(config)?;
-        let deadline = Instant::now() + wait;
+        let deadline = Instant::now() + timeout;
         loop {
             match client.core.metadata.refresh(deadline).await {
                 Ok(_) => return Ok(client),
                 // A cluster that is still starting may briefly refuse connections.
-                Err(error) if error.retriable() && Instant::now() + CONNECT_PAUSE < deadline => {
-                    tokio::time::sleep(CONNECT_PAUSE).await;
+                Err(error) if error.retriable() && Instant::now() + CONNECT_RETRY_BACKOFF < deadline => {
+                    tokio::time::sleep(CONNECT_RETRY_BACKOFF).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -165,7 +165,7 @@ impl Client {
     /// Returns a worker for the named queue. Create the queue first with [`Client::queues`] or
     /// `altair-cli group create`.
     pub fn queue(&self, name: impl Into<String>) -> QueueWorker {
-        QueueWorker::new(self.queues.of(&self.core, name.into()))
+        QueueWorker::new(self.queues.get_or_create(&self.core, name.into()))
     }
 
     /// Returns a handle for managing queues and webhook subscriptions.
@@ -199,8 +199,8 @@ impl Client {
     /// # Errors
     /// Fails with `UnknownTopic` if the topic does not exist, or if no broker responds.
     pub async fn partitions(&self, topic: &str) -> Result<u32, ClientError> {
-        let wait = ms(self.core.config.request_timeout_ms);
-        self.core.metadata.topic(topic, Instant::now() + wait).await
+        let timeout = ms(self.core.config.request_timeout_ms);
+        self.core.metadata.topic(topic, Instant::now() + timeout).await
     }
 
     /// Returns the number of partitions of a topic that the caller is about to write to. If the topic does
@@ -211,13 +211,13 @@ impl Client {
     pub async fn partitions_to_write(&self, topic: &str) -> Result<u32, ClientError> {
         match self.partitions(topic).await {
             Err(error) if error.code() == ErrorCode::UnknownTopic => {
-                if self.core.is_made_for_writing(topic).await {
+                if self.core.try_auto_create_topic(topic).await {
                     self.partitions(topic).await
                 } else {
                     Err(error)
                 }
             }
-            known => known,
+            result => result,
         }
     }
 
@@ -250,4 +250,4 @@ impl Client {
 struct Readme;
 
 /// Backoff between attempts to reach a bootstrap broker.
-const CONNECT_PAUSE: Duration = Duration::from_millis(100);
+const CONNECT_RETRY_BACKOFF: Duration = Duration::from_millis(100);

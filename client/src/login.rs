@@ -21,21 +21,21 @@ use wire::scram;
 use crate::sync::Mutex;
 
 /// How long before its expiry a session is renewed.
-const RENEWED_BEFORE: Duration = Duration::from_secs(600);
+const SESSION_RENEWAL_MARGIN: Duration = Duration::from_secs(600);
 /// The SCRAM hash function used to log in. Brokers support it for every user.
-const HASH: scram::Hash = scram::Hash::Sha256;
+const SCRAM_HASH: scram::Hash = scram::Hash::Sha256;
 
 /// Client credentials: a user name and password, or a bearer token. The `Debug` output omits the secret.
 #[derive(Clone)]
-pub struct Login(Proof);
+pub struct Login(Credentials);
 
 #[derive(Clone)]
-enum Proof {
-    Password(Arc<Password>),
+enum Credentials {
+    Password(Arc<PasswordCredentials>),
     Token(String),
 }
 
-struct Password {
+struct PasswordCredentials {
     user: String,
     password: String,
     salted: Mutex<scram::SaltedPassword>,
@@ -45,7 +45,7 @@ impl Login {
     /// Authenticates with a user name and password using SCRAM, so the password itself is never sent. Hashing
     /// the password takes a few milliseconds, and the result is cached for this value and all its clones.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self(Proof::Password(Arc::new(Password {
+        Self(Credentials::Password(Arc::new(PasswordCredentials {
             user: user.into(),
             password: password.into(),
             salted: Mutex::default(),
@@ -55,24 +55,24 @@ impl Login {
     /// Authenticates with an API token from `altair-cli token create`, or any other bearer token that the
     /// brokers accept. The token is sent as is, so use TLS.
     pub fn token(token: impl Into<String>) -> Self {
-        Self(Proof::Token(token.into()))
+        Self(Credentials::Token(token.into()))
     }
 }
 
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Proof::Password(password) => write!(f, "Login({:?})", password.user),
-            Proof::Token(_) => f.write_str("Login(token)"),
+            Credentials::Password(password) => write!(f, "Login({:?})", password.user),
+            Credentials::Token(_) => f.write_str("Login(token)"),
         }
     }
 }
 
 /// A gRPC interceptor that adds the `authorization` header to each call.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Identity(Option<MetadataValue<Ascii>>);
+pub(crate) struct AuthInterceptor(Option<MetadataValue<Ascii>>);
 
-impl Interceptor for Identity {
+impl Interceptor for AuthInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(value) = &self.0 {
             request.metadata_mut().insert("authorization", value.clone());
@@ -81,11 +81,12 @@ impl Interceptor for Identity {
     }
 }
 
-impl Identity {
+impl AuthInterceptor {
     fn bearer(token: &str) -> Result<Self, ApiError> {
         let value = MetadataValue::try_from(format!("Bearer {token}"));
-        let mut value = value
-            .map_err(|_| failed("the token contains characters that are not allowed in an HTTP header"))?;
+        let mut value = value.map_err(|_| {
+            login_error("the token contains characters that are not allowed in an HTTP header")
+        })?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))
     }
@@ -94,30 +95,30 @@ impl Identity {
 /// An authenticated session, shared by all connections of a client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Session {
-    pub(crate) identity: Identity,
+    pub(crate) interceptor: AuthInterceptor,
     /// When the session must be renewed, or `None` if it never needs renewal.
-    until: Option<Instant>,
+    renew_at: Option<Instant>,
 }
 
 impl Session {
     /// Returns true if the session is not yet due for renewal.
     pub(crate) fn is_fresh(&self) -> bool {
-        self.until.is_none_or(|until| Instant::now() < until)
+        self.renew_at.is_none_or(|renew_at| Instant::now() < renew_at)
     }
 }
 
 /// Caches the client's current session, if it has one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sessions(Arc<Mutex<Option<Session>>>);
+pub(crate) struct SessionCache(Arc<Mutex<Option<Session>>>);
 
-impl Sessions {
-    fn known(&self) -> Option<Session> {
-        let known = self.0.lock().clone();
-        known.filter(Session::is_fresh)
+impl SessionCache {
+    fn cached(&self) -> Option<Session> {
+        let cached = self.0.lock().clone();
+        cached.filter(Session::is_fresh)
     }
 
     /// Discards the cached session after a broker has rejected it.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn invalidate(&self) {
         *self.0.lock() = None;
     }
 
@@ -126,16 +127,16 @@ impl Sessions {
     pub(crate) async fn get(&self, channel: &Channel, login: Option<&Login>) -> Result<Session, ApiError> {
         let password = match login.map(|login| &login.0) {
             None => return Ok(Session::default()),
-            Some(Proof::Token(token)) => {
-                return Ok(Session { identity: Identity::bearer(token)?, until: None });
+            Some(Credentials::Token(token)) => {
+                return Ok(Session { interceptor: AuthInterceptor::bearer(token)?, renew_at: None });
             }
-            Some(Proof::Password(password)) => password,
+            Some(Credentials::Password(password)) => password,
         };
-        if let Some(known) = self.known() {
-            return Ok(known);
+        if let Some(cached) = self.cached() {
+            return Ok(cached);
         }
         let session = log_in(channel, password).await?;
-        if session.until.is_none() {
+        if session.renew_at.is_none() {
             // This broker does not require authentication, but others may, so do not cache the empty session.
             return Ok(session);
         }
@@ -144,47 +145,48 @@ impl Sessions {
     }
 }
 
-fn failed(message: &str) -> ApiError {
+fn login_error(message: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, message)
 }
 
 async fn log_in(
     channel: &Channel,
-    Password { user, password, salted }: &Password,
+    PasswordCredentials { user, password, salted }: &PasswordCredentials,
 ) -> Result<Session, ApiError> {
     let mut security = SecurityClient::new(channel.clone());
     let random = || {
         SysRng
             .try_next_u64()
-            .map_err(|_| failed("the operating system's random number generator is unavailable"))
+            .map_err(|_| login_error("the operating system's random number generator is unavailable"))
     };
     let nonce = format!("{:016x}{:016x}", random()?, random()?);
-    let login = scram::Login::new(HASH, user, password, &nonce);
+    let login = scram::Login::new(SCRAM_HASH, user, password, &nonce);
     let first = pb::LoginRequest {
-        mechanism: HASH.mechanism().to_owned(),
+        mechanism: SCRAM_HASH.mechanism().to_owned(),
         first: login.first(),
         last: String::new(),
     };
-    let answer =
+    let response =
         security.login(first.clone()).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
-    if answer.message.is_empty() {
+    if response.message.is_empty() {
         // This broker does not require authentication.
         return Ok(Session::default());
     }
     // Clone the cached value so that the lock is not held while the password is hashed.
-    let mut known = salted.lock().clone();
-    let (last, expected) =
-        login.last_with(&answer.message, &mut known).map_err(|error| failed(&error.to_string()))?;
-    *salted.lock() = known;
+    let mut salted_password = salted.lock().clone();
+    let (last, expected) = login
+        .last_with(&response.message, &mut salted_password)
+        .map_err(|error| login_error(&error.to_string()))?;
+    *salted.lock() = salted_password;
     let last = pb::LoginRequest { last, ..first };
-    let answer = security.login(last).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
-    if answer.message != expected {
-        return Err(failed("invalid SCRAM server signature: the broker could not prove its identity"));
+    let response = security.login(last).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
+    if response.message != expected {
+        return Err(login_error("invalid SCRAM server signature: the broker could not prove its identity"));
     }
     // Broker and client clocks may differ, so measure the session lifetime on the local clock, starting now.
-    let until = Instant::now() + SESSION.saturating_sub(RENEWED_BEFORE);
-    Ok(Session { identity: Identity::bearer(&answer.session)?, until: Some(until) })
+    let renew_at = Instant::now() + SESSION_LIFETIME.saturating_sub(SESSION_RENEWAL_MARGIN);
+    Ok(Session { interceptor: AuthInterceptor::bearer(&response.session)?, renew_at: Some(renew_at) })
 }
 
 /// How long brokers accept a session.
-const SESSION: Duration = Duration::from_secs(12 * 3_600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);

@@ -6,7 +6,7 @@
 //!
 //! Partition numbers and offsets are only meaningful for a given [`TopicView::id`]. The same name with a
 //! different ID is a different topic, while additional partitions under the same ID are newly added
-//! partitions. [`View::is_gone`] reports when to stop waiting for a missing topic.
+//! partitions. [`ClusterView::is_gone`] reports when to stop waiting for a missing topic.
 
 mod view;
 
@@ -25,22 +25,22 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use crate::config::ClientConfig;
-use crate::connection::{Connection, Connections};
+use crate::connection::{Connection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
-use crate::race::{self, Pace};
+use crate::race::{self, HedgeTiming};
 use crate::random::Random;
 use crate::sync::Mutex;
 use crate::time::ms;
 
 pub use self::view::Broker;
-pub(crate) use self::view::{Route, TOPIC_GRACE, TopicView, View};
+pub(crate) use self::view::{ClusterView, MISSING_TOPIC_GRACE, Route, TopicView};
 
 /// Delay before a metadata request is also sent to the next broker.
-const HEAD_START: Duration = Duration::from_millis(200);
+const HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Bounds on the timeout for one broker to respond, regardless of `request_timeout_ms`. With a very short
 /// timeout, no request would ever succeed.
-const ANSWER_TIME_MS: std::ops::RangeInclusive<u32> = 500..=2_000;
+const QUERY_TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u32> = 500..=2_000;
 
 /// Lower and upper bound of the delay between two fetches, which keeps failing callers from flooding the
 /// brokers.
@@ -49,63 +49,63 @@ const FETCH_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duratio
 /// Maximum rate, in partitions per millisecond, at which a continuously refreshing client fetches metadata.
 /// Without it, many clients of a large leaderless topic could overload the brokers and delay leader
 /// elections.
-const PARTITIONS_A_MS: u64 = 5;
+const MAX_PARTITIONS_PER_MS: u64 = 5;
 
 /// A topic is dropped from metadata requests after being unused for this long, and for at least three refresh
 /// intervals.
-const IDLE: Duration = Duration::from_secs(300);
+const TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The idle timeout for topics that do not exist. It is short because topic names may come from external
 /// input, so the number of invalid names is unbounded.
-const IDLE_MISSING: Duration = Duration::from_secs(10);
+const MISSING_TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between two lookups of a missing topic.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const LOOKUP_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long the client polls for a new leader after losing one. An election normally takes less time.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
+const NEW_LEADER_POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// An invalid topic name, used to request metadata for no topics. An empty list would request all topics.
 const NO_TOPIC: &str = ".";
 
 /// The current metadata view, with the sequence number and error of the last completed fetch.
 #[derive(Debug, Clone, Default)]
-struct Published {
-    view: Arc<View>,
-    fetched: u64,
+struct MetadataState {
+    view: Arc<ClusterView>,
+    fetch_seq: u64,
     failure: Option<CallFailure>,
 }
 
 /// The metadata cache shared by all handles of a client.
 #[derive(Debug)]
-pub(crate) struct Metadata {
-    connections: Arc<Connections>,
+pub(crate) struct MetadataCache {
+    connections: Arc<ConnectionPool>,
     random: Arc<Random>,
-    published: watch::Sender<Published>,
+    published: watch::Sender<MetadataState>,
     /// Sequence number of the fetch that will satisfy the most recent refresh request.
-    wanted: AtomicU64,
+    requested_seq: AtomicU64,
     wake: Notify,
     /// True while a fetch is in flight. That fetch may already have read its list of topics.
     is_fetching: AtomicBool,
     /// Notified when a topic is added to the set of tracked topics.
-    novelty: Notify,
+    topic_added: Notify,
     /// When a leader was last found to have failed or to be stepping down.
     leader_lost_at: Mutex<Option<Instant>>,
     /// The topics to include in metadata requests, with the time each was last seen in use.
-    interest: Mutex<BTreeMap<String, Instant>>,
+    tracked_topics: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Metadata {
-    pub(crate) fn new(connections: Arc<Connections>, random: Arc<Random>) -> Self {
+impl MetadataCache {
+    pub(crate) fn new(connections: Arc<ConnectionPool>, random: Arc<Random>) -> Self {
         Self {
             connections,
             random,
-            published: watch::Sender::new(Published::default()),
-            wanted: AtomicU64::new(0),
+            published: watch::Sender::new(MetadataState::default()),
+            requested_seq: AtomicU64::new(0),
             wake: Notify::new(),
             is_fetching: AtomicBool::new(false),
-            novelty: Notify::new(),
+            topic_added: Notify::new(),
             leader_lost_at: Mutex::default(),
-            interest: Mutex::default(),
+            tracked_topics: Mutex::default(),
         }
     }
 
@@ -118,7 +118,7 @@ impl Metadata {
     }
 
     /// Returns the current metadata view.
-    pub(crate) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.published.borrow().view)
     }
 
@@ -129,40 +129,43 @@ impl Metadata {
 
     /// Requests a metadata refresh without waiting for it.
     pub(crate) fn request_refresh(&self) {
-        let next = self.published.borrow().fetched + 1;
-        self.wanted.fetch_max(next, Ordering::AcqRel);
+        let next = self.published.borrow().fetch_seq + 1;
+        self.requested_seq.fetch_max(next, Ordering::AcqRel);
         self.wake.notify_one();
     }
 
     /// Reports that a leader failed or is stepping down, and starts polling for its successor for
     /// `NEW_LEADER_POLL_PERIOD`.
-    pub(crate) fn leader_lost(&self) {
+    pub(crate) fn on_leader_lost(&self) {
         *self.leader_lost_at.lock() = Some(Instant::now());
         self.request_refresh();
     }
 
     /// Returns the delay until the next periodic refresh.
-    fn pause(&self) -> Duration {
-        let since =
-            self.leader_lost_at.lock().map(|at| at.elapsed()).filter(|since| *since < SUCCESSOR_WITHIN);
+    fn periodic_refresh_delay(&self) -> Duration {
+        let elapsed = self
+            .leader_lost_at
+            .lock()
+            .map(|lost_at| lost_at.elapsed())
+            .filter(|elapsed| *elapsed < NEW_LEADER_POLL_PERIOD);
         // Most elections finish quickly, so poll frequently at first and then back off.
-        since.map_or_else(|| self.max_age(), |since| since / 8)
+        elapsed.map_or_else(|| self.max_age(), |elapsed| elapsed / 8)
     }
 
     /// Refreshes the metadata and waits for the result until `deadline`.
-    pub(crate) async fn refresh(&self, deadline: Instant) -> Result<Arc<View>, ClientError> {
+    pub(crate) async fn refresh(&self, deadline: Instant) -> Result<Arc<ClusterView>, ClientError> {
         let mut published = self.published.subscribe();
         // An in-flight fetch may have read its topic list before the caller added a topic, so wait for the
         // following fetch. Read the flag first, because a fetch publishes its sequence number before it
         // clears the flag.
         let is_fetching = self.is_fetching.load(Ordering::SeqCst);
-        let wanted = published.borrow().fetched + 1 + u64::from(is_fetching);
-        self.wanted.fetch_max(wanted, Ordering::AcqRel);
+        let requested_seq = published.borrow().fetch_seq + 1 + u64::from(is_fetching);
+        self.requested_seq.fetch_max(requested_seq, Ordering::AcqRel);
         self.wake.notify_one();
-        let arrived = published.wait_for(|now| now.fetched >= wanted);
-        match tokio::time::timeout_at(deadline, arrived).await {
-            Ok(Ok(now)) => match &now.failure {
-                None => Ok(Arc::clone(&now.view)),
+        let completed = published.wait_for(|state| state.fetch_seq >= requested_seq);
+        match tokio::time::timeout_at(deadline, completed).await {
+            Ok(Ok(state)) => match &state.failure {
+                None => Ok(Arc::clone(&state.view)),
                 Some(failure) => Err(failure.clone().into()),
             },
             Ok(Err(_closed)) => Err(ClientError::Closed),
@@ -170,8 +173,8 @@ impl Metadata {
             // previous fetch, which is more informative than a timeout.
             Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
                 || {
-                    let why = "timed out waiting for a broker to respond to a metadata request";
-                    ClientError::Failed(ApiError::new(ErrorCode::ConnectionFailed, why))
+                    let message = "timed out waiting for a broker to respond to a metadata request";
+                    ClientError::Failed(ApiError::new(ErrorCode::ConnectionFailed, message))
                 },
                 Into::into,
             )),
@@ -179,8 +182,8 @@ impl Metadata {
     }
 
     /// Includes a topic in future fetches for as long as it is in use. Does not wait for a fetch.
-    pub(crate) fn follow(&self, topic: &str) {
-        if self.note(topic) {
+    pub(crate) fn track_topic(&self, topic: &str) {
+        if self.insert_tracked_topic(topic) {
             self.request_refresh();
         }
     }
@@ -188,21 +191,21 @@ impl Metadata {
     /// Returns the number of partitions of a topic, fetching its metadata if it is not cached.
     ///
     /// # Errors
-    /// Fails with `UnknownTopic` if the brokers still do not know the topic after [`TOPIC_GRACE`], or with a
-    /// connection error if no broker responds.
+    /// Fails with `UnknownTopic` if the brokers still do not know the topic after [`MISSING_TOPIC_GRACE`], or
+    /// with a connection error if no broker responds.
     pub(crate) async fn topic(&self, topic: &str, deadline: Instant) -> Result<u32, ClientError> {
         if let Some(found) = self.view().topic(topic) {
             return Ok(found.partition_count());
         }
-        let found = self.look(topic, deadline, TOPIC_GRACE, |_| true).await?;
-        found.map(|found| found.partition_count()).ok_or_else(|| self.not_found(topic))
+        let found = self.wait_for_topic(topic, deadline, MISSING_TOPIC_GRACE, |_| true).await?;
+        found.map(|found| found.partition_count()).ok_or_else(|| self.topic_not_found_error(topic))
     }
 
     /// Returns the error for a topic that [`wait_for_topic`](Self::wait_for_topic) did not find: either it
     /// does not exist, or the last broker could not determine whether it does.
-    pub(crate) fn not_found(&self, topic: &str) -> ClientError {
+    pub(crate) fn topic_not_found_error(&self, topic: &str) -> ClientError {
         let unknown = || ApiError::new(ErrorCode::UnknownTopic, format!("topic \"{topic}\" does not exist"));
-        ClientError::Failed(self.view().doubt(topic).unwrap_or_else(unknown))
+        ClientError::Failed(self.view().lookup_error(topic).unwrap_or_else(unknown))
     }
 
     /// Refreshes the metadata until the topic exists and satisfies `is_acceptable`. Once a broker has
@@ -211,53 +214,55 @@ impl Metadata {
     ///
     /// # Errors
     /// Fails if no broker responds before `deadline`.
-    pub(crate) async fn look(
+    pub(crate) async fn wait_for_topic(
         &self,
         topic: &str,
         deadline: Instant,
         grace: Duration,
-        wanted: impl Fn(&TopicView) -> bool,
+        is_acceptable: impl Fn(&TopicView) -> bool,
     ) -> Result<Option<TopicView>, ClientError> {
-        self.note(topic);
-        let until = deadline.min(Instant::now() + grace);
-        let mut answered = None;
+        self.insert_tracked_topic(topic);
+        let grace_deadline = deadline.min(Instant::now() + grace);
+        let mut latest_view = None;
         loop {
-            let outcome = self.refresh(if answered.is_some() { until } else { deadline }).await;
-            let failure = outcome.map(|view| answered = Some(view)).err();
-            let found = answered.as_ref().and_then(|view| view.topic(topic));
-            if found.is_some_and(&wanted) || answered.as_ref().is_some_and(|view| view.is_gone(topic)) {
+            let outcome = self.refresh(if latest_view.is_some() { grace_deadline } else { deadline }).await;
+            let failure = outcome.map(|view| latest_view = Some(view)).err();
+            let found = latest_view.as_ref().and_then(|view| view.topic(topic));
+            if found.is_some_and(&is_acceptable)
+                || latest_view.as_ref().is_some_and(|view| view.is_gone(topic))
+            {
                 return Ok(found.cloned());
             }
             // Keep trying: the responding broker may have stale metadata, and an unresponsive cluster may
             // still be starting.
-            let end = if answered.is_some() { until } else { deadline };
-            if Instant::now() + LOOK_PAUSE >= end {
-                return match (answered.is_some(), failure) {
+            let end = if latest_view.is_some() { grace_deadline } else { deadline };
+            if Instant::now() + LOOKUP_RETRY_BACKOFF >= end {
+                return match (latest_view.is_some(), failure) {
                     (false, Some(failure)) => Err(failure),
                     _ => Ok(found.cloned()),
                 };
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(LOOKUP_RETRY_BACKOFF).await;
         }
     }
 
     /// Updates a cached topic from the response to another request. Does nothing if the topic is not cached.
-    pub(crate) fn learn(&self, topic: pb::TopicInfo) {
-        self.published.send_if_modified(|now| {
-            let is_known = now.view.topics.contains_key(&topic.name);
+    pub(crate) fn update_topic(&self, topic: pb::TopicInfo) {
+        self.published.send_if_modified(|state| {
+            let is_known = state.view.topics.contains_key(&topic.name);
             if is_known {
-                Arc::make_mut(&mut now.view).take_topic(topic, true);
+                Arc::make_mut(&mut state.view).merge_topic(topic, true);
             }
             is_known
         });
     }
 
     /// Adds a topic to the tracked set. Returns true if it was not tracked before.
-    fn note(&self, topic: &str) -> bool {
-        let mut interest = self.interest.lock();
-        let is_new = interest.insert(topic.to_owned(), Instant::now()).is_none();
+    fn insert_tracked_topic(&self, topic: &str) -> bool {
+        let mut tracked_topics = self.tracked_topics.lock();
+        let is_new = tracked_topics.insert(topic.to_owned(), Instant::now()).is_none();
         if is_new {
-            self.novelty.notify_one();
+            self.topic_added.notify_one();
         }
         is_new
     }
@@ -265,25 +270,34 @@ impl Metadata {
     /// Returns the topics to request, and stops tracking idle ones.
     fn topics_in_use(&self, now: Instant) -> Vec<String> {
         let view = self.view();
-        let mut interest = self.interest.lock();
-        interest.retain(|topic, needed| {
+        let mut tracked_topics = self.tracked_topics.lock();
+        tracked_topics.retain(|topic, last_used| {
             if view.take_used(topic) {
-                *needed = now;
+                *last_used = now;
             }
-            let idle =
-                if view.topics.contains_key(topic) { IDLE.max(self.max_age() * 3) } else { IDLE_MISSING };
-            now.saturating_duration_since(*needed) < idle
+            let idle_timeout = if view.topics.contains_key(topic) {
+                TOPIC_IDLE_TIMEOUT.max(self.max_age() * 3)
+            } else {
+                MISSING_TOPIC_IDLE_TIMEOUT
+            };
+            now.saturating_duration_since(*last_used) < idle_timeout
         });
-        if interest.is_empty() { vec![NO_TOPIC.to_owned()] } else { interest.keys().cloned().collect() }
+        if tracked_topics.is_empty() {
+            vec![NO_TOPIC.to_owned()]
+        } else {
+            tracked_topics.keys().cloned().collect()
+        }
     }
 
     /// Applies the leader hint from a `NotLeader` error, or requests a refresh if there is no usable hint.
-    pub(crate) fn not_leader(&self, topic: &str, partition: u32, hint: Option<&LeaderHint>) {
-        let taken = hint.is_some_and(|hint| {
-            let take = |now: &mut Published| Arc::make_mut(&mut now.view).take_hint(topic, partition, hint);
-            self.published.send_if_modified(take)
+    pub(crate) fn on_not_leader(&self, topic: &str, partition: u32, hint: Option<&LeaderHint>) {
+        let applied = hint.is_some_and(|hint| {
+            let apply_hint = |state: &mut MetadataState| {
+                Arc::make_mut(&mut state.view).apply_leader_hint(topic, partition, hint)
+            };
+            self.published.send_if_modified(apply_hint)
         });
-        if !taken {
+        if !applied {
             self.request_refresh();
         }
     }
@@ -293,29 +307,30 @@ impl Metadata {
     pub(crate) fn addresses(&self) -> Vec<String> {
         let view = self.view();
         let mut known: Vec<String> = view.brokers.values().map(|broker| broker.address.clone()).collect();
-        let mut first: Vec<String> =
+        let mut bootstrap: Vec<String> =
             self.config().bootstrap.iter().filter(|address| !known.contains(address)).cloned().collect();
-        for list in [&mut known, &mut first] {
-            for at in (1..list.len()).rev() {
-                let other = self.random.below(at as u64 + 1);
-                list.swap(at, usize::try_from(other).unwrap_or(0));
+        for list in [&mut known, &mut bootstrap] {
+            for index in (1..list.len()).rev() {
+                let other = self.random.below(index as u64 + 1);
+                list.swap(index, usize::try_from(other).unwrap_or(0));
             }
         }
-        known.append(&mut first);
-        self.connections.trusted_first(&mut known);
+        known.append(&mut bootstrap);
+        self.connections.sort_healthy_first(&mut known);
         known
     }
 
     /// Runs the refresh loop until stopped, fetching on request and whenever the cached view is too old.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         loop {
-            let wanted = self.wanted.load(Ordering::Acquire) > self.published.borrow().fetched;
-            if !wanted {
+            let refresh_requested =
+                self.requested_seq.load(Ordering::Acquire) > self.published.borrow().fetch_seq;
+            if !refresh_requested {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
                     () = self.wake.notified() => {}
-                    () = tokio::time::sleep(self.pause()) => self.request_refresh(),
+                    () = tokio::time::sleep(self.periodic_refresh_delay()) => self.request_refresh(),
                 }
                 continue;
             }
@@ -330,71 +345,79 @@ impl Metadata {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = self.novelty.notified() => {}
-                () = tokio::time::sleep(interval(self.view().partition_count())) => {}
+                () = self.topic_added.notified() => {}
+                () = tokio::time::sleep(fetch_interval(self.view().partition_count())) => {}
             }
         }
     }
 
     fn publish(&self, outcome: Result<pb::GetMetadataResponse, CallFailure>) {
-        self.published.send_modify(|now| {
-            now.fetched += 1;
+        self.published.send_modify(|state| {
+            state.fetch_seq += 1;
             match outcome {
-                Ok(answer) => {
-                    now.view = Arc::new(now.view.merge(answer, Instant::now()));
-                    now.failure = None;
+                Ok(response) => {
+                    state.view = Arc::new(state.view.merge(response, Instant::now()));
+                    state.failure = None;
                 }
-                Err(failure) => now.failure = Some(failure),
+                Err(failure) => state.failure = Some(failure),
             }
         });
     }
 
     async fn fetch(&self) -> Result<pb::GetMetadataResponse, CallFailure> {
-        Ok(self.ask(self.topics_in_use(Instant::now())).await?.1)
+        Ok(self.request_metadata(self.topics_in_use(Instant::now())).await?.1)
     }
 
     /// Returns the address of a broker that has just responded to a probe. Used for requests whose response
     /// must not be lost.
-    pub(crate) async fn living_broker(&self) -> Result<String, CallFailure> {
-        Ok(self.ask(vec![NO_TOPIC.to_owned()]).await?.0)
+    pub(crate) async fn find_live_broker(&self) -> Result<String, CallFailure> {
+        Ok(self.request_metadata(vec![NO_TOPIC.to_owned()]).await?.0)
     }
 
     /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.
-    async fn ask(&self, topics: Vec<String>) -> Result<(String, pb::GetMetadataResponse), CallFailure> {
-        let pace = Pace { head_start: HEAD_START, attempt: answer_time(self.config().request_timeout_ms) };
-        let request = pb::GetMetadataRequest { topics };
-        let ask = |connection: Connection| {
-            let request = request.clone();
-            async move { joined(connection.broker().get_metadata(request).await?) }
+    async fn request_metadata(
+        &self,
+        topics: Vec<String>,
+    ) -> Result<(String, pb::GetMetadataResponse), CallFailure> {
+        let timing = HedgeTiming {
+            hedge_delay: HEDGE_DELAY,
+            attempt_timeout: query_timeout(self.config().request_timeout_ms),
         };
-        race::first_answer(&self.connections, self.addresses(), pace, ask).await
+        let request = pb::GetMetadataRequest { topics };
+        let call = |connection: Connection| {
+            let request = request.clone();
+            async move { require_joined(connection.broker().get_metadata(request).await?) }
+        };
+        race::first_response(&self.connections, self.addresses(), timing, call).await
     }
 }
 
 /// Rejects the response of a broker that has not joined a cluster, because such a broker knows neither
 /// brokers nor topics.
-fn joined(answer: Response<pb::GetMetadataResponse>) -> Result<Response<pb::GetMetadataResponse>, Status> {
-    if answer.get_ref().brokers.is_empty() {
-        let why = "the broker has not joined its cluster yet";
-        return Err(ApiError::new(ErrorCode::Unavailable, why).into());
+fn require_joined(
+    response: Response<pb::GetMetadataResponse>,
+) -> Result<Response<pb::GetMetadataResponse>, Status> {
+    if response.get_ref().brokers.is_empty() {
+        let message = "the broker has not joined its cluster yet";
+        return Err(ApiError::new(ErrorCode::Unavailable, message).into());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the delay to apply after a fetch that returned `partitions` partitions.
-fn interval(partitions: usize) -> Duration {
-    let ms = u64::try_from(partitions).unwrap_or(u64::MAX) / PARTITIONS_A_MS;
+fn fetch_interval(partitions: usize) -> Duration {
+    let ms = u64::try_from(partitions).unwrap_or(u64::MAX) / MAX_PARTITIONS_PER_MS;
     Duration::from_millis(ms).clamp(FETCH_INTERVAL.0, FETCH_INTERVAL.1)
 }
 
 /// Returns the timeout for one broker to respond to a query, derived from `request_timeout_ms`.
-pub(crate) fn answer_time(request_timeout_ms: u32) -> Duration {
-    ms(request_timeout_ms.clamp(*ANSWER_TIME_MS.start(), *ANSWER_TIME_MS.end()))
+pub(crate) fn query_timeout(request_timeout_ms: u32) -> Duration {
+    ms(request_timeout_ms.clamp(*QUERY_TIMEOUT_RANGE_MS.start(), *QUERY_TIMEOUT_RANGE_MS.end()))
 }
 
 /// A subscription to metadata updates.
 #[derive(Debug, Clone)]
-pub(crate) struct MetadataChanges(watch::Receiver<Published>);
+pub(crate) struct MetadataChanges(watch::Receiver<MetadataState>);
 
 impl MetadataChanges {
     /// Waits for the next metadata update. Never completes once the client has shut down.
@@ -408,8 +431,8 @@ impl MetadataChanges {
     }
 }
 
-pub(crate) fn unknown_partition(at: &TopicPartition, count: u32) -> ApiError {
-    let message = format!("topic \"{}\" has {count} partitions, numbered from 0", at.topic);
+pub(crate) fn unknown_partition(partition: &TopicPartition, count: u32) -> ApiError {
+    let message = format!("topic \"{}\" has {count} partitions, numbered from 0", partition.topic);
     ApiError::new(ErrorCode::UnknownPartition, message)
 }
 
@@ -418,10 +441,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fetches_in_a_row_tell_of_a_bounded_number_of_partitions() {
+    fn fetch_interval_scales_with_partition_count_within_bounds() {
         let cases = [(0, 20), (100, 20), (2_000, 400), (100_000, 500), (usize::MAX, 500)];
         for (partitions, ms) in cases {
-            assert_eq!(interval(partitions), Duration::from_millis(ms), "{partitions}");
+            assert_eq!(fetch_interval(partitions), Duration::from_millis(ms), "{partitions}");
         }
     }
 }

@@ -85,42 +85,42 @@ impl Latency {
         (self.count > 0).then(|| self.total.div_f64(self.count as f64))
     }
 
-    fn add(&mut self, took: Duration) {
+    fn add(&mut self, elapsed: Duration) {
         self.count += 1;
-        self.total = self.total.saturating_add(took);
-        self.max = self.max.max(took);
+        self.total = self.total.saturating_add(elapsed);
+        self.max = self.max.max(elapsed);
     }
 }
 
 impl ProducerMetrics {
     /// Records the final outcome of a batch.
-    pub(crate) fn settled(&mut self, records: u32, is_written: bool, took: Duration) {
+    pub(crate) fn record_batch_outcome(&mut self, records: u32, is_written: bool, elapsed: Duration) {
         if is_written {
             self.records_written += u64::from(records);
-            self.latency.add(took);
+            self.latency.add(elapsed);
         } else {
             self.records_failed += u64::from(records);
         }
     }
 
     /// Records that a batch was sent.
-    pub(crate) fn sent(&mut self, bytes: usize, is_repeated: bool) {
+    pub(crate) fn record_batch_sent(&mut self, bytes: usize, is_retry: bool) {
         self.batches_sent += 1;
-        self.retries += u64::from(is_repeated);
+        self.retries += u64::from(is_retry);
         self.bytes_sent += bytes as u64;
     }
 }
 
 /// Metrics shared between tasks. They are updated a few times per batch, never per record.
 #[derive(Debug, Default)]
-pub(crate) struct Meter<M>(Mutex<M>);
+pub(crate) struct SharedMetrics<M>(Mutex<M>);
 
-impl<M: Copy> Meter<M> {
-    pub(crate) fn count(&self, add: impl FnOnce(&mut M)) {
+impl<M: Copy> SharedMetrics<M> {
+    pub(crate) fn update(&self, add: impl FnOnce(&mut M)) {
         add(&mut self.0.lock());
     }
 
-    pub(crate) fn read(&self) -> M {
+    pub(crate) fn snapshot(&self) -> M {
         *self.0.lock()
     }
 }
@@ -130,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_that_failed_has_no_latency() {
+    fn failed_batch_is_excluded_from_latency() {
         let mut metrics = ProducerMetrics::default();
         assert_eq!(metrics.latency.mean(), None);
-        metrics.settled(3, true, Duration::from_millis(10));
-        metrics.settled(2, true, Duration::from_millis(30));
-        metrics.settled(7, false, Duration::from_secs(9));
+        metrics.record_batch_outcome(3, true, Duration::from_millis(10));
+        metrics.record_batch_outcome(2, true, Duration::from_millis(30));
+        metrics.record_batch_outcome(7, false, Duration::from_secs(9));
         assert_eq!((metrics.records_written, metrics.records_failed), (5, 7));
         assert_eq!(metrics.latency.mean(), Some(Duration::from_millis(20)));
         assert_eq!(metrics.latency.max, Duration::from_millis(30));

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_numbers() {
+    fn same_seed_produces_same_sequence() {
         let (a, b) = (Random::new(Some(7)), Random::new(Some(7)));
         let numbers: Vec<u64> = (0..4).map(|_| a.next()).collect();
         assert_eq!(numbers, (0..4).map(|_| b.next()).collect::<Vec<_>>());

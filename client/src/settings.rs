@@ -38,18 +38,18 @@ impl Settings {
         let mut settings = Self::default();
         let mut problems = Vec::new();
         for (key, value) in pairs {
-            if let Err(message) = set(&mut settings, key.as_ref(), value.as_ref()) {
+            if let Err(message) = apply_setting(&mut settings, key.as_ref(), value.as_ref()) {
                 problems.push(ConfigProblem { key: key.as_ref().to_owned(), message });
             }
         }
         settings.group.consumer = settings.consumer.clone();
-        let mut parts =
+        let mut results =
             vec![settings.client.validate(), settings.producer.validate(), settings.consumer.validate()];
         if !settings.group.group_id.is_empty() {
             let group = GroupConfig { consumer: ConsumerConfig::default(), ..settings.group.clone() };
-            parts.push(group.validate());
+            results.push(group.validate());
         }
-        problems.extend(parts.into_iter().filter_map(Result::err).flat_map(|found| found.0));
+        problems.extend(results.into_iter().filter_map(Result::err).flat_map(|invalid| invalid.0));
         if problems.is_empty() { Ok(settings) } else { Err(ConfigProblems(problems)) }
     }
 }
@@ -58,24 +58,26 @@ type Setter = fn(&mut Settings, &str) -> Result<(), String>;
 
 /// The names and setter of each setting. The documented name comes first, followed by its aliases. Names are
 /// compared ignoring case and separators.
-const NAMES: &[(&[&str], Setter)] = &[
+const SETTERS: &[(&[&str], Setter)] = &[
     (&["bootstrap", "bootstrap.servers", "brokers"], |s, v| {
         s.client.bootstrap = v.split(',').map(|a| a.trim().to_owned()).filter(|a| !a.is_empty()).collect();
         Ok(())
     }),
-    (&["client_id"], |s, v| put(&mut s.client.client_id, v)),
-    (&["connect_timeout_ms"], |s, v| put(&mut s.client.connect_timeout_ms, v)),
+    (&["client_id"], |s, v| parse_into(&mut s.client.client_id, v)),
+    (&["connect_timeout_ms"], |s, v| parse_into(&mut s.client.connect_timeout_ms, v)),
     (&["request_timeout_ms"], |s, v| {
-        put(&mut s.client.request_timeout_ms, v)?;
+        parse_into(&mut s.client.request_timeout_ms, v)?;
         s.producer.request_timeout_ms = s.client.request_timeout_ms;
         Ok(())
     }),
-    (&["metadata_refresh_ms", "metadata.max.age.ms"], |s, v| put(&mut s.client.metadata_refresh_ms, v)),
-    (&["keep_alive_ms"], |s, v| put(&mut s.client.keep_alive_ms, v)),
-    (&["message_bytes_max"], |s, v| put(&mut s.client.message_bytes_max, v)),
-    (&["retries", "max_retries"], |s, v| put(&mut s.client.retry.retries, v)),
-    (&["retry_backoff_ms", "retry.backoff"], |s, v| put(&mut s.client.retry.backoff_ms, v)),
-    (&["retry_backoff_max_ms"], |s, v| put(&mut s.client.retry.backoff_max_ms, v)),
+    (&["metadata_refresh_ms", "metadata.max.age.ms"], |s, v| {
+        parse_into(&mut s.client.metadata_refresh_ms, v)
+    }),
+    (&["keep_alive_ms"], |s, v| parse_into(&mut s.client.keep_alive_ms, v)),
+    (&["message_bytes_max"], |s, v| parse_into(&mut s.client.message_bytes_max, v)),
+    (&["retries", "max_retries"], |s, v| parse_into(&mut s.client.retry.retries, v)),
+    (&["retry_backoff_ms", "retry.backoff"], |s, v| parse_into(&mut s.client.retry.backoff_ms, v)),
+    (&["retry_backoff_max_ms"], |s, v| parse_into(&mut s.client.retry.backoff_max_ms, v)),
     (&["acks", "ack_level"], |s, v| {
         s.producer.acks = match v.to_ascii_lowercase().as_str() {
             "0" | "none" => Acks::None,
@@ -85,23 +87,25 @@ const NAMES: &[(&[&str], Setter)] = &[
         };
         Ok(())
     }),
-    (&["idempotent", "enable.idempotence"], |s, v| put(s.producer.idempotent.get_or_insert_default(), v)),
-    (&["batch_size"], |s, v| put(&mut s.producer.batch_size, v)),
-    (&["linger_ms", "linger"], |s, v| put(&mut s.producer.linger_ms, v)),
+    (&["idempotent", "enable.idempotence"], |s, v| {
+        parse_into(s.producer.idempotent.get_or_insert_default(), v)
+    }),
+    (&["batch_size"], |s, v| parse_into(&mut s.producer.batch_size, v)),
+    (&["linger_ms", "linger"], |s, v| parse_into(&mut s.producer.linger_ms, v)),
     (&["compression", "compression.type"], |s, v| {
         s.producer.compression = Compression::from_str(v).map_err(|error| error.to_string())?;
         Ok(())
     }),
-    (&["buffer_bytes", "buffer.memory"], |s, v| put(&mut s.producer.buffer_bytes, v)),
-    (&["buffer_records", "queue_size"], |s, v| put(&mut s.producer.buffer_records, v)),
-    (&["max_block_ms"], |s, v| put(&mut s.producer.max_block_ms, v)),
-    (&["delivery_timeout_ms"], |s, v| put(&mut s.producer.delivery_timeout_ms, v)),
-    (&["max_request_bytes", "max.request.size"], |s, v| put(&mut s.producer.max_request_bytes, v)),
+    (&["buffer_bytes", "buffer.memory"], |s, v| parse_into(&mut s.producer.buffer_bytes, v)),
+    (&["buffer_records", "queue_size"], |s, v| parse_into(&mut s.producer.buffer_records, v)),
+    (&["max_block_ms"], |s, v| parse_into(&mut s.producer.max_block_ms, v)),
+    (&["delivery_timeout_ms"], |s, v| parse_into(&mut s.producer.delivery_timeout_ms, v)),
+    (&["max_request_bytes", "max.request.size"], |s, v| parse_into(&mut s.producer.max_request_bytes, v)),
     (&["max_in_flight", "max.in.flight.requests.per.connection"], |s, v| {
-        put(&mut s.producer.max_in_flight, v)
+        parse_into(&mut s.producer.max_in_flight, v)
     }),
-    (&["rate_limit_per_s", "rate_limit"], |s, v| put(&mut s.producer.rate_limit_per_s, v)),
-    (&["halt_on_failure"], |s, v| put(&mut s.producer.halt_on_failure, v)),
+    (&["rate_limit_per_s", "rate_limit"], |s, v| parse_into(&mut s.producer.rate_limit_per_s, v)),
+    (&["halt_on_failure"], |s, v| parse_into(&mut s.producer.halt_on_failure, v)),
     (&["offset_reset", "auto.offset.reset"], |s, v| {
         s.consumer.offset_reset = match v.to_ascii_lowercase().as_str() {
             "earliest" => OffsetReset::Earliest,
@@ -115,17 +119,17 @@ const NAMES: &[(&[&str], Setter)] = &[
         v.clone_into(&mut s.consumer.filter);
         Ok(())
     }),
-    (&["fetch_min_bytes"], |s, v| put(&mut s.consumer.fetch_min_bytes, v)),
-    (&["fetch_max_wait_ms"], |s, v| put(&mut s.consumer.fetch_max_wait_ms, v)),
-    (&["fetch_max_bytes"], |s, v| put(&mut s.consumer.fetch_max_bytes, v)),
+    (&["fetch_min_bytes"], |s, v| parse_into(&mut s.consumer.fetch_min_bytes, v)),
+    (&["fetch_max_wait_ms"], |s, v| parse_into(&mut s.consumer.fetch_max_wait_ms, v)),
+    (&["fetch_max_bytes"], |s, v| parse_into(&mut s.consumer.fetch_max_bytes, v)),
     (&["partition_fetch_bytes", "max.partition.fetch.bytes"], |s, v| {
-        put(&mut s.consumer.partition_fetch_bytes, v)
+        parse_into(&mut s.consumer.partition_fetch_bytes, v)
     }),
-    (&["prefetch_bytes"], |s, v| put(&mut s.consumer.prefetch_bytes, v)),
-    (&["max_poll_records"], |s, v| put(&mut s.consumer.max_poll_records, v)),
-    (&["check_crc", "check.crcs"], |s, v| put(&mut s.consumer.check_crc, v)),
-    (&["inflated_bytes_max"], |s, v| put(&mut s.consumer.inflated_bytes_max, v)),
-    (&["group_id", "group"], |s, v| put(&mut s.group.group_id, v)),
+    (&["prefetch_bytes"], |s, v| parse_into(&mut s.consumer.prefetch_bytes, v)),
+    (&["max_poll_records"], |s, v| parse_into(&mut s.consumer.max_poll_records, v)),
+    (&["check_crc", "check.crcs"], |s, v| parse_into(&mut s.consumer.check_crc, v)),
+    (&["inflated_bytes_max"], |s, v| parse_into(&mut s.consumer.inflated_bytes_max, v)),
+    (&["group_id", "group"], |s, v| parse_into(&mut s.group.group_id, v)),
     (&["instance_id", "group.instance.id"], |s, v| {
         s.group.instance_id = Some(v.to_owned()).filter(|id| !id.is_empty());
         Ok(())
@@ -134,8 +138,8 @@ const NAMES: &[(&[&str], Setter)] = &[
         s.group.assignor = Some(v.parse().map_err(|error: wire::api_error::ApiError| error.message)?);
         Ok(())
     }),
-    (&["session_timeout_ms"], |s, v| put(&mut s.group.session_timeout_ms, v)),
-    (&["max_poll_interval_ms"], |s, v| put(&mut s.group.max_poll_interval_ms, v)),
+    (&["session_timeout_ms"], |s, v| parse_into(&mut s.group.session_timeout_ms, v)),
+    (&["max_poll_interval_ms"], |s, v| parse_into(&mut s.group.max_poll_interval_ms, v)),
     (&["guarantee"], |s, v| {
         s.group.guarantee = match v.to_ascii_lowercase().replace('-', "_").as_str() {
             "at_least_once" => Guarantee::AtLeastOnce,
@@ -146,44 +150,47 @@ const NAMES: &[(&[&str], Setter)] = &[
         Ok(())
     }),
     (&["auto_commit", "enable.auto.commit"], |s, v| {
-        let mut on = true;
-        put(&mut on, v)?;
-        s.group.guarantee = if on { Guarantee::AtLeastOnce } else { Guarantee::Manual };
+        let mut enabled = true;
+        parse_into(&mut enabled, v)?;
+        s.group.guarantee = if enabled { Guarantee::AtLeastOnce } else { Guarantee::Manual };
         Ok(())
     }),
-    (&["auto_commit_interval_ms"], |s, v| put(&mut s.group.auto_commit_interval_ms, v)),
+    (&["auto_commit_interval_ms"], |s, v| parse_into(&mut s.group.auto_commit_interval_ms, v)),
 ];
 
 /// Parses `value` and assigns it to the setting named by `key`.
-fn set(settings: &mut Settings, key: &str, value: &str) -> Result<(), String> {
-    let wanted = plain(key);
-    let found = NAMES.iter().find(|(names, _)| names.iter().any(|name| plain(name) == wanted));
+fn apply_setting(settings: &mut Settings, key: &str, value: &str) -> Result<(), String> {
+    let normalized_key = normalize_key(key);
+    let found =
+        SETTERS.iter().find(|(names, _)| names.iter().any(|name| normalize_key(name) == normalized_key));
     match found {
         Some((_, setter)) => setter(settings, value.trim()),
-        None => Err(unknown(&wanted)),
+        None => Err(unknown_key_message(&normalized_key)),
     }
 }
 
-fn unknown(wanted: &str) -> String {
-    let nearest = NAMES
+fn unknown_key_message(normalized_key: &str) -> String {
+    let nearest = SETTERS
         .iter()
         .flat_map(|(names, _)| {
-            names.iter().map(move |name| (strsim::damerau_levenshtein(&plain(name), wanted), names))
+            names
+                .iter()
+                .map(move |name| (strsim::damerau_levenshtein(&normalize_key(name), normalized_key), names))
         })
         .min_by_key(|(distance, _)| *distance);
     match nearest {
-        Some((distance, [name, ..])) if distance <= 3 || distance * 3 <= wanted.len() => {
+        Some((distance, [name, ..])) if distance <= 3 || distance * 3 <= normalized_key.len() => {
             format!("unknown setting; did you mean `{name}`?")
         }
         _ => "unknown setting".to_owned(),
     }
 }
 
-fn plain(name: &str) -> String {
+fn normalize_key(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '.' | '_' | '-')).flat_map(char::to_lowercase).collect()
 }
 
-fn put<T: FromStr>(field: &mut T, value: &str) -> Result<(), String> {
+fn parse_into<T: FromStr>(field: &mut T, value: &str) -> Result<(), String> {
     match value.parse() {
         Ok(parsed) => {
             *field = parsed;
@@ -206,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_other_clients_are_understood() {
+    fn aliases_from_other_clients_are_accepted() {
         let settings = Settings::from_pairs([
             ("bootstrap.servers", "a:1, b:2"),
             ("batch.size", "1000"),

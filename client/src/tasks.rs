@@ -25,8 +25,8 @@ impl Tasks {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut set = self.set.lock();
         // Reap finished tasks, because the `JoinSet` keeps their results until they are joined.
-        while let Some(ended) = set.try_join_next() {
-            if let Err(error) = ended
+        while let Some(result) = set.try_join_next() {
+            if let Err(error) = result
                 && error.is_panic()
             {
                 tracing::error!(%error, "client task panicked");
@@ -47,7 +47,7 @@ impl Tasks {
 
     /// Signals all tasks to stop and detaches them, so that they are not aborted when the owner is dropped.
     /// Used for tasks that still have results to report.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn stop_and_detach(&self) {
         self.stop.cancel();
         self.set.lock().detach_all();
     }

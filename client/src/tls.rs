@@ -20,12 +20,17 @@ use crate::login::Login;
 #[derive(Clone, Default)]
 pub struct Tls {
     roots: Option<Vec<u8>>,
-    own: Option<(Vec<u8>, Vec<u8>)>,
+    client_cert: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tls(custom CA: {}, client certificate: {})", self.roots.is_some(), self.own.is_some())
+        write!(
+            f,
+            "Tls(custom CA: {}, client certificate: {})",
+            self.roots.is_some(),
+            self.client_cert.is_some()
+        )
     }
 }
 
@@ -39,37 +44,41 @@ impl Tls {
     /// Creates a configuration that trusts only the given PEM-encoded CA certificates.
     #[must_use]
     pub fn trusting(roots: impl Into<Vec<u8>>) -> Self {
-        Self { roots: Some(roots.into()), own: None }
+        Self { roots: Some(roots.into()), client_cert: None }
     }
 
     /// Sets the client certificate and its private key for mTLS. Both must be PEM-encoded.
     #[must_use]
     pub fn showing(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        Self { own: Some((certificate.into(), key.into())), ..self }
+        Self { client_cert: Some((certificate.into(), key.into())), ..self }
     }
 
     fn connector(&self) -> io::Result<TlsConnector> {
-        let wrong = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, what.to_owned());
+        let invalid_input = |message: &str| io::Error::new(io::ErrorKind::InvalidInput, message.to_owned());
         let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
         let trusted = match &self.roots {
-            Some(pem) => certificates(pem).map_err(|_| wrong("the CA certificates are not valid PEM"))?,
+            Some(pem) => {
+                certificates(pem).map_err(|_| invalid_input("the CA certificates are not valid PEM"))?
+            }
             None => rustls_native_certs::load_native_certs().certs,
         };
         let mut roots = RootCertStore::empty();
         if roots.add_parsable_certificates(trusted).0 == 0 {
-            return Err(wrong("no trusted certificate authority: provide the cluster's CA certificate"));
+            return Err(invalid_input(
+                "no trusted certificate authority: provide the cluster's CA certificate",
+            ));
         }
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots);
-        let mut config = match &self.own {
+        let mut config = match &self.client_cert {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate)
-                    .map_err(|_| wrong("the client certificate is not valid PEM"))?;
+                    .map_err(|_| invalid_input("the client certificate is not valid PEM"))?;
                 let key = PrivateKeyDer::from_pem_slice(key)
-                    .map_err(|_| wrong("the client key is not valid PEM"))?;
+                    .map_err(|_| invalid_input("the client key is not valid PEM"))?;
                 config.with_client_auth_cert(chain, key).map_err(io::Error::other)?
             }
         };
@@ -92,11 +101,11 @@ impl TlsConnect {
     }
 
     fn connector(&self) -> io::Result<TlsConnector> {
-        if let Some(known) = self.connector.get() {
-            return Ok(known.clone());
+        if let Some(cached) = self.connector.get() {
+            return Ok(cached.clone());
         }
-        let made = self.tls.connector()?;
-        Ok(self.connector.get_or_init(|| made).clone())
+        let connector = self.tls.connector()?;
+        Ok(self.connector.get_or_init(|| connector).clone())
     }
 }
 
@@ -108,12 +117,12 @@ impl fmt::Debug for TlsConnect {
 
 impl Connect for TlsConnect {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
-        let (opening, connector) = (self.connect.connect(address), self.connector());
+        let (connecting, connector) = (self.connect.connect(address), self.connector());
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         async move {
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
-            let stream = connector?.connect(name, opening.await?).await?;
+            let stream = connector?.connect(name, connecting.await?).await?;
             Ok(Box::new(stream) as Box<dyn ByteStream>)
         }
         .boxed()

@@ -13,17 +13,17 @@ mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tree::{Source, sources, text, workspace_files};
+use tree::{SourceFile, read_file, rust_sources, workspace_files};
 
 /// Maximum number of lines in a source file, excluding comments and tests.
-const FILE_LINES_MAX: usize = 800;
+const MAX_FILE_LINES: usize = 800;
 /// Maximum number of lines in a `main.rs`.
-const MAIN_LINES_MAX: usize = 80;
+const MAX_MAIN_LINES: usize = 80;
 
 /// The workspace crates that each crate may depend on, as (name, directory, allowed dependencies).
 /// Dependencies only point to lower layers. A protocol frontend sits above the engine and does not depend on
 /// any other frontend.
-const CRATE_ARROWS: &[(&str, &str, &[&str])] = &[
+const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("wire", "wire", &[]),
     ("disk", "disk", &[]),
     ("raft-store", "raft-store", &["disk"]),
@@ -85,7 +85,7 @@ const CRATE_ARROWS: &[(&str, &str, &[&str])] = &[
 ];
 
 /// The top-level modules of `engine`, lowest layer first, each with the modules that it may import.
-const ENGINE_ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
     ("runtime", &[]),
     ("config", &["runtime"]),
     ("raft", &["runtime", "config"]),
@@ -98,7 +98,7 @@ const ENGINE_ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The top-level modules of `api`, lowest layer first, each with the modules that it may import.
-const API_ARROWS: &[(&str, &[&str])] = &[
+const ALLOWED_API_IMPORTS: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("access", &["metrics"]),
     ("routes", &["access", "metrics"]),
@@ -110,7 +110,7 @@ const API_ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Third-party crates that may only be used in certain places, as (crate name, allowed path prefixes).
-const CONFINED: &[(&str, &[&str])] = &[
+const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
     (
         "openraft",
         &[
@@ -151,7 +151,7 @@ const CONFINED: &[(&str, &[&str])] = &[
 
 /// Path prefixes that may use `std::fs` directly: the `disk` crate, and code that handles the operator's
 /// files rather than broker data.
-const FILES_OUTSIDE_DISK: &[&str] = &[
+const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "disk/",
     // Real processes with real files: never part of a simulated broker.
     "broker/local/src/",
@@ -181,122 +181,130 @@ const FILES_OUTSIDE_DISK: &[&str] = &[
 
 #[test]
 fn crates_depend_downwards_only() {
-    let names: BTreeSet<&str> = CRATE_ARROWS.iter().map(|(name, ..)| *name).collect();
-    let mut wrong = Vec::new();
-    for (name, folder, allowed) in CRATE_ARROWS {
-        let manifest = text(&format!("{folder}/Cargo.toml"));
+    let names: BTreeSet<&str> = ALLOWED_CRATE_DEPS.iter().map(|(name, ..)| *name).collect();
+    let mut violations = Vec::new();
+    for (name, directory, allowed) in ALLOWED_CRATE_DEPS {
+        let manifest = read_file(&format!("{directory}/Cargo.toml"));
         for dependency in normal_dependencies(&manifest) {
             if names.contains(dependency.as_str()) && !allowed.contains(&dependency.as_str()) {
-                wrong.push(format!("{name} -> {dependency}"));
+                violations.push(format!("{name} -> {dependency}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "crates with disallowed dependencies: {wrong:#?}");
+    assert!(violations.is_empty(), "crates with disallowed dependencies: {violations:#?}");
 }
 
 #[test]
 fn modules_import_downwards_only() {
-    let mut wrong = Vec::new();
-    for (folder, arrows) in [("broker/engine/src/", ENGINE_ARROWS), ("broker/api/src/", API_ARROWS)] {
-        let arrows: BTreeMap<&str, &[&str]> = arrows.iter().copied().collect();
-        for source in sources().iter().filter(|source| source.path.starts_with(folder)) {
-            let module = top_module(&source.path[folder.len()..]);
-            let Some(allowed) = arrows.get(module) else { continue };
-            for used in crate_paths(&source.code()) {
-                if used != module && arrows.contains_key(used.as_str()) && !allowed.contains(&used.as_str()) {
-                    wrong.push(format!("{}: {module} -> {used}", source.path));
+    let mut violations = Vec::new();
+    for (directory, allowed_imports) in
+        [("broker/engine/src/", ALLOWED_ENGINE_IMPORTS), ("broker/api/src/", ALLOWED_API_IMPORTS)]
+    {
+        let allowed_imports: BTreeMap<&str, &[&str]> = allowed_imports.iter().copied().collect();
+        for source in rust_sources().iter().filter(|source| source.path.starts_with(directory)) {
+            let module = top_module(&source.path[directory.len()..]);
+            let Some(allowed) = allowed_imports.get(module) else { continue };
+            for used in imported_top_modules(&source.code()) {
+                if used != module
+                    && allowed_imports.contains_key(used.as_str())
+                    && !allowed.contains(&used.as_str())
+                {
+                    violations.push(format!("{}: {module} -> {used}", source.path));
                 }
             }
         }
     }
-    wrong.dedup();
-    assert!(wrong.is_empty(), "modules with disallowed imports: {wrong:#?}");
+    violations.dedup();
+    assert!(violations.is_empty(), "modules with disallowed imports: {violations:#?}");
 }
 
 #[test]
-fn the_cli_opens_data_directories_in_log_commands_only() {
-    let mut wrong = Vec::new();
-    for source in sources().iter().filter(|source| source.path.starts_with("cli/src/")) {
-        let reads = ["raft_store", "partition_log", "disk"].iter().any(|name| names_crate(source, name));
-        if reads && !source.path.starts_with("cli/src/command/log") {
-            wrong.push(source.path.clone());
+fn cli_opens_data_directories_only_in_log_commands() {
+    let mut violations = Vec::new();
+    for source in rust_sources().iter().filter(|source| source.path.starts_with("cli/src/")) {
+        let uses_storage_crate =
+            ["raft_store", "partition_log", "disk"].iter().any(|name| uses_crate(source, name));
+        if uses_storage_crate && !source.path.starts_with("cli/src/command/log") {
+            violations.push(source.path.clone());
         }
     }
-    assert!(wrong.is_empty(), "only cli/src/command/log.rs may read data directories: {wrong:#?}");
+    assert!(violations.is_empty(), "only cli/src/command/log.rs may read data directories: {violations:#?}");
 }
 
 #[test]
-fn confined_crates_stay_where_they_are() {
-    let mut wrong = Vec::new();
-    for source in sources() {
-        for (name, places) in CONFINED {
-            let at_home = places.iter().any(|place| source.path.starts_with(place));
+fn restricted_crates_are_used_only_in_allowed_paths() {
+    let mut violations = Vec::new();
+    for source in rust_sources() {
+        for (name, allowed_paths) in RESTRICTED_CRATES {
+            let is_allowed = allowed_paths.iter().any(|prefix| source.path.starts_with(prefix));
             let is_this_test = source.path.starts_with("cluster-test/tests/tidy");
-            if !at_home && !is_this_test && names_crate(&source, name) {
-                wrong.push(format!("{} uses {name}", source.path));
+            if !is_allowed && !is_this_test && uses_crate(&source, name) {
+                violations.push(format!("{} uses {name}", source.path));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
-fn files_clocks_and_tasks_go_through_their_seam() {
-    let mut wrong = Vec::new();
-    for source in sources() {
-        let outside = FILES_OUTSIDE_DISK.iter().any(|place| source.path.starts_with(place));
+fn file_access_and_randomness_use_injected_dependencies() {
+    let mut violations = Vec::new();
+    for source in rust_sources() {
+        let may_use_std_fs = STD_FS_ALLOWED_PATHS.iter().any(|prefix| source.path.starts_with(prefix));
         let in_tests = source.path.contains("/tests/") || source.path.contains("/benches/");
         let code = source.code();
-        if !outside && !in_tests && code.contains("std::fs") {
-            wrong.push(format!("{}: use disk::Disk instead of std::fs", source.path));
+        if !may_use_std_fs && !in_tests && code.contains("std::fs") {
+            violations.push(format!("{}: use disk::Disk instead of std::fs", source.path));
         }
-        let is_seam = source.path.starts_with("broker/engine/src/runtime/");
-        if !in_tests && !is_seam {
-            for (word, instead) in [("thread_rng(", "runtime::Random"), ("Uuid::new_v4", "runtime::Random")] {
-                if code.contains(word) {
-                    wrong.push(format!("{}: use {instead} instead of {word}", source.path));
+        let is_runtime = source.path.starts_with("broker/engine/src/runtime/");
+        if !in_tests && !is_runtime {
+            for (pattern, replacement) in
+                [("thread_rng(", "runtime::Random"), ("Uuid::new_v4", "runtime::Random")]
+            {
+                if code.contains(pattern) {
+                    violations.push(format!("{}: use {replacement} instead of {pattern}", source.path));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
-fn files_stay_short_enough_to_read() {
-    let mut wrong = Vec::new();
-    for source in sources() {
+fn source_files_stay_within_line_limit() {
+    let mut violations = Vec::new();
+    for source in rust_sources() {
         let lines = source.code().lines().count();
-        let bound = if source.path.ends_with("/main.rs") { MAIN_LINES_MAX } else { FILE_LINES_MAX };
+        let limit = if source.path.ends_with("/main.rs") { MAX_MAIN_LINES } else { MAX_FILE_LINES };
         let is_test = source.path.contains("/tests/") || source.path.ends_with("tests.rs");
-        if lines > bound && !is_test {
-            wrong.push(format!("{}: {lines} lines exceed the limit of {bound}", source.path));
+        if lines > limit && !is_test {
+            violations.push(format!("{}: {lines} lines exceed the limit of {limit}", source.path));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
-fn nothing_unfinished_is_left_in_the_tree() {
+fn source_tree_has_no_unfinished_work_markers() {
     // The markers are split in two so that this file does not match itself.
-    let words =
+    let markers =
         [["FIX", "ME"], ["TO", "DO"], ["XX", "X"], ["dbg", "!("], ["todo", "!("], ["unimplemented", "!("]];
-    let mut wrong = Vec::new();
-    for source in sources() {
-        for (number, line) in (1..).zip(source.text.lines()) {
-            for word in words.iter().map(|parts| parts.concat()) {
-                if line.contains(&word) {
-                    wrong.push(format!("{}:{number}: {word}", source.path));
+    let mut violations = Vec::new();
+    for source in rust_sources() {
+        for (line_number, line) in (1..).zip(source.text.lines()) {
+            for marker in markers.iter().map(|parts| parts.concat()) {
+                if line.contains(&marker) {
+                    violations.push(format!("{}:{line_number}: {marker}", source.path));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 /// Messages from these directories reach all kinds of clients, so they must not mention `altair-cli` or its
 /// flags. Each frontend adds its own hints.
-const FOR_EVERY_CLIENT: &[&str] = &[
+const CLIENT_NEUTRAL_PATHS: &[&str] = &[
     "broker/api/src/",
     "broker/engine/src/",
     "broker/grpc/src/",
@@ -307,78 +315,78 @@ const FOR_EVERY_CLIENT: &[&str] = &[
 ];
 
 #[test]
-fn texts_for_every_client_name_no_command_line() {
-    let names_flag = |line: &str| {
-        line.split("--").skip(1).any(|rest| rest.starts_with(|letter: char| letter.is_ascii_lowercase()))
-    };
-    let names_program = |line: &str| line.replace("altair-client", "").contains("altair-cli");
-    assert!(names_flag("\"or --rf 1\"") && !names_flag("a - -b"));
-    let mut wrong = Vec::new();
-    for source in sources() {
-        let is_meant = FOR_EVERY_CLIENT.iter().any(|folder| source.path.starts_with(folder));
+fn client_neutral_messages_do_not_mention_cli() {
+    let mentions_flag =
+        |line: &str| line.split("--").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
+    let mentions_cli = |line: &str| line.replace("altair-client", "").contains("altair-cli");
+    assert!(mentions_flag("\"or --rf 1\"") && !mentions_flag("a - -b"));
+    let mut violations = Vec::new();
+    for source in rust_sources() {
+        let is_client_neutral =
+            CLIENT_NEUTRAL_PATHS.iter().any(|directory| source.path.starts_with(directory));
         let is_test = source.path.contains("/tests/") || source.path.ends_with("tests.rs");
-        if is_meant && !is_test {
+        if is_client_neutral && !is_test {
             let code = source.code();
-            let lines = code.lines().filter(|line| names_program(line) || names_flag(line));
-            wrong.extend(lines.map(|line| format!("{}: {}", source.path, line.trim())));
+            let lines = code.lines().filter(|line| mentions_cli(line) || mentions_flag(line));
+            violations.extend(lines.map(|line| format!("{}: {}", source.path, line.trim())));
         }
     }
     assert!(
-        wrong.is_empty(),
-        "these messages reach all clients and must not mention the CLI or its flags: {wrong:#?}"
+        violations.is_empty(),
+        "these messages reach all clients and must not mention the CLI or its flags: {violations:#?}"
     );
 }
 
 #[test]
-fn every_module_says_what_it_is() {
-    let mut wrong = Vec::new();
-    for source in sources() {
+fn every_module_has_doc_comment() {
+    let mut violations = Vec::new();
+    for source in rust_sources() {
         let is_tests = source.path.ends_with("/tests.rs");
         if source.path.contains("/src/") && !is_tests && !source.text.trim_start().starts_with("//!") {
-            wrong.push(source.path);
+            violations.push(source.path);
         }
     }
-    assert!(wrong.is_empty(), "missing module doc comment in {wrong:#?}");
+    assert!(violations.is_empty(), "missing module doc comment in {violations:#?}");
 }
 
 #[test]
-fn links_in_the_docs_lead_somewhere() {
-    let mut wrong = Vec::new();
+fn relative_links_in_docs_resolve() {
+    let mut violations = Vec::new();
     for path in workspace_files(".md") {
-        let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        for link in relative_links(&text(&path)) {
-            let target = tree::root().join(folder).join(&link);
+        let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+        for link in relative_links(&read_file(&path)) {
+            let target = tree::workspace_root().join(directory).join(&link);
             if !target.exists() {
-                wrong.push(format!("{path}: {link}"));
+                violations.push(format!("{path}: {link}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "broken links: {wrong:#?}");
+    assert!(violations.is_empty(), "broken links: {violations:#?}");
 }
 
 #[test]
-fn every_dependency_has_a_reason_in_the_docs() {
-    let reasons = text("docs/dependencies.md");
-    let manifest = text("Cargo.toml");
+fn every_dependency_is_documented() {
+    let reasons = read_file("docs/dependencies.md");
+    let manifest = read_file("Cargo.toml");
     let section = manifest.split("[workspace.dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for line in section.lines().filter(|line| !line.starts_with('#') && !line.contains("path =")) {
         let Some((name, _)) = line.split_once('=') else { continue };
         if !reasons.contains(&format!("`{}`", name.trim())) {
-            wrong.push(name.trim().to_owned());
+            violations.push(name.trim().to_owned());
         }
     }
-    assert!(wrong.is_empty(), "docs/dependencies.md has no entry for {wrong:#?}");
+    assert!(violations.is_empty(), "docs/dependencies.md has no entry for {violations:#?}");
 }
 
 /// Returns the crate names under `[dependencies]` and `[build-dependencies]` in a manifest.
 fn normal_dependencies(manifest: &str) -> Vec<String> {
     let mut names = Vec::new();
-    let mut inside = false;
+    let mut in_section = false;
     for line in manifest.lines().map(str::trim) {
         if line.starts_with('[') {
-            inside = line == "[dependencies]" || line == "[build-dependencies]";
-        } else if inside && let Some((name, _)) = line.split_once(['.', '=', ' ']) {
+            in_section = line == "[dependencies]" || line == "[build-dependencies]";
+        } else if in_section && let Some((name, _)) = line.split_once(['.', '=', ' ']) {
             names.push(name.to_owned());
         }
     }
@@ -391,39 +399,39 @@ fn top_module(path: &str) -> &str {
 }
 
 /// Returns the first segment of every `crate::…` path, including those in a `use crate::{…}` list.
-fn crate_paths(code: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+fn imported_top_modules(code: &str) -> BTreeSet<String> {
+    let mut modules = BTreeSet::new();
     for part in code.split("crate::").skip(1) {
         if let Some(list) = part.strip_prefix('{') {
             let list = list.split("};").next().unwrap_or_default();
             let mut depth = 0_i32;
-            let mut word = String::new();
-            for letter in list.chars() {
-                match letter {
+            let mut identifier = String::new();
+            for ch in list.chars() {
+                match ch {
                     '{' => depth += 1,
                     '}' => depth -= 1,
                     _ => {}
                 }
-                if depth == 0 && (letter.is_alphanumeric() || letter == '_') {
-                    word.push(letter);
-                } else if !word.is_empty() {
-                    found.insert(std::mem::take(&mut word));
+                if depth == 0 && (ch.is_alphanumeric() || ch == '_') {
+                    identifier.push(ch);
+                } else if !identifier.is_empty() {
+                    modules.insert(std::mem::take(&mut identifier));
                 }
             }
         } else {
-            found.insert(part.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
+            modules.insert(part.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
         }
     }
-    found
+    modules
 }
 
 /// Returns true if the code refers to the crate, that is, contains `name::` other than at the end of a longer
 /// path or identifier.
-fn names_crate(source: &Source, name: &str) -> bool {
+fn uses_crate(source: &SourceFile, name: &str) -> bool {
     let needle = format!("{name}::");
     let code = source.code();
-    code.match_indices(&needle).any(|(at, _)| {
-        let before = code.get(..at).and_then(|text| text.chars().next_back());
+    code.match_indices(&needle).any(|(index, _)| {
+        let before = code.get(..index).and_then(|text| text.chars().next_back());
         !matches!(before, Some(c) if c.is_alphanumeric() || c == '_' || c == ':')
     })
 }
@@ -434,11 +442,11 @@ fn relative_links(markdown: &str) -> Vec<String> {
     for part in markdown.split("](").skip(1) {
         let Some(target) = part.split(')').next() else { continue };
         let target = target.split('#').next().unwrap_or_default();
-        let elsewhere = target.is_empty()
+        let is_external = target.is_empty()
             || target.contains("://")
             || target.contains(' ')
             || target.starts_with("mailto:");
-        if !elsewhere {
+        if !is_external {
             links.push(target.to_owned());
         }
     }
@@ -446,14 +454,14 @@ fn relative_links(markdown: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_rules_see_what_they_are_meant_to_see() {
-    let source = |text: &str| Source { path: "x.rs".into(), text: text.into() };
-    assert!(names_crate(&source("use openraft::Raft;"), "openraft"));
-    assert!(!names_crate(&source("use my_openraft::Raft;"), "openraft"));
-    assert!(!names_crate(&source("// openraft::Raft is named in a comment\n"), "openraft"));
-    assert!(!names_crate(&source("use raft_store::disk::X;"), "disk"));
+fn lint_helpers_parse_source_correctly() {
+    let source = |text: &str| SourceFile { path: "x.rs".into(), text: text.into() };
+    assert!(uses_crate(&source("use openraft::Raft;"), "openraft"));
+    assert!(!uses_crate(&source("use my_openraft::Raft;"), "openraft"));
+    assert!(!uses_crate(&source("// openraft::Raft is named in a comment\n"), "openraft"));
+    assert!(!uses_crate(&source("use raft_store::disk::X;"), "disk"));
     assert_eq!(
-        crate_paths("use crate::{a::b, c::{d, e}};\ncrate::f::g()"),
+        imported_top_modules("use crate::{a::b, c::{d, e}};\ncrate::f::g()"),
         BTreeSet::from(["a", "b", "c", "f"].map(String::from))
     );
     assert_eq!(

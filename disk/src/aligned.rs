@@ -63,17 +63,17 @@ impl AlignedBuf {
 
     /// Appends bytes, growing if needed.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        self.room_for(bytes.len());
-        let at = self.start + self.len;
-        self.storage[at..at + bytes.len()].copy_from_slice(bytes);
+        self.reserve(bytes.len());
+        let end = self.start + self.len;
+        self.storage[end..end + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
     }
 
     /// Appends `count` zeros.
     pub fn extend_zeros(&mut self, count: usize) {
-        self.room_for(count);
-        let at = self.start + self.len;
-        self.storage[at..at + count].fill(0);
+        self.reserve(count);
+        let end = self.start + self.len;
+        self.storage[end..end + count].fill(0);
         self.len += count;
     }
 
@@ -95,16 +95,16 @@ impl AlignedBuf {
         &mut self.storage[self.start..self.start + self.len]
     }
 
-    fn room_for(&mut self, more: usize) {
-        let wanted = self.len + more;
-        if wanted <= self.capacity {
+    fn reserve(&mut self, additional: usize) {
+        let required = self.len + additional;
+        if required <= self.capacity {
             return;
         }
-        let mut grown = Self::with_capacity(wanted.max(self.capacity * 2));
+        let mut grown = Self::with_capacity(required.max(self.capacity * 2));
         grown.storage[grown.start..grown.start + self.len].copy_from_slice(self.as_slice());
         grown.len = self.len;
         *self = grown;
-        assert!(wanted <= self.capacity, "the grown buffer must have the required capacity");
+        assert!(required <= self.capacity, "the grown buffer must have the required capacity");
     }
 }
 
@@ -112,7 +112,7 @@ impl AlignedBuf {
 mod tests {
     use super::*;
 
-    fn aligned(buf: &AlignedBuf) -> bool {
+    fn is_aligned(buf: &AlignedBuf) -> bool {
         buf.as_slice().as_ptr().align_offset(DIRECT_ALIGN) == 0
     }
 
@@ -121,10 +121,10 @@ mod tests {
         let mut buf = AlignedBuf::with_capacity(8);
         let mut model = Vec::new();
         for i in 0..200_u8 {
-            let piece = vec![i; usize::from(i)];
-            buf.extend_from_slice(&piece);
-            model.extend_from_slice(&piece);
-            assert!(aligned(&buf));
+            let chunk = vec![i; usize::from(i)];
+            buf.extend_from_slice(&chunk);
+            model.extend_from_slice(&chunk);
+            assert!(is_aligned(&buf));
             assert_eq!(buf.as_slice(), model);
         }
     }

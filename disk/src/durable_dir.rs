@@ -16,14 +16,14 @@ use crate::{Disk, DiskError, Result};
 /// # Errors
 /// Returns any disk error.
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, levels: usize) -> Result<()> {
-    let missing = path.ancestors().take_while(|path| !is_start(path) && !disk.exists(path)).count();
+    let missing = path.ancestors().take_while(|path| !is_path_root(path) && !disk.exists(path)).count();
     disk.create_dir_all(path)?;
-    let names = path.ancestors().take_while(|path| !is_start(path));
-    for (level, name) in names.take(missing.max(levels)).enumerate() {
-        let Some(parent) = name.parent() else { break };
+    let dirs = path.ancestors().take_while(|path| !is_path_root(path));
+    for (level, dir) in dirs.take(missing.max(levels)).enumerate() {
+        let Some(parent) = dir.parent() else { break };
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         match disk.sync_dir(parent) {
-            Err(error) if level < missing || !is_refusal(&error) => return Err(error),
+            Err(error) if level < missing || !is_not_permitted(&error) => return Err(error),
             _ => {}
         }
     }
@@ -31,11 +31,11 @@ pub fn create_dir_durably(disk: &dyn Disk, path: &Path, levels: usize) -> Result
 }
 
 /// Returns true for the root directory, or for the working directory of a relative path.
-fn is_start(path: &Path) -> bool {
+fn is_path_root(path: &Path) -> bool {
     path.as_os_str().is_empty() || path.parent().is_none()
 }
 
-fn is_refusal(error: &DiskError) -> bool {
+fn is_not_permitted(error: &DiskError) -> bool {
     let DiskError::Io { source, .. } = error else { return false };
     matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }

@@ -8,7 +8,7 @@ use crate::{Disk, OpenOptions, Result};
 /// is one.
 ///
 /// The magic numbers come from linux/magic.h and the sources of ZFS, bcachefs, Lustre and VirtualBox.
-pub(crate) fn peculiarity(magic: u64) -> Option<&'static str> {
+pub(crate) fn warning_for_type(magic: u64) -> Option<&'static str> {
     const COPY_ON_WRITE: &str = "the filesystem is copy-on-write, so the write-ahead log needs free space each time it reuses a \
          file and stalls when there is none; keep filesystem snapshots short-lived";
     const NETWORK: &str = "the filesystem is on the network, so two hosts may not be prevented from using the same data \
@@ -26,12 +26,12 @@ pub(crate) fn peculiarity(magic: u64) -> Option<&'static str> {
 ///
 /// # Errors
 /// Returns the disk error if the temporary file cannot be created or removed.
-pub fn has_links(disk: &dyn Disk, dir: &Path) -> Result<bool> {
+pub fn supports_hard_links(disk: &dyn Disk, dir: &Path) -> Result<bool> {
     let (file, link) = (dir.join("links.tmp"), dir.join("links-2.tmp"));
     // A process that was killed during this probe may have left the link behind.
     drop(disk.remove(&link));
     disk.open(&file, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
-    let linked = disk.link(&file, &link).is_ok() && disk.links(&file).is_ok_and(|names| names == 2);
+    let linked = disk.hard_link(&file, &link).is_ok() && disk.link_count(&file).is_ok_and(|count| count == 2);
     drop(disk.remove(&link));
     disk.remove(&file)?;
     Ok(linked)

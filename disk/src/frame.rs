@@ -31,12 +31,12 @@ pub enum FrameError {
         path: PathBuf,
     },
     /// The file failed validation.
-    #[error("{path} is corrupt: {what}")]
-    Damaged {
+    #[error("{path} is corrupt: {reason}")]
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The check that failed.
-        what: &'static str,
+        reason: &'static str,
     },
     /// A disk operation failed.
     #[error("failed to access framed file")]
@@ -117,18 +117,18 @@ pub fn write_framed(
 /// Reads and validates the file at `path`, and returns its version and payload.
 ///
 /// # Errors
-/// [`FrameError::Missing`], [`FrameError::Damaged`] or [`FrameError::Disk`].
+/// [`FrameError::Missing`], [`FrameError::Corrupt`] or [`FrameError::Disk`].
 pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16, Vec<u8>), FrameError> {
-    let damaged = |what| FrameError::Damaged { path: path.to_path_buf(), what };
+    let corrupt = |reason| FrameError::Corrupt { path: path.to_path_buf(), reason };
     let file = disk.open(path, OpenOptions::default()).map_err(|error| match error {
         DiskError::NotFound { path } => FrameError::Missing { path },
         other => FrameError::Disk(other),
     })?;
     let len = file.len().map_err(FrameError::Disk)?;
-    let len = usize::try_from(len).map_err(|_| damaged("file is too large to load into memory"))?;
+    let len = usize::try_from(len).map_err(|_| corrupt("file is too large to load into memory"))?;
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0).map_err(FrameError::Disk)?;
-    let (version, payload) = decode(&bytes, magic).map_err(damaged)?;
+    let (version, payload) = decode(&bytes, magic).map_err(corrupt)?;
     Ok((version, payload.to_vec()))
 }
 
@@ -160,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_single_bit_flip_is_seen(payload in prop::collection::vec(any::<u8>(), 0..64), at in any::<prop::sample::Index>()) {
+        fn any_single_bit_flip_is_detected(payload in prop::collection::vec(any::<u8>(), 0..64), at in any::<prop::sample::Index>()) {
             let mut bytes = encode(MAGIC, 1, &payload);
             prop_assert_eq!(decode(&bytes, MAGIC), Ok((1, payload.as_slice())));
             let bit = at.index(bytes.len() * 8);
@@ -169,7 +169,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_and_cut_files_are_refused(payload in prop::collection::vec(any::<u8>(), 0..64), cut in any::<prop::sample::Index>()) {
+        fn garbage_and_truncated_files_are_rejected(payload in prop::collection::vec(any::<u8>(), 0..64), cut in any::<prop::sample::Index>()) {
             prop_assert!(decode(&payload, MAGIC).is_err());
             let bytes = encode(MAGIC, 1, &payload);
             prop_assert!(decode(&bytes[..cut.index(bytes.len())], MAGIC).is_err());

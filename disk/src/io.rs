@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 
 /// An executor for blocking jobs: a thread pool in production, the calling task in simulation.
-pub trait Submit: Send + Sync {
+pub trait BlockingExecutor: Send + Sync {
     /// Runs `job` soon, exactly once. A bounded pool may queue the job; it must not drop jobs while the
     /// runtime is alive.
     fn submit(&self, job: Box<dyn FnOnce() + Send>);
@@ -16,20 +16,20 @@ pub trait Submit: Send + Sync {
 /// A cheap handle for running blocking disk work from async code.
 #[derive(Clone)]
 pub struct Io {
-    submit: Option<Arc<dyn Submit>>,
+    executor: Option<Arc<dyn BlockingExecutor>>,
 }
 
 impl Io {
     /// Creates a handle that runs jobs on `executor`.
     #[must_use]
-    pub fn new(submit: Arc<dyn Submit>) -> Self {
-        Self { submit: Some(submit) }
+    pub fn new(executor: Arc<dyn BlockingExecutor>) -> Self {
+        Self { executor: Some(executor) }
     }
 
     /// Runs jobs immediately in the calling task: for tests and for a simulation without disk latency.
     #[must_use]
     pub fn inline() -> Self {
-        Self { submit: None }
+        Self { executor: None }
     }
 
     /// Runs `work` and waits for its result. A panic in `work` is propagated to the caller.
@@ -41,13 +41,13 @@ impl Io {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let Some(submit) = &self.submit else { return work() };
-        let (done, result) = oneshot::channel();
-        submit.submit(Box::new(move || {
+        let Some(executor) = &self.executor else { return work() };
+        let (result_tx, result_rx) = oneshot::channel();
+        executor.submit(Box::new(move || {
             // If the caller was cancelled, the receiver has been dropped and the result is not needed.
-            let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
+            let _ = result_tx.send(catch_unwind(AssertUnwindSafe(work)));
         }));
-        match result.await {
+        match result_rx.await {
             Ok(Ok(value)) => value,
             Ok(Err(panic)) => resume_unwind(panic),
             // The pool drops jobs only while the runtime shuts down, which drops this task too.
@@ -58,7 +58,7 @@ impl Io {
 
 impl fmt::Debug for Io {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.submit.is_some() { "Io(pool)" } else { "Io(inline)" })
+        f.write_str(if self.executor.is_some() { "Io(pool)" } else { "Io(inline)" })
     }
 }
 
@@ -70,16 +70,16 @@ mod tests {
 
     use super::*;
 
-    struct Unpark(Thread);
+    struct ThreadWaker(Thread);
 
-    impl Wake for Unpark {
+    impl Wake for ThreadWaker {
         fn wake(self: Arc<Self>) {
             self.0.unpark();
         }
     }
 
     fn block_on<F: Future>(future: F) -> F::Output {
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
         let mut future = pin!(future);
         loop {
             match future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -89,23 +89,23 @@ mod tests {
         }
     }
 
-    struct Threads;
+    struct ThreadPerJob;
 
-    impl Submit for Threads {
+    impl BlockingExecutor for ThreadPerJob {
         fn submit(&self, job: Box<dyn FnOnce() + Send>) {
             thread::spawn(job);
         }
     }
 
     #[test]
-    fn result_comes_back_from_a_thread_and_from_inline() {
+    fn result_is_returned_from_threaded_and_inline_jobs() {
         assert_eq!(block_on(Io::inline().run(|| 7)), 7);
-        assert_eq!(block_on(Io::new(Arc::new(Threads)).run(|| 8)), 8);
+        assert_eq!(block_on(Io::new(Arc::new(ThreadPerJob)).run(|| 8)), 8);
     }
 
     #[test]
     #[should_panic(expected = "bad block")]
-    fn panic_of_the_work_reaches_the_caller() {
-        block_on(Io::new(Arc::new(Threads)).run(|| panic!("bad block")));
+    fn job_panic_propagates_to_caller() {
+        block_on(Io::new(Arc::new(ThreadPerJob)).run(|| panic!("bad block")));
     }
 }

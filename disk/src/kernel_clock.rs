@@ -8,9 +8,9 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelClock {
     /// True while a time daemon (NTP, PTP) keeps the clock synchronized.
-    pub in_step: bool,
+    pub synchronized: bool,
     /// Maximum clock error, as estimated by the time daemon.
-    pub off_max: Duration,
+    pub max_error: Duration,
 }
 
 /// Queries the clock status with a read-only `adjtimex` call.
@@ -21,17 +21,17 @@ pub fn kernel_clock() -> io::Result<KernelClock> {
     // SAFETY: `timex` contains only integers, so all zeros is a valid value. No mode bit is set, so the call
     // changes nothing.
     #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
-    let (state, asked) = unsafe {
-        let mut asked: libc::timex = std::mem::zeroed();
-        (libc::adjtimex(&raw mut asked), asked)
+    let (state, timex) = unsafe {
+        let mut timex: libc::timex = std::mem::zeroed();
+        (libc::adjtimex(&raw mut timex), timex)
     };
     if state < 0 {
         return Err(io::Error::last_os_error());
     }
-    let off_max = u64::try_from(asked.maxerror).unwrap_or(u64::MAX);
+    let max_error = u64::try_from(timex.maxerror).unwrap_or(u64::MAX);
     Ok(KernelClock {
-        in_step: state != libc::TIME_ERROR && asked.status & libc::STA_UNSYNC == 0,
-        off_max: Duration::from_micros(off_max),
+        synchronized: state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0,
+        max_error: Duration::from_micros(max_error),
     })
 }
 
@@ -40,11 +40,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_tells_without_a_right_to_change_the_clock() {
+    fn clock_status_is_readable_without_privileges() {
         // Some sandboxes deny the call. Otherwise, a synchronized clock has an error of at most 16 s, above
         // which the kernel marks it as unsynchronized.
         if let Ok(clock) = kernel_clock() {
-            assert!(!clock.in_step || clock.off_max < Duration::from_secs(17), "{clock:?}");
+            assert!(!clock.synchronized || clock.max_error < Duration::from_secs(17), "{clock:?}");
         }
     }
 }

@@ -27,13 +27,13 @@ use std::sync::Arc;
 
 pub use aligned::AlignedBuf;
 pub use durable_dir::create_dir_durably;
-pub use filesystem::has_links;
-pub use io::{Io, Submit};
+pub use filesystem::supports_hard_links;
+pub use io::{BlockingExecutor, Io};
 pub use kernel_clock::{KernelClock, kernel_clock};
 pub use locked::locked;
 pub use memory_len::memory_len;
 pub use os::OsDisk;
-pub use reserve::Reserve;
+pub use reserve::FreeSpaceReserve;
 
 /// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,7 +51,7 @@ pub struct OpenOptions {
     /// The file may stay open for the lifetime of the process, and there may be many such files. Opening
     /// fails with [`DiskError::TooManyOpenFiles`] when few file descriptors are left, so that connections and
     /// short-lived files can still get one.
-    pub lasting: bool,
+    pub long_lived: bool,
 }
 
 /// Alignment in bytes of buffers, offsets and lengths of direct I/O.
@@ -72,7 +72,7 @@ pub struct DirEntry {
 
 /// Free and total space of a filesystem, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct FilesystemSpace {
     /// Bytes available to this process.
     pub free: u64,
     /// Total size of the filesystem.
@@ -94,7 +94,7 @@ pub enum DiskError {
     },
     /// The process has reached its limit of open files.
     #[error("too many open files: cannot open {path}, the limit is {limit} (ulimit -n)")]
-    TooManyOpen {
+    TooManyOpenFiles {
         /// The file or directory.
         path: PathBuf,
         /// The file descriptor limit of the process.
@@ -124,7 +124,7 @@ pub enum DiskError {
         "the filesystem of {path} does not support file locks: mount it with locking enabled (Lustre: \
              -o flock), or use another filesystem"
     )]
-    LockRefused {
+    LockUnsupported {
         /// The lock file.
         path: PathBuf,
         /// The operating system's error.
@@ -133,13 +133,13 @@ pub enum DiskError {
     },
     /// The filesystem does not support direct I/O.
     #[error("the filesystem of {path} does not support direct I/O")]
-    DirectRefused {
+    DirectIoUnsupported {
         /// The file.
         path: PathBuf,
     },
     /// The file ends before the end of the requested range.
     #[error(
-        "short read from {path}: requested {wanted} bytes at offset {offset}, but the file ends at {len}"
+        "short read from {path}: requested {requested} bytes at offset {offset}, but the file ends at {len}"
     )]
     ShortRead {
         /// The file.
@@ -147,7 +147,7 @@ pub enum DiskError {
         /// Offset of the read.
         offset: u64,
         /// Number of bytes requested.
-        wanted: usize,
+        requested: usize,
         /// Length of the file.
         len: u64,
     },
@@ -169,8 +169,8 @@ impl DiskError {
     /// call may succeed later. A failed sync never counts as resource exhaustion, because the data that it
     /// should have persisted may be lost (I3).
     #[must_use]
-    pub fn is_shortage(&self) -> bool {
-        matches!(self, Self::Full { .. } | Self::TooManyOpen { .. })
+    pub fn is_resource_exhausted(&self) -> bool {
+        matches!(self, Self::Full { .. } | Self::TooManyOpenFiles { .. })
     }
 
     /// Returns true if syncing a file or directory failed. The broker must then stop, regardless of which
@@ -189,8 +189,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Opens a file.
     ///
     /// # Errors
-    /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], [`DiskError::DirectRefused`],
-    /// [`DiskError::Full`], [`DiskError::TooManyOpen`] or [`DiskError::Io`].
+    /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], [`DiskError::DirectIoUnsupported`],
+    /// [`DiskError::Full`], [`DiskError::TooManyOpenFiles`] or [`DiskError::Io`].
     fn open(&self, path: &Path, options: OpenOptions) -> Result<Arc<dyn DiskFile>>;
     /// Creates a directory and its parents. Succeeds if the directory already exists. The new directories are
     /// durable only after [`Disk::sync_dir`] on each parent.
@@ -213,12 +213,12 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// # Errors
     /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], or [`DiskError::Io`] if the filesystem does not
     /// support hard links.
-    fn link(&self, from: &Path, to: &Path) -> Result<()>;
+    fn hard_link(&self, from: &Path, to: &Path) -> Result<()>;
     /// Returns the number of hard links to a file.
     ///
     /// # Errors
     /// [`DiskError::NotFound`] or [`DiskError::Io`].
-    fn links(&self, path: &Path) -> Result<u64>;
+    fn link_count(&self, path: &Path) -> Result<u64>;
     /// Unlinks a file. Its data is deleted if this was the last link.
     ///
     /// # Errors
@@ -239,7 +239,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     ///
     /// # Errors
     /// Returns any operating system error.
-    fn space(&self, path: &Path) -> Result<Space>;
+    fn space(&self, path: &Path) -> Result<FilesystemSpace>;
     /// Takes an exclusive lock on a file (created if missing) until the guard is dropped or the process ends.
     ///
     /// # Errors
@@ -250,7 +250,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     fn exists(&self, path: &Path) -> bool;
     /// Returns a warning for the operator if `path` is on a filesystem type that has known drawbacks for a
     /// broker.
-    fn peculiarity(&self, path: &Path) -> Option<&'static str> {
+    fn filesystem_warning(&self, path: &Path) -> Option<&'static str> {
         let _ = path;
         None
     }
@@ -312,14 +312,14 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     ///
     /// # Errors
     /// Same as [`DiskFile::write_at`].
-    fn zero(&self, offset: u64, len: u64) -> Result<()>;
+    fn zero_range(&self, offset: u64, len: u64) -> Result<()>;
     /// Extends the file to at least `len` bytes and allocates the space. This is fast because no data is
     /// written, but the first write to each block then needs a filesystem journal commit. New bytes read as
     /// zeros.
     ///
     /// # Errors
     /// Same as [`DiskFile::write_at`].
-    fn reserve(&self, len: u64) -> Result<()>;
+    fn preallocate(&self, len: u64) -> Result<()>;
     /// Returns the file length in bytes.
     ///
     /// # Errors

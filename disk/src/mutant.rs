@@ -27,7 +27,7 @@ pub enum Mutant {
     /// Recovery accepts a frame whose body fails its checksum.
     BadCrcAccepted,
     /// Recovery treats corruption as a torn tail.
-    DamageAsTornTail,
+    CorruptionAsTornTail,
     /// A failed fsync is retried.
     FsyncErrorRetried,
     /// A purge removes one more entry than the persisted state covers.
@@ -55,7 +55,7 @@ pub enum Mutant {
     /// The persisted applied index is older than the data persisted with it.
     AppliedNotAtomic,
     /// An unknown outcome is reported as a definite failure.
-    UnknownToldAsFailure,
+    UnknownReportedAsFailure,
     /// A gap in a producer's sequence numbers is accepted.
     SequenceGapAccepted,
     /// Batches are stamped with the replica's current epoch instead of the epoch of their Raft entry.
@@ -79,32 +79,32 @@ pub enum Mutant {
     /// Sessions of members that stop sending heartbeats never expire.
     SessionsNeverEnd,
     /// A member is evicted after a fifth of its session timeout.
-    ExpelledEarly,
+    EvictedEarly,
     /// A segment is synced without its table of WAL extents.
     ExtentsNotSynced,
     /// A WAL file is overwritten while segments still reference batches in it.
     SharedFileRecycled,
     /// A key-ordered queue ignores keys when it delivers records.
-    KeysOvertake,
+    KeyOrderIgnored,
     /// An acknowledgement is confirmed to the worker before it is committed to the ack state.
-    DoneNotAwaited,
+    AckNotAwaited,
     /// Snapshots and state files omit the ack state of queues.
-    LedgersNotInSnapshot,
+    AckStateNotInSnapshot,
     /// Acknowledging a range of records also acknowledges the next record.
-    DoneOneTooFar,
+    AckOneTooFar,
     /// Expired leases are not detected.
     LeasesNeverEnd,
     /// A new leader delivers records before it has applied the acknowledgements that the previous leader
     /// confirmed.
-    DeskFromOldLedger,
+    DispatchFromStaleAckState,
     /// A record that its worker releases is treated as acknowledged.
-    PutBackAsDone,
+    ReleaseAsAck,
     /// Each leader that finds the record writes its dead letter again.
     DeadLettersRepeat,
     /// A disconnected worker keeps receiving records until its wait time elapses.
-    GoneWorkersServed,
+    DisconnectedWorkersServed,
     /// A group that starts from the latest offset also does so in partitions that are added later.
-    LaterFromLatest,
+    NewPartitionsFromLatest,
     /// Compaction removes tombstones that another replica may not have applied yet.
     TombstoneEarly,
     /// Compaction keeps the oldest record of a key.
@@ -112,335 +112,336 @@ pub enum Mutant {
     /// Consumers receive records of aborted transactions.
     AbortedSeen,
     /// Consumers receive records of transactions that are still open.
-    UndecidedSeen,
+    UncommittedSeen,
 }
 
 /// The command-line name and human-readable description of a mutant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Description {
+pub struct MutantInfo {
     /// The mutant.
     pub mutant: Mutant,
     /// The mutant's name on the command line.
     pub name: &'static str,
     /// A description of the bug.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The architecture invariant (I) that the mutant violates, or the bug class (C) that it represents.
-    pub breaks: &'static str,
+    pub violates: &'static str,
 }
 
-const fn describe(
+const fn mutant_info(
     mutant: Mutant,
     name: &'static str,
-    what: &'static str,
-    breaks: &'static str,
-) -> Description {
-    Description { mutant, name, what, breaks }
+    description: &'static str,
+    violates: &'static str,
+) -> MutantInfo {
+    MutantInfo { mutant, name, description, violates }
 }
 
 /// All mutants.
-pub const ALL: &[Description] = &[
-    describe(
+pub const ALL: &[MutantInfo] = &[
+    mutant_info(
         Mutant::AckBeforeFsync,
         "ack-before-fsync",
         "the write-ahead log acknowledges a write first and only syncs it before the next write",
         "I2 ack before fsync",
     ),
-    describe(
+    mutant_info(
         Mutant::SkipFsync,
         "skip-fsync",
         "every 64th write to the write-ahead log is acknowledged without an fsync",
         "I2 ack before fsync",
     ),
-    describe(
+    mutant_info(
         Mutant::VoteNotPersisted,
         "vote-not-persisted",
         "a vote is granted without being written to the write-ahead log",
         "I2 two votes in one term",
     ),
-    describe(
+    mutant_info(
         Mutant::TruncateNotPersisted,
         "truncate-not-persisted",
         "neither a truncation nor the append after it removes entries when the log is replayed",
         "I2 truncated entries reappear",
     ),
-    describe(
+    mutant_info(
         Mutant::CommittedTooFar,
         "committed-too-far",
         "after a restart, entries are applied up to the last entry of the log instead of the commit \
              index",
         "I9 uncommitted entries applied",
     ),
-    describe(
+    mutant_info(
         Mutant::BadCrcAccepted,
         "bad-crc-accepted",
         "WAL recovery accepts frames whose body fails its checksum",
         "I4 corruption accepted",
     ),
-    describe(
-        Mutant::DamageAsTornTail,
+    mutant_info(
+        Mutant::CorruptionAsTornTail,
         "damage-as-torn-tail",
         "corruption in the newest WAL file silently truncates the log",
         "I4 durable entries lost",
     ),
-    describe(
+    mutant_info(
         Mutant::FsyncErrorRetried,
         "fsync-error-retried",
         "a failed WAL fsync is retried once and the result is trusted",
         "I3 fsync retried",
     ),
-    describe(
+    mutant_info(
         Mutant::PurgeOneTooFar,
         "purge-one-too-far",
         "a purge removes the first entry that the persisted state does not cover",
         "I7 purge beyond the snapshot",
     ),
-    describe(
+    mutant_info(
         Mutant::WalReleasedEarly,
         "wal-released-early",
         "the oldest WAL file that is still needed is released",
         "I7 log released before it is covered",
     ),
-    describe(
+    mutant_info(
         Mutant::ResumeAsLeader,
         "resume-as-leader",
         "a restarted leader continues to lead in its old term",
         "I9 no election after a restart",
     ),
-    describe(
+    mutant_info(
         Mutant::ApplyBeforeCommit,
         "apply-before-commit",
         "a follower treats the last entry of each request as committed",
         "I5 apply before commit",
     ),
-    describe(
+    mutant_info(
         Mutant::HighWatermarkFromAppend,
         "high-watermark-from-append",
         "a leader counts entries as replicated when they are sent",
         "I1 commit without a quorum",
     ),
-    describe(
+    mutant_info(
         Mutant::ProducersNotInSnapshot,
         "producers-not-in-snapshot",
         "state files and snapshots omit the producer state",
         "I7 producer state lost",
     ),
-    describe(
+    mutant_info(
         Mutant::CheckpointBeforeSegmentSync,
         "checkpoint-before-segment-sync",
         "checkpoints reference segments that were not synced, and the Raft log is purged up to them",
         "I7 checkpoint before data",
     ),
-    describe(
+    mutant_info(
         Mutant::StaleLeaderReads,
         "stale-leader-reads",
         "a leader reports the end offset of its partition without confirming its leadership with a \
              quorum",
         "I9 stale read",
     ),
-    describe(
+    mutant_info(
         Mutant::IsrIgnoresLag,
         "isr-ignores-lag",
         "every voter counts as in sync, even if it is lagging or dead",
         "min.insync.replicas not enforced",
     ),
-    describe(
+    mutant_info(
         Mutant::ReplicaIdReused,
         "replica-id-reused",
         "a broker that restarts with an empty disk keeps its old replica ids",
         "I4 lost votes and entries",
     ),
-    describe(
+    mutant_info(
         Mutant::DuplicatesAfterFailover,
         "duplicates-after-failover",
         "the first entry of a new leader is not checked for duplicates",
         "C7 duplicate after failover",
     ),
-    describe(
+    mutant_info(
         Mutant::AppliedNotAtomic,
         "applied-not-atomic",
         "the applied index in state files sometimes lags one entry behind the data",
         "I7 entries applied twice",
     ),
-    describe(
-        Mutant::UnknownToldAsFailure,
+    mutant_info(
+        Mutant::UnknownReportedAsFailure,
         "unknown-told-as-failure",
         "a produce request with an unknown outcome is reported as definitely not written",
         "C16 unknown outcome reported as definite",
     ),
-    describe(
+    mutant_info(
         Mutant::SequenceGapAccepted,
         "sequence-gap-accepted",
         "a batch of a known producer is appended with any sequence number, unless it is a tracked \
              duplicate",
         "C7 reordered or duplicated batches",
     ),
-    describe(
+    mutant_info(
         Mutant::EpochOfReplica,
         "epoch-of-replica",
         "batches are stamped with the epoch that the replica has published",
         "I6 bytes differ between replicas",
     ),
-    describe(
+    mutant_info(
         Mutant::InstallWithoutCheckpoint,
         "install-without-checkpoint",
         "the Raft log is purged before a checkpoint references the installed snapshot",
         "I7 installed snapshot lost",
     ),
-    describe(
+    mutant_info(
         Mutant::ProducerIdsReused,
         "producer-ids-reused",
         "the producer id counter does not advance",
         "C7 two producers with one id",
     ),
-    describe(
+    mutant_info(
         Mutant::OrphanDeleted,
         "orphan-deleted",
         "a replica is deleted because its topic is not in the metadata yet",
         "I11 deletion without a command",
     ),
-    describe(
+    mutant_info(
         Mutant::LaggingOutOfRange,
         "lagging-out-of-range",
         "a replica that has not caught up reports an offset as out of range",
         "I5 high watermark appears to move backwards",
     ),
-    describe(
+    mutant_info(
         Mutant::GrantBeforeRelease,
         "grant-before-release",
         "a partition is assigned to the next group member before the current owner has released it",
         "I12 two owners",
     ),
-    describe(
+    mutant_info(
         Mutant::AssignedOneTooFar,
         "assigned-one-too-far",
         "a group member starts one record past the committed offset",
         "C8 a record skipped",
     ),
-    describe(
+    mutant_info(
         Mutant::CommitNotAwaited,
         "commit-not-awaited",
         "an offset commit is acknowledged before Raft has committed it",
         "I12 committed offset lost",
     ),
-    describe(
+    mutant_info(
         Mutant::PartitionLeftOut,
         "partition-left-out",
         "a rebalance leaves the last partition unassigned",
         "C9 a partition without a consumer",
     ),
-    describe(
+    mutant_info(
         Mutant::SessionsNeverEnd,
         "sessions-never-end",
         "members that stop sending heartbeats keep their partitions forever",
         "C9 a partition without a consumer",
     ),
-    describe(
-        Mutant::ExpelledEarly,
+    mutant_info(
+        Mutant::EvictedEarly,
         "expelled-early",
         "a member is evicted after a fifth of its session timeout without a heartbeat, regardless of \
              its lease",
         "I12 two owners",
     ),
-    describe(
+    mutant_info(
         Mutant::ExtentsNotSynced,
         "extents-not-synced",
         "a checkpoint references segments whose WAL extent tables were not synced",
         "I7 checkpoint before data",
     ),
-    describe(
+    mutant_info(
         Mutant::SharedFileRecycled,
         "shared-file-recycled",
         "the write-ahead log reuses a file while segments still reference batches in it",
         "I7 log released before it is covered",
     ),
-    describe(
-        Mutant::KeysOvertake,
+    mutant_info(
+        Mutant::KeyOrderIgnored,
         "keys-overtake",
         "a key-ordered queue delivers the next record of a key before the previous one is acknowledged",
         "queues: per-key ordering",
     ),
-    describe(
-        Mutant::DoneNotAwaited,
+    mutant_info(
+        Mutant::AckNotAwaited,
         "done-not-awaited",
         "an acknowledgement is confirmed to the worker before a majority has stored it",
         "queues: no redelivery after a confirmed acknowledgement",
     ),
-    describe(
-        Mutant::LedgersNotInSnapshot,
+    mutant_info(
+        Mutant::AckStateNotInSnapshot,
         "ledgers-not-in-snapshot",
         "state files and snapshots of a partition omit the ack state of its queues",
         "queues: the ack state survives the loss of any broker",
     ),
-    describe(
-        Mutant::DoneOneTooFar,
+    mutant_info(
+        Mutant::AckOneTooFar,
         "done-one-too-far",
         "the ack state marks one more record as acknowledged than the worker requested",
         "queues: no record is lost",
     ),
-    describe(
+    mutant_info(
         Mutant::LeasesNeverEnd,
         "leases-never-end",
         "a record whose worker has disappeared is never redelivered",
         "queues: no record is lost",
     ),
-    describe(
-        Mutant::DeskFromOldLedger,
+    mutant_info(
+        Mutant::DispatchFromStaleAckState,
         "desk-from-old-ledger",
         "a new leader delivers records before it has applied the acknowledgements that the previous \
              leader confirmed",
         "queues: no redelivery after a confirmed acknowledgement",
     ),
-    describe(
-        Mutant::PutBackAsDone,
+    mutant_info(
+        Mutant::ReleaseAsAck,
         "put-back-as-done",
         "a record that its worker releases is treated as acknowledged",
         "queues: no record is lost",
     ),
-    describe(
+    mutant_info(
         Mutant::DeadLettersRepeat,
         "dead-letters-repeat",
         "a leader that finds a record still pending writes its dead letter again",
         "queues: each dead letter is written once",
     ),
-    describe(
-        Mutant::GoneWorkersServed,
+    mutant_info(
+        Mutant::DisconnectedWorkersServed,
         "gone-workers-served",
         "a disconnected worker keeps receiving records until its wait time elapses",
         "queues: no delivery to disconnected workers",
     ),
-    describe(
-        Mutant::LaterFromLatest,
+    mutant_info(
+        Mutant::NewPartitionsFromLatest,
         "later-from-latest",
         "a group that starts from the latest offset also does so in partitions that are added later",
         "C8 a record skipped",
     ),
-    describe(
+    mutant_info(
         Mutant::TombstoneEarly,
         "tombstone-early",
         "compaction removes a tombstone in the first round that sees it",
         "I11 a deleted key reappears",
     ),
-    describe(
+    mutant_info(
         Mutant::OldestKept,
         "oldest-kept",
         "compaction keeps the oldest record of each key",
         "I11 the newest record of a key is lost",
     ),
-    describe(
+    mutant_info(
         Mutant::AbortedSeen,
         "aborted-seen",
         "consumers receive records of aborted transactions",
         "transactions: an uncommitted record is visible",
     ),
-    describe(
-        Mutant::UndecidedSeen,
+    mutant_info(
+        Mutant::UncommittedSeen,
         "undecided-seen",
         "consumers receive records of transactions that are still open",
         "transactions: an uncommitted record is visible",
     ),
 ];
 
-const _: () = assert!(ALL.len() == Mutant::UndecidedSeen as usize, "every mutant must have an entry in ALL");
+const _: () =
+    assert!(ALL.len() == Mutant::UncommittedSeen as usize, "every mutant must have an entry in ALL");
 
 /// Returns true if the mutant is active in this process.
 #[cfg(not(feature = "mutants"))]
@@ -451,7 +452,7 @@ pub const fn is_active(_mutant: Mutant) -> bool {
 }
 
 #[cfg(feature = "mutants")]
-pub use chosen::{Refused, choose, on};
+pub use chosen::{ActivationError, activate, is_active};
 
 #[cfg(feature = "mutants")]
 mod chosen {
@@ -459,20 +460,20 @@ mod chosen {
 
     use std::sync::atomic::{AtomicU8, Ordering};
 
-    use super::{ALL, Description, Mutant};
+    use super::{ALL, Mutant, MutantInfo};
 
     /// Discriminant of the active mutant, or 0 if none is active.
-    static CHOSEN: AtomicU8 = AtomicU8::new(0);
+    static ACTIVE: AtomicU8 = AtomicU8::new(0);
 
     /// An error from activating a mutant.
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-    pub enum Refused {
+    pub enum ActivationError {
         /// There is no mutant with that name.
         #[error("unknown mutant {0:?}")]
         Unknown(String),
         /// A mutant is already active in this process.
         #[error("a mutant is already active in this process")]
-        Chosen,
+        AlreadyActive,
     }
 
     /// Activates the mutant with this name for the lifetime of the process.
@@ -480,20 +481,20 @@ mod chosen {
     /// # Errors
     /// Returns an [`ActivationError`] and changes nothing if the name is unknown or a mutant is already
     /// active.
-    pub fn choose(name: &str) -> Result<&'static Description, Refused> {
-        let found = ALL.iter().find(|known| known.name == name);
-        let found = found.ok_or_else(|| Refused::Unknown(name.to_owned()))?;
+    pub fn activate(name: &str) -> Result<&'static MutantInfo, ActivationError> {
+        let found = ALL.iter().find(|info| info.name == name);
+        let found = found.ok_or_else(|| ActivationError::Unknown(name.to_owned()))?;
         let number = found.mutant as u8;
-        CHOSEN
+        ACTIVE
             .compare_exchange(0, number, Ordering::Relaxed, Ordering::Relaxed)
-            .map_err(|_| Refused::Chosen)?;
+            .map_err(|_| ActivationError::AlreadyActive)?;
         Ok(found)
     }
 
     /// Returns true if the mutant is active in this process.
     #[must_use]
-    pub fn on(mutant: Mutant) -> bool {
-        CHOSEN.load(Ordering::Relaxed) == mutant as u8
+    pub fn is_active(mutant: Mutant) -> bool {
+        ACTIVE.load(Ordering::Relaxed) == mutant as u8
     }
 
     #[cfg(test)]
@@ -501,13 +502,13 @@ mod chosen {
         use super::*;
 
         #[test]
-        fn a_process_carries_the_one_mutant_that_it_chose() {
-            assert!(!ALL.iter().any(|known| on(known.mutant)));
-            assert_eq!(choose("no-such"), Err(Refused::Unknown("no-such".to_owned())));
-            assert_eq!(choose("skip-fsync").map(|found| found.mutant), Ok(Mutant::SkipFsync));
-            assert_eq!(choose("ack-before-fsync"), Err(Refused::Chosen));
-            let carried: Vec<_> = ALL.iter().filter(|known| on(known.mutant)).collect();
-            assert_eq!(carried.len(), 1);
+        fn only_the_first_activated_mutant_is_active() {
+            assert!(!ALL.iter().any(|info| is_active(info.mutant)));
+            assert_eq!(activate("no-such"), Err(ActivationError::Unknown("no-such".to_owned())));
+            assert_eq!(activate("skip-fsync").map(|found| found.mutant), Ok(Mutant::SkipFsync));
+            assert_eq!(activate("ack-before-fsync"), Err(ActivationError::AlreadyActive));
+            let active: Vec<_> = ALL.iter().filter(|info| is_active(info.mutant)).collect();
+            assert_eq!(active.len(), 1);
         }
     }
 }
@@ -519,11 +520,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_fit_the_command_line() {
-        let names: BTreeSet<&str> = ALL.iter().map(|known| known.name).collect();
-        let mutants: BTreeSet<Mutant> = ALL.iter().map(|known| known.mutant).collect();
+    fn names_are_unique_and_kebab_case() {
+        let names: BTreeSet<&str> = ALL.iter().map(|info| info.name).collect();
+        let mutants: BTreeSet<Mutant> = ALL.iter().map(|info| info.mutant).collect();
         assert_eq!((names.len(), mutants.len()), (ALL.len(), ALL.len()));
-        let plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-        assert!(names.iter().all(plain));
+        let is_kebab_case = |name: &&str| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+        assert!(names.iter().all(is_kebab_case));
     }
 }

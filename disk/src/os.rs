@@ -16,22 +16,23 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev};
 use rustix::process::{Resource, getrlimit};
 
 use crate::{
-    AlignedBuf, DIRECT_ALIGN, DirEntry, Disk, DiskError, DiskFile, DiskLock, OpenOptions, Result, Space,
-    filesystem, writeback,
+    AlignedBuf, DIRECT_ALIGN, DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions,
+    Result, filesystem, writeback,
 };
 
 #[expect(clippy::disallowed_types, reason = "this is the only module that may use std::fs")]
 type File = std::fs::File;
 
 /// Maximum number of buffers per vectored write: the kernel's `IOV_MAX`.
-const VECTORS_MAX: usize = 1024;
+const IOV_MAX: usize = 1024;
 
 /// Bytes per write when zeroing a range. A concurrent sync has to wait for one such write, which takes about
 /// a millisecond.
-const ZERO_CHUNK: usize = 256 << 10;
+const ZERO_CHUNK_BYTES: usize = 256 << 10;
 /// Delay between zeroing writes, so that concurrent latency-sensitive syncs can proceed.
-const ZERO_PAUSE: Duration = Duration::from_millis(2);
-const _: () = assert!(ZERO_CHUNK.is_multiple_of(DIRECT_ALIGN), "zeroing must also work with direct I/O");
+const ZERO_CHUNK_DELAY: Duration = Duration::from_millis(2);
+const _: () =
+    assert!(ZERO_CHUNK_BYTES.is_multiple_of(DIRECT_ALIGN), "zeroing must also work with direct I/O");
 
 /// A [`Disk`] backed by the operating system's files.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,67 +48,69 @@ impl OsDisk {
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, options: OpenOptions) -> Result<Arc<dyn DiskFile>> {
-        if options.lasting {
-            leave_descriptors(path)?;
+        if options.long_lived {
+            check_fd_headroom(path)?;
         }
         let file = open_file(path, options).map_err(|error| {
             // Filesystems without direct I/O (tmpfs, some overlays) return EINVAL here. Others fail only at
             // the first write; see `OsFile::write_error`.
             if options.direct && error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) {
-                return DiskError::DirectRefused { path: path.to_path_buf() };
+                return DiskError::DirectIoUnsupported { path: path.to_path_buf() };
             }
-            failed("open", path, error)
+            map_io_error("open", path, error)
         })?;
         Ok(Arc::new(OsFile { file, path: path.to_path_buf(), direct: options.direct }))
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
-        std::fs::create_dir_all(path).map_err(|error| failed("create directory", path, error))
+        std::fs::create_dir_all(path).map_err(|error| map_io_error("create directory", path, error))
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        let directory = File::open(path).map_err(|error| failed("open directory", path, error))?;
+        let directory = File::open(path).map_err(|error| map_io_error("open directory", path, error))?;
         match directory.sync_all() {
             // SMB, exFAT and virtual machine shared folders cannot sync a directory. The durability of
             // directory entries is then up to the server.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
-            synced => synced.map_err(|error| failed_sync(crate::SYNC_DIRECTORY, path, error)),
+            synced => synced.map_err(|error| sync_error(crate::SYNC_DIRECTORY, path, error)),
         }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        std::fs::rename(from, to).map_err(|error| failed("rename", from, error))
+        std::fs::rename(from, to).map_err(|error| map_io_error("rename", from, error))
     }
 
-    fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        std::fs::hard_link(from, to).map_err(|error| failed("link", from, error))
+    fn hard_link(&self, from: &Path, to: &Path) -> Result<()> {
+        std::fs::hard_link(from, to).map_err(|error| map_io_error("link", from, error))
     }
 
-    fn links(&self, path: &Path) -> Result<u64> {
-        Ok(std::fs::metadata(path).map_err(|error| failed("stat", path, error))?.nlink())
+    fn link_count(&self, path: &Path) -> Result<u64> {
+        Ok(std::fs::metadata(path).map_err(|error| map_io_error("stat", path, error))?.nlink())
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        std::fs::remove_file(path).map_err(|error| failed("remove", path, error))
+        std::fs::remove_file(path).map_err(|error| map_io_error("remove", path, error))
     }
 
     fn remove_dir_all(&self, path: &Path) -> Result<()> {
         match std::fs::remove_dir_all(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty && has_only_open_files(path) => Ok(()),
-            other => other.map_err(|error| failed("remove directory", path, error)),
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty && has_only_nfs_placeholders(path) => {
+                Ok(())
+            }
+            other => other.map_err(|error| map_io_error("remove directory", path, error)),
         }
     }
 
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        let wrap = |error| failed("list", path, error);
+        let map_error = |error| map_io_error("list", path, error);
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(path).map_err(wrap)? {
-            let entry = entry.map_err(wrap)?;
+        for entry in std::fs::read_dir(path).map_err(map_error)? {
+            let entry = entry.map_err(map_error)?;
             let metadata = match entry.metadata() {
                 // The entry was removed between `read_dir` and `metadata`.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                other => other.map_err(wrap)?,
+                other => other.map_err(map_error)?,
             };
             let is_dir = metadata.is_dir();
             entries.push(DirEntry {
@@ -120,21 +123,21 @@ impl Disk for OsDisk {
         Ok(entries)
     }
 
-    fn space(&self, path: &Path) -> Result<Space> {
-        let found = statvfs(path).map_err(|error| failed("statvfs", path, error.into()))?;
-        Ok(Space {
-            free: found.f_bavail.saturating_mul(found.f_frsize),
-            total: found.f_blocks.saturating_mul(found.f_frsize),
+    fn space(&self, path: &Path) -> Result<FilesystemSpace> {
+        let stats = statvfs(path).map_err(|error| map_io_error("statvfs", path, error.into()))?;
+        Ok(FilesystemSpace {
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
+            total: stats.f_blocks.saturating_mul(stats.f_frsize),
         })
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>> {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        let file = open_file(path, options).map_err(|error| failed("open", path, error))?;
+        let file = open_file(path, options).map_err(|error| map_io_error("open", path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(OsLock { _file: file })),
             Err(std::fs::TryLockError::WouldBlock) => Err(DiskError::Locked { path: path.to_path_buf() }),
-            Err(std::fs::TryLockError::Error(error)) => Err(failed_lock(path, error)),
+            Err(std::fs::TryLockError::Error(error)) => Err(lock_error(path, error)),
         }
     }
 
@@ -142,22 +145,22 @@ impl Disk for OsDisk {
         path.exists()
     }
 
-    fn peculiarity(&self, path: &Path) -> Option<&'static str> {
+    fn filesystem_warning(&self, path: &Path) -> Option<&'static str> {
         // The field's type differs between targets; magic numbers have 32 bits.
         #[expect(clippy::cast_sign_loss, reason = "a bit pattern")]
         let magic = rustix::fs::statfs(path).ok()?.f_type as u64 & 0xffff_ffff;
-        filesystem::peculiarity(magic)
+        filesystem::warning_for_type(magic)
     }
 }
 
 /// Returns true if a directory tree contains only `.nfs*` files, which NFS keeps in place of deleted files
 /// that are still open.
-fn has_only_open_files(path: &Path) -> bool {
+fn has_only_nfs_placeholders(path: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(path) else { return false };
     entries.flatten().all(|entry| {
         let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
         if is_dir {
-            has_only_open_files(&entry.path())
+            has_only_nfs_placeholders(&entry.path())
         } else {
             entry.file_name().as_encoded_bytes().starts_with(b".nfs")
         }
@@ -180,7 +183,7 @@ struct OsFile {
 }
 
 impl OsFile {
-    fn write_zeros(&self, offset: u64, len: u64, pause: Duration) -> Result<()> {
+    fn write_zeros(&self, offset: u64, len: u64, delay: Duration) -> Result<()> {
         if len == 0 {
             return Ok(());
         }
@@ -188,33 +191,33 @@ impl OsFile {
             // `fallocate` is only a hint to allocate contiguous blocks. The zeros written below are what
             // matters.
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {}
-            Err(error) => return Err(self.failed("fallocate", error.into())),
+            Err(error) => return Err(self.map_io_error("fallocate", error.into())),
         }
-        let chunk = usize::try_from(len).unwrap_or(ZERO_CHUNK).min(ZERO_CHUNK);
+        let chunk = usize::try_from(len).unwrap_or(ZERO_CHUNK_BYTES).min(ZERO_CHUNK_BYTES);
         let zeros = AlignedBuf::zeroed(chunk);
-        let mut at = offset;
+        let mut position = offset;
         let end = offset + len;
-        while at < end {
-            let count = usize::try_from(end - at).unwrap_or(chunk).min(chunk);
-            self.write_at(&zeros.as_slice()[..count], at)?;
-            at += count as u64;
-            if at < end {
-                std::thread::sleep(pause);
+        while position < end {
+            let count = usize::try_from(end - position).unwrap_or(chunk).min(chunk);
+            self.write_at(&zeros.as_slice()[..count], position)?;
+            position += count as u64;
+            if position < end {
+                std::thread::sleep(delay);
             }
         }
-        assert_eq!(at, end, "the entire range must have been zeroed");
+        assert_eq!(position, end, "the entire range must have been zeroed");
         Ok(())
     }
 
-    fn failed(&self, operation: &'static str, error: io::Error) -> DiskError {
-        failed(operation, &self.path, error)
+    fn map_io_error(&self, operation: &'static str, error: io::Error) -> DiskError {
+        map_io_error(operation, &self.path, error)
     }
 
-    fn failed_write(&self, error: io::Error, aligned: bool) -> DiskError {
+    fn write_error(&self, error: io::Error, aligned: bool) -> DiskError {
         if self.direct && aligned && error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) {
-            return DiskError::DirectRefused { path: self.path.clone() };
+            return DiskError::DirectIoUnsupported { path: self.path.clone() };
         }
-        self.failed("pwrite", error)
+        self.map_io_error("pwrite", error)
     }
 }
 
@@ -226,7 +229,7 @@ impl DiskFile for OsFile {
                 Ok(0) => break,
                 Ok(read) => done += read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(self.failed("pread", error)),
+                Err(error) => return Err(self.map_io_error("pread", error)),
             }
             // A direct read that stops within a block has reached the end of the file; the next read would be
             // misaligned.
@@ -248,7 +251,7 @@ impl DiskFile for OsFile {
                 Err(Errno::INTR) => {}
                 // The kernel or the filesystem does not support the flag, so any read may have to wait.
                 Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => return Ok(false),
-                Err(error) => return Err(self.failed("preadv2", error.into())),
+                Err(error) => return Err(self.map_io_error("preadv2", error.into())),
             }
         }
         Ok(true)
@@ -258,10 +261,10 @@ impl DiskFile for OsFile {
         let mut done = 0;
         while done < buf.len() {
             match self.file.write_at(&buf[done..], offset + done as u64) {
-                Ok(0) => return Err(self.failed("pwrite", ErrorKind::WriteZero.into())),
+                Ok(0) => return Err(self.map_io_error("pwrite", ErrorKind::WriteZero.into())),
                 Ok(written) => done += written,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.failed_write(error, is_aligned(buf, offset))),
+                Err(error) => return Err(self.write_error(error, is_aligned(buf, offset))),
             }
         }
         Ok(())
@@ -272,29 +275,29 @@ impl DiskFile for OsFile {
         let mut rest = slices.as_mut_slice();
         // Skip empty buffers at the front, which would look like a write of zero bytes.
         IoSlice::advance_slices(&mut rest, 0);
-        let mut at = offset;
+        let mut position = offset;
         while !rest.is_empty() {
-            let group = &rest[..rest.len().min(VECTORS_MAX)];
-            match pwritev(&self.file, group, at) {
-                Ok(0) => return Err(self.failed("pwritev", ErrorKind::WriteZero.into())),
+            let group = &rest[..rest.len().min(IOV_MAX)];
+            match pwritev(&self.file, group, position) {
+                Ok(0) => return Err(self.map_io_error("pwritev", ErrorKind::WriteZero.into())),
                 Ok(written) => {
-                    at += written as u64;
+                    position += written as u64;
                     IoSlice::advance_slices(&mut rest, written);
                 }
                 Err(Errno::INTR) => {}
                 Err(error) => {
                     let aligned = bufs.iter().all(|buf| is_aligned(buf, offset));
-                    return Err(self.failed_write(error.into(), aligned));
+                    return Err(self.write_error(error.into(), aligned));
                 }
             }
         }
         let length: usize = bufs.iter().map(|buf| buf.len()).sum();
-        assert_eq!(at, offset + length as u64, "all bytes must have been written");
+        assert_eq!(position, offset + length as u64, "all bytes must have been written");
         Ok(())
     }
 
     fn sync_data(&self) -> Result<()> {
-        self.file.sync_data().map_err(|error| failed_sync(crate::SYNC_FILE, &self.path, error))
+        self.file.sync_data().map_err(|error| sync_error(crate::SYNC_FILE, &self.path, error))
     }
 
     fn start_writeback(&self, offset: u64, len: u64) -> Result<()> {
@@ -304,7 +307,7 @@ impl DiskFile for OsFile {
         }
         match writeback::start(&self.file, offset, len) {
             Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
-            Err(error) => Err(self.failed("sync_file_range", error.into())),
+            Err(error) => Err(self.map_io_error("sync_file_range", error.into())),
         }
     }
 
@@ -313,19 +316,19 @@ impl DiskFile for OsFile {
         let Some(len) = NonZeroU64::new(len) else { return Ok(()) };
         match fadvise(&self.file, offset, Some(len), Advice::DontNeed) {
             Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
-            Err(error) => Err(self.failed("fadvise", error.into())),
+            Err(error) => Err(self.map_io_error("fadvise", error.into())),
         }
     }
 
     fn set_len(&self, len: u64) -> Result<()> {
-        self.file.set_len(len).map_err(|error| self.failed("ftruncate", error))
+        self.file.set_len(len).map_err(|error| self.map_io_error("ftruncate", error))
     }
 
-    fn zero(&self, offset: u64, len: u64) -> Result<()> {
-        self.write_zeros(offset, len, ZERO_PAUSE)
+    fn zero_range(&self, offset: u64, len: u64) -> Result<()> {
+        self.write_zeros(offset, len, ZERO_CHUNK_DELAY)
     }
 
-    fn reserve(&self, len: u64) -> Result<()> {
+    fn preallocate(&self, len: u64) -> Result<()> {
         loop {
             match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
                 Ok(()) => return Ok(()),
@@ -334,20 +337,20 @@ impl DiskFile for OsFile {
                     let written = self.len()?;
                     return self.write_zeros(written, len.saturating_sub(written), Duration::ZERO);
                 }
-                Err(error) => return Err(self.failed("fallocate", error.into())),
+                Err(error) => return Err(self.map_io_error("fallocate", error.into())),
             }
         }
     }
 
     fn len(&self) -> Result<u64> {
-        Ok(self.file.metadata().map_err(|error| self.failed("fstat", error))?.len())
+        Ok(self.file.metadata().map_err(|error| self.map_io_error("fstat", error))?.len())
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {
         let read = self.read_at(buf, offset)?;
         if read < buf.len() {
             let (path, wanted) = (self.path.clone(), buf.len());
-            return Err(DiskError::ShortRead { path, offset, wanted, len: offset + read as u64 });
+            return Err(DiskError::ShortRead { path, offset, requested: wanted, len: offset + read as u64 });
         }
         Ok(())
     }
@@ -359,12 +362,12 @@ impl DiskFile for OsFile {
 
 /// Fails if fewer than a quarter of the file descriptors are free. The kernel always assigns the lowest free
 /// number, so the number of a new descriptor shows how many are in use.
-fn leave_descriptors(path: &Path) -> Result<()> {
+fn check_fd_headroom(path: &Path) -> Result<()> {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let next = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-    let next = next.map_err(|error| failed("open", path, error.into()))?;
-    if u64::try_from(next.as_raw_fd()).is_ok_and(|number| number >= limit - limit / 4) {
-        return Err(DiskError::TooManyOpen { path: path.to_path_buf(), limit });
+    let probe_fd = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+    let probe_fd = probe_fd.map_err(|error| map_io_error("open", path, error.into()))?;
+    if u64::try_from(probe_fd.as_raw_fd()).is_ok_and(|number| number >= limit - limit / 4) {
+        return Err(DiskError::TooManyOpenFiles { path: path.to_path_buf(), limit });
     }
     Ok(())
 }
@@ -391,26 +394,26 @@ fn is_aligned(buf: &[u8], offset: u64) -> bool {
 
 /// Maps a sync error. A sync that fails for lack of space has lost the data that it should have persisted, so
 /// it is never reported as [`DiskError::Full`].
-fn failed_sync(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
+fn sync_error(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
     DiskError::Io { operation, path: path.to_path_buf(), source }
 }
 
 /// Maps a lock error. Detects missing lock support, as on Lustre without `-o flock` or NFS without a lock
 /// service.
-fn failed_lock(path: &Path, source: io::Error) -> DiskError {
+fn lock_error(path: &Path, source: io::Error) -> DiskError {
     let no_locks = [Errno::NOSYS, Errno::NOLCK, Errno::OPNOTSUPP].map(Errno::raw_os_error);
     match source.raw_os_error() {
         Some(error) if no_locks.contains(&error) => {
-            DiskError::LockRefused { path: path.to_path_buf(), source }
+            DiskError::LockUnsupported { path: path.to_path_buf(), source }
         }
-        _ => failed("lock", path, source),
+        _ => map_io_error("lock", path, source),
     }
 }
 
-fn failed(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
+fn map_io_error(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
     let path = path.to_path_buf();
     if source.raw_os_error() == Some(Errno::MFILE.raw_os_error()) {
-        return DiskError::TooManyOpen {
+        return DiskError::TooManyOpenFiles {
             path,
             limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         };
@@ -428,32 +431,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_is_gone_when_only_files_are_left_that_nfs_keeps_for_who_has_them_open() {
-        let place = tempfile::tempdir().unwrap();
-        let (disk, inner) = (OsDisk::new(), place.path().join("segment/extents"));
+    fn tree_with_only_nfs_placeholders_counts_as_removed() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (disk, inner) = (OsDisk::new(), temp_dir.path().join("segment/extents"));
         let create = OpenOptions { create: true, ..OpenOptions::default() };
         disk.create_dir_all(&inner).unwrap();
         disk.open(&inner.join(".nfs00000000038a4c2700000001"), create).unwrap();
-        assert!(has_only_open_files(place.path()));
+        assert!(has_only_nfs_placeholders(temp_dir.path()));
         disk.open(&inner.join("table"), create).unwrap();
-        assert!(!has_only_open_files(place.path()));
+        assert!(!has_only_nfs_placeholders(temp_dir.path()));
     }
 
     #[test]
-    fn directories_that_know_no_sync_are_fine() {
+    fn unsupported_directory_sync_is_ignored() {
         // procfs rejects a directory sync with the same error as SMB.
         let process = Path::new("/proc/self");
-        let refused = File::open(process).and_then(|directory| directory.sync_all()).unwrap_err();
-        assert_eq!(refused.raw_os_error(), Some(Errno::INVAL.raw_os_error()));
+        let error = File::open(process).and_then(|directory| directory.sync_all()).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(Errno::INVAL.raw_os_error()));
         OsDisk::new().sync_dir(process).unwrap();
     }
 
     #[test]
-    fn a_filesystem_without_locks_is_told_from_one_that_fails() {
-        let refused = |errno: Errno| failed_lock(Path::new("LOCK"), errno.into());
+    fn missing_lock_support_is_distinguished_from_io_errors() {
+        let error_for = |errno: Errno| lock_error(Path::new("LOCK"), errno.into());
         for errno in [Errno::NOLCK, Errno::NOSYS, Errno::OPNOTSUPP] {
-            assert!(matches!(refused(errno), DiskError::LockRefused { .. }), "{errno:?}");
+            assert!(matches!(error_for(errno), DiskError::LockUnsupported { .. }), "{errno:?}");
         }
-        assert!(matches!(refused(Errno::IO), DiskError::Io { .. }));
+        assert!(matches!(error_for(Errno::IO), DiskError::Io { .. }));
     }
 }

@@ -12,8 +12,8 @@ pub(crate) fn start(file: &impl AsRawFd, offset: u64, len: u64) -> Result<(), Er
     let (Ok(offset), Ok(len)) = (i64::try_from(offset), i64::try_from(len)) else { return Err(Errno::INVAL) };
     #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
     // SAFETY: the call takes integers only, and the borrow keeps the descriptor open until it returns.
-    let done = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
-    match done {
+    let status = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
+    match status {
         0 => Ok(()),
         _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)),
     }
@@ -31,7 +31,7 @@ mod tests {
     const PAGES: usize = 512;
 
     #[test]
-    fn pages_that_are_on_the_disk_already_stay_in_the_cache() {
+    fn writeback_keeps_clean_pages_in_page_cache() {
         let mut file = tempfile::tempfile().unwrap();
         // The reads below must not trigger read-ahead.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).unwrap();
@@ -40,8 +40,8 @@ mod tests {
         start(&file, 0, (PAGES * PAGE) as u64).unwrap();
         let is_cached = |page: &usize| {
             let mut byte = [0; 1];
-            let (mut into, at) = ([IoSliceMut::new(&mut byte)], (page * PAGE) as u64);
-            match preadv2(&file, &mut into, at, ReadWriteFlags::NOWAIT) {
+            let (mut buffers, offset) = ([IoSliceMut::new(&mut byte)], (page * PAGE) as u64);
+            match preadv2(&file, &mut buffers, offset, ReadWriteFlags::NOWAIT) {
                 // If the filesystem does not support non-blocking reads, assume that the page is cached.
                 Ok(_) | Err(Errno::OPNOTSUPP | Errno::INVAL) => true,
                 Err(_) => false,
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_no_file_has_is_refused() {
+    fn out_of_range_offset_is_rejected() {
         assert_eq!(start(&tempfile::tempfile().unwrap(), u64::MAX, 1), Err(Errno::INVAL));
     }
 }

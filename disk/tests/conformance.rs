@@ -11,13 +11,13 @@ use disk::frame::{FrameError, read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, OsDisk};
 
 /// A directory that exists for the duration of a test.
-struct Place {
+struct TestDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     _temporary: Option<tempfile::TempDir>,
 }
 
-impl Place {
+impl TestDir {
     fn os() -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path().to_path_buf();
@@ -43,42 +43,42 @@ impl Place {
 macro_rules! on_every_disk {
     ($($fact:ident),* $(,)?) => {
         mod os {
-            $(#[test] fn $fact() { super::$fact(&super::Place::os()); })*
+            $(#[test] fn $fact() { super::$fact(&super::TestDir::os()); })*
         }
         mod faulty {
-            $(#[test] fn $fact() { super::$fact(&super::Place::simulated(disk::faulty::FaultyDisk::new(1))); })*
+            $(#[test] fn $fact() { super::$fact(&super::TestDir::simulated(disk::faulty::FaultyDisk::new(1))); })*
         }
         mod quiet {
-            $(#[test] fn $fact() { super::$fact(&super::Place::simulated(disk::faulty::FaultyDisk::quiet())); })*
+            $(#[test] fn $fact() { super::$fact(&super::TestDir::simulated(disk::faulty::FaultyDisk::without_crashes())); })*
         }
     };
 }
 
 on_every_disk! {
     written_bytes_are_read_back,
-    reads_stop_at_the_end,
-    a_read_without_waiting_does_not_judge_the_length,
-    vectored_writes_are_one_run_of_bytes,
+    reads_stop_at_end_of_file,
+    nonblocking_read_past_the_end_would_block,
+    vectored_writes_are_contiguous,
     gaps_and_growth_read_as_zeros,
-    a_cut_file_forgets_what_it_held,
+    truncation_discards_data,
     zeroed_ranges_are_zero,
-    reserved_room_is_zero_and_what_was_written_stays,
-    opening_follows_its_options,
-    names_follow_rename_and_remove,
-    an_open_file_outlives_its_name,
-    a_file_with_two_names_stays_with_either,
-    lists_are_sorted_and_shallow,
-    trees_are_removed_whole,
-    links_are_tried_without_a_trace,
-    a_lock_has_one_holder,
+    preallocation_adds_zeros_and_keeps_existing_data,
+    open_respects_options,
+    rename_and_remove_update_directory_entries,
+    unlinked_file_stays_readable_while_open,
+    hard_link_keeps_file_alive,
+    listing_is_sorted_and_not_recursive,
+    remove_dir_all_is_recursive_and_idempotent,
+    hard_link_probe_leaves_no_files,
+    lock_is_exclusive,
     space_is_reported,
-    direct_files_take_aligned_blocks,
-    framed_files_are_replaced_whole,
-    a_damaged_framed_file_is_refused,
+    direct_io_accepts_aligned_blocks,
+    framed_files_are_replaced_atomically,
+    corrupt_framed_file_is_rejected,
 }
 
-fn written_bytes_are_read_back(place: &Place) {
-    let file = place.create("a");
+fn written_bytes_are_read_back(dir: &TestDir) {
+    let file = dir.create("a");
     let bytes: Vec<u8> = (0..20_000_u32).flat_map(u32::to_le_bytes).collect();
     file.write_at(&bytes, 3).unwrap();
     file.start_writeback(3, bytes.len() as u64).unwrap();
@@ -96,18 +96,18 @@ fn written_bytes_are_read_back(place: &Place) {
     }
 }
 
-fn a_read_without_waiting_does_not_judge_the_length(place: &Place) {
+fn nonblocking_read_past_the_end_would_block(dir: &TestDir) {
     // Some kernels report end-of-file for uncached pages, so only a blocking read can reliably detect the
     // end.
-    let file = place.create("a");
+    let file = dir.create("a");
     file.write_at(b"abcdef", 0).unwrap();
     for offset in [0, 3, 6, 600] {
         assert!(!file.read_nowait(&mut [0; 10], offset).unwrap());
     }
 }
 
-fn reads_stop_at_the_end(place: &Place) {
-    let file = place.create("a");
+fn reads_stop_at_end_of_file(dir: &TestDir) {
+    let file = dir.create("a");
     assert!(file.is_empty().unwrap());
     file.write_at(b"abcdef", 0).unwrap();
     let mut buf = [0; 10];
@@ -116,29 +116,29 @@ fn reads_stop_at_the_end(place: &Place) {
     assert_eq!(file.read_at(&mut buf, 6).unwrap(), 0);
     assert_eq!(file.read_at(&mut buf, 600).unwrap(), 0);
     match file.read_exact_at(&mut buf, 4) {
-        Err(DiskError::ShortRead { offset: 4, wanted: 10, len: 6, .. }) => {}
+        Err(DiskError::ShortRead { offset: 4, requested: 10, len: 6, .. }) => {}
         other => panic!("{other:?}"),
     }
 }
 
-fn vectored_writes_are_one_run_of_bytes(place: &Place) {
+fn vectored_writes_are_contiguous(dir: &TestDir) {
     // More buffers than one system call accepts, with empty ones among them.
-    let file = place.create("a");
-    let pieces: Vec<Vec<u8>> = (0..3000_usize).map(|i| vec![u8::try_from(i % 251).unwrap(); i % 7]).collect();
-    let mut slices: Vec<&[u8]> = pieces.iter().map(Vec::as_slice).collect();
+    let file = dir.create("a");
+    let chunks: Vec<Vec<u8>> = (0..3000_usize).map(|i| vec![u8::try_from(i % 251).unwrap(); i % 7]).collect();
+    let mut slices: Vec<&[u8]> = chunks.iter().map(Vec::as_slice).collect();
     slices.push(b"");
     file.write_vectored_at(&slices, 11).unwrap();
     file.write_vectored_at(&[], 0).unwrap();
     file.write_vectored_at(&[b"", b""], 0).unwrap();
-    let wanted = pieces.concat();
-    let mut read = vec![0; wanted.len()];
+    let expected = chunks.concat();
+    let mut read = vec![0; expected.len()];
     file.read_exact_at(&mut read, 11).unwrap();
-    assert_eq!(read, wanted);
-    assert_eq!(file.len().unwrap(), 11 + wanted.len() as u64);
+    assert_eq!(read, expected);
+    assert_eq!(file.len().unwrap(), 11 + expected.len() as u64);
 }
 
-fn gaps_and_growth_read_as_zeros(place: &Place) {
-    let file = place.create("a");
+fn gaps_and_growth_read_as_zeros(dir: &TestDir) {
+    let file = dir.create("a");
     file.write_at(b"x", 10_000).unwrap();
     file.set_len(30_000).unwrap();
     let mut read = vec![1; 30_000];
@@ -147,8 +147,8 @@ fn gaps_and_growth_read_as_zeros(place: &Place) {
     assert_eq!(read[10_000], b'x');
 }
 
-fn a_cut_file_forgets_what_it_held(place: &Place) {
-    let file = place.create("a");
+fn truncation_discards_data(dir: &TestDir) {
+    let file = dir.create("a");
     file.write_at(&[7; 9000], 0).unwrap();
     file.set_len(5000).unwrap();
     file.set_len(9000).unwrap();
@@ -158,11 +158,11 @@ fn a_cut_file_forgets_what_it_held(place: &Place) {
     assert!(read[5000..].iter().all(|&byte| byte == 0));
 }
 
-fn zeroed_ranges_are_zero(place: &Place) {
-    let file = place.create("a");
+fn zeroed_ranges_are_zero(dir: &TestDir) {
+    let file = dir.create("a");
     file.write_at(&[7; 100], 0).unwrap();
-    file.zero(50, 200_000).unwrap();
-    file.zero(0, 0).unwrap();
+    file.zero_range(50, 200_000).unwrap();
+    file.zero_range(0, 0).unwrap();
     assert_eq!(file.len().unwrap(), 200_050);
     let mut read = vec![1; 200_050];
     file.read_exact_at(&mut read, 0).unwrap();
@@ -170,11 +170,11 @@ fn zeroed_ranges_are_zero(place: &Place) {
     assert!(read[50..].iter().all(|&byte| byte == 0));
 }
 
-fn reserved_room_is_zero_and_what_was_written_stays(place: &Place) {
-    let file = place.create("a");
+fn preallocation_adds_zeros_and_keeps_existing_data(dir: &TestDir) {
+    let file = dir.create("a");
     file.write_at(&[7; 100], 0).unwrap();
-    file.reserve(200_000).unwrap();
-    file.reserve(50).unwrap();
+    file.preallocate(200_000).unwrap();
+    file.preallocate(50).unwrap();
     assert_eq!(file.len().unwrap(), 200_000);
     let mut read = vec![1; 200_000];
     file.read_exact_at(&mut read, 0).unwrap();
@@ -182,8 +182,8 @@ fn reserved_room_is_zero_and_what_was_written_stays(place: &Place) {
     assert!(read[100..].iter().all(|&byte| byte == 0));
 }
 
-fn opening_follows_its_options(place: &Place) {
-    let (disk, path) = (&place.disk, place.path("a"));
+fn open_respects_options(dir: &TestDir) {
+    let (disk, path) = (&dir.disk, dir.path("a"));
     let missing = disk.open(&path, OpenOptions::default());
     assert!(matches!(missing, Err(DiskError::NotFound { .. })), "{missing:?}");
     let write = OpenOptions { write: true, ..OpenOptions::default() };
@@ -197,115 +197,116 @@ fn opening_follows_its_options(place: &Place) {
     let read_only = disk.open(&path, OpenOptions::default()).unwrap();
     assert!(matches!(read_only.write_at(b"x", 0), Err(DiskError::Io { .. })));
     assert_eq!(read_only.path(), path);
-    let orphan = disk.open(&place.path("no-such-directory/a"), create);
+    let orphan = disk.open(&dir.path("no-such-directory/a"), create);
     assert!(matches!(orphan, Err(DiskError::NotFound { .. })), "{orphan:?}");
 }
 
-fn names_follow_rename_and_remove(place: &Place) {
-    let (disk, a, b) = (&place.disk, place.path("a"), place.path("b"));
-    place.create("a").write_at(b"new", 0).unwrap();
-    place.create("b").write_at(b"older", 0).unwrap();
+fn rename_and_remove_update_directory_entries(dir: &TestDir) {
+    let (disk, a, b) = (&dir.disk, dir.path("a"), dir.path("b"));
+    dir.create("a").write_at(b"new", 0).unwrap();
+    dir.create("b").write_at(b"older", 0).unwrap();
     disk.rename(&a, &b).unwrap();
-    disk.sync_dir(&place.root).unwrap();
+    disk.sync_dir(&dir.root).unwrap();
     assert!(!disk.exists(&a) && disk.exists(&b));
     assert_eq!(disk.open(&b, OpenOptions::default()).unwrap().len().unwrap(), 3);
     assert!(matches!(disk.rename(&a, &b), Err(DiskError::NotFound { .. })));
     disk.remove(&b).unwrap();
     assert!(matches!(disk.remove(&b), Err(DiskError::NotFound { .. })));
     assert!(!disk.exists(&b));
-    disk.create_dir_all(&place.path("old/deep")).unwrap();
-    disk.rename(&place.path("old"), &place.path("new")).unwrap();
-    assert!(disk.exists(&place.path("new/deep")) && !disk.exists(&place.path("old")));
+    disk.create_dir_all(&dir.path("old/deep")).unwrap();
+    disk.rename(&dir.path("old"), &dir.path("new")).unwrap();
+    assert!(disk.exists(&dir.path("new/deep")) && !disk.exists(&dir.path("old")));
 }
 
-fn a_file_with_two_names_stays_with_either(place: &Place) {
-    let (disk, a, b) = (&place.disk, place.path("a"), place.path("b"));
-    let file = place.create("a");
+fn hard_link_keeps_file_alive(dir: &TestDir) {
+    let (disk, a, b) = (&dir.disk, dir.path("a"), dir.path("b"));
+    let file = dir.create("a");
     file.write_at(b"abc", 0).unwrap();
-    disk.link(&a, &b).unwrap();
-    assert_eq!((disk.links(&a).unwrap(), disk.links(&b).unwrap()), (2, 2));
-    assert!(matches!(disk.link(&a, &b), Err(DiskError::AlreadyExists { .. })));
+    disk.hard_link(&a, &b).unwrap();
+    assert_eq!((disk.link_count(&a).unwrap(), disk.link_count(&b).unwrap()), (2, 2));
+    assert!(matches!(disk.hard_link(&a, &b), Err(DiskError::AlreadyExists { .. })));
     disk.remove(&a).unwrap();
-    assert_eq!(disk.links(&b).unwrap(), 1);
+    assert_eq!(disk.link_count(&b).unwrap(), 1);
     file.write_at(b"x", 1).unwrap();
     let mut read = [0; 3];
     disk.open(&b, OpenOptions::default()).unwrap().read_exact_at(&mut read, 0).unwrap();
     assert_eq!(&read, b"axc");
-    assert!(matches!(disk.link(&a, &place.path("c")), Err(DiskError::NotFound { .. })));
-    assert!(matches!(disk.links(&a), Err(DiskError::NotFound { .. })));
+    assert!(matches!(disk.hard_link(&a, &dir.path("c")), Err(DiskError::NotFound { .. })));
+    assert!(matches!(disk.link_count(&a), Err(DiskError::NotFound { .. })));
 }
 
-fn an_open_file_outlives_its_name(place: &Place) {
-    let file = place.create("a");
+fn unlinked_file_stays_readable_while_open(dir: &TestDir) {
+    let file = dir.create("a");
     file.write_at(b"abc", 0).unwrap();
-    place.disk.remove(&place.path("a")).unwrap();
-    place.disk.sync_dir(&place.root).unwrap();
+    dir.disk.remove(&dir.path("a")).unwrap();
+    dir.disk.sync_dir(&dir.root).unwrap();
     let mut read = [0; 3];
     file.read_exact_at(&mut read, 0).unwrap();
     assert_eq!(&read, b"abc");
 }
 
-fn lists_are_sorted_and_shallow(place: &Place) {
-    let disk = &place.disk;
-    disk.create_dir_all(&place.path("m/inner")).unwrap();
-    disk.create_dir_all(&place.path("m/inner")).unwrap();
-    place.create("z").write_at(b"12", 0).unwrap();
-    place.create("a");
-    let found = disk.list(&place.root).unwrap();
-    let shown: Vec<_> = found.iter().map(|entry| (entry.name.as_str(), entry.is_dir, entry.len)).collect();
-    assert_eq!(shown, [("a", false, 0), ("m", true, 0), ("z", false, 2)]);
-    assert!(matches!(disk.list(&place.path("nothing")), Err(DiskError::NotFound { .. })));
-    assert!(matches!(disk.sync_dir(&place.path("nothing")), Err(DiskError::NotFound { .. })));
+fn listing_is_sorted_and_not_recursive(dir: &TestDir) {
+    let disk = &dir.disk;
+    disk.create_dir_all(&dir.path("m/inner")).unwrap();
+    disk.create_dir_all(&dir.path("m/inner")).unwrap();
+    dir.create("z").write_at(b"12", 0).unwrap();
+    dir.create("a");
+    let entries = disk.list(&dir.root).unwrap();
+    let summary: Vec<_> =
+        entries.iter().map(|entry| (entry.name.as_str(), entry.is_dir, entry.len)).collect();
+    assert_eq!(summary, [("a", false, 0), ("m", true, 0), ("z", false, 2)]);
+    assert!(matches!(disk.list(&dir.path("nothing")), Err(DiskError::NotFound { .. })));
+    assert!(matches!(disk.sync_dir(&dir.path("nothing")), Err(DiskError::NotFound { .. })));
 }
 
-fn trees_are_removed_whole(place: &Place) {
-    let disk = &place.disk;
-    disk.create_dir_all(&place.path("m/inner")).unwrap();
-    place.create("m/inner/a");
-    place.create("m-sibling");
-    disk.remove_dir_all(&place.path("m")).unwrap();
-    disk.remove_dir_all(&place.path("m")).unwrap();
-    let names: Vec<_> = disk.list(&place.root).unwrap().into_iter().map(|entry| entry.name).collect();
+fn remove_dir_all_is_recursive_and_idempotent(dir: &TestDir) {
+    let disk = &dir.disk;
+    disk.create_dir_all(&dir.path("m/inner")).unwrap();
+    dir.create("m/inner/a");
+    dir.create("m-sibling");
+    disk.remove_dir_all(&dir.path("m")).unwrap();
+    disk.remove_dir_all(&dir.path("m")).unwrap();
+    let names: Vec<_> = disk.list(&dir.root).unwrap().into_iter().map(|entry| entry.name).collect();
     assert_eq!(names, ["m-sibling"]);
 }
 
-fn links_are_tried_without_a_trace(place: &Place) {
-    place.create("links-2.tmp");
-    assert!(disk::has_links(&*place.disk, &place.root).unwrap());
-    assert!(place.disk.list(&place.root).unwrap().is_empty());
+fn hard_link_probe_leaves_no_files(dir: &TestDir) {
+    dir.create("links-2.tmp");
+    assert!(disk::supports_hard_links(&*dir.disk, &dir.root).unwrap());
+    assert!(dir.disk.list(&dir.root).unwrap().is_empty());
 }
 
-fn a_lock_has_one_holder(place: &Place) {
-    let path = place.path("LOCK");
-    let held = place.disk.lock(&path).unwrap();
-    assert!(matches!(place.disk.lock(&path), Err(DiskError::Locked { .. })));
-    drop(held);
-    drop(place.disk.lock(&path).unwrap());
-    assert!(place.disk.exists(&path));
+fn lock_is_exclusive(dir: &TestDir) {
+    let path = dir.path("LOCK");
+    let guard = dir.disk.lock(&path).unwrap();
+    assert!(matches!(dir.disk.lock(&path), Err(DiskError::Locked { .. })));
+    drop(guard);
+    drop(dir.disk.lock(&path).unwrap());
+    assert!(dir.disk.exists(&path));
 }
 
-fn space_is_reported(place: &Place) {
-    let space = place.disk.space(&place.root).unwrap();
+fn space_is_reported(dir: &TestDir) {
+    let space = dir.disk.space(&dir.root).unwrap();
     assert!(space.free > 0 && space.free <= space.total, "{space:?}");
 }
 
-fn direct_files_take_aligned_blocks(place: &Place) {
+fn direct_io_accepts_aligned_blocks(dir: &TestDir) {
     let options = OpenOptions { create: true, write: true, direct: true, ..OpenOptions::default() };
-    let path = place.path("direct");
+    let path = dir.path("direct");
     let mut block = AlignedBuf::with_capacity(DIRECT_ALIGN);
     block.extend_from_slice(b"block");
     block.pad_to(DIRECT_ALIGN);
     // A filesystem may reject direct I/O at open or at the first write. The error is the same in both cases.
-    let written = place.disk.open(&path, options).and_then(|file| {
+    let written = dir.disk.open(&path, options).and_then(|file| {
         file.write_at(block.as_slice(), DIRECT_ALIGN as u64)?;
         Ok(file)
     });
     let file = match written {
         Ok(file) => file,
-        Err(DiskError::DirectRefused { .. }) => return,
+        Err(DiskError::DirectIoUnsupported { .. }) => return,
         Err(other) => panic!("{other:?}"),
     };
-    file.zero(0, DIRECT_ALIGN as u64).unwrap();
+    file.zero_range(0, DIRECT_ALIGN as u64).unwrap();
     file.sync_data().unwrap();
     let mut read = AlignedBuf::zeroed(4 * DIRECT_ALIGN);
     assert_eq!(file.read_at(read.as_mut_slice(), 0).unwrap(), 2 * DIRECT_ALIGN);
@@ -313,27 +314,27 @@ fn direct_files_take_aligned_blocks(place: &Place) {
     assert_eq!(&read.as_slice()[DIRECT_ALIGN..2 * DIRECT_ALIGN], block.as_slice());
 }
 
-fn framed_files_are_replaced_whole(place: &Place) {
-    let (disk, path) = (place.disk.as_ref(), place.path("state"));
+fn framed_files_are_replaced_atomically(dir: &TestDir) {
+    let (disk, path) = (dir.disk.as_ref(), dir.path("state"));
     assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FrameError::Missing { .. })));
     write_framed(disk, &path, *b"ALTRTEST", 1, &[9; 10_000]).unwrap();
     write_framed(disk, &path, *b"ALTRTEST", 2, b"short").unwrap();
     assert_eq!(read_framed(disk, &path, *b"ALTRTEST").unwrap(), (2, b"short".to_vec()));
-    assert_eq!(disk.list(&place.root).unwrap().len(), 1, "the temporary file should have been removed");
+    assert_eq!(disk.list(&dir.root).unwrap().len(), 1, "the temporary file should have been removed");
 }
 
-fn a_damaged_framed_file_is_refused(place: &Place) {
-    let (disk, path) = (place.disk.as_ref(), place.path("state"));
+fn corrupt_framed_file_is_rejected(dir: &TestDir) {
+    let (disk, path) = (dir.disk.as_ref(), dir.path("state"));
     write_framed(disk, &path, *b"ALTRTEST", 1, b"payload").unwrap();
-    assert!(matches!(read_framed(disk, &path, *b"ALTRELSE"), Err(FrameError::Damaged { .. })));
+    assert!(matches!(read_framed(disk, &path, *b"ALTRELSE"), Err(FrameError::Corrupt { .. })));
     let write = OpenOptions { write: true, ..OpenOptions::default() };
     disk.open(&path, write).unwrap().write_at(b"q", 26).unwrap();
-    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FrameError::Damaged { .. })));
+    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FrameError::Corrupt { .. })));
 }
 
 #[test]
 fn relative_paths_work_on_the_simulated_disk() {
-    let disk = FaultyDisk::quiet();
+    let disk = FaultyDisk::without_crashes();
     disk.create_dir_all(Path::new("data/wal")).unwrap();
     write_framed(&disk, Path::new("data/x"), *b"ALTRTEST", 1, b"x").unwrap();
     write_framed(&disk, Path::new("x"), *b"ALTRTEST", 1, b"x").unwrap();

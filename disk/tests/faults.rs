@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::faulty::{FaultyDisk, OpKind, Verdict};
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::frame::{read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, create_dir_durably};
 
 const CREATE: OpenOptions =
-    OpenOptions { create: true, create_new: false, write: true, direct: false, lasting: false };
+    OpenOptions { create: true, create_new: false, write: true, direct: false, long_lived: false };
 
 fn disk(seed: u64) -> FaultyDisk {
     let disk = FaultyDisk::new(seed);
@@ -32,7 +32,7 @@ fn content(disk: &FaultyDisk, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn synced_bytes_under_a_synced_name_survive_every_crash() {
+fn synced_data_in_synced_directory_survives_every_crash() {
     for seed in 0..200 {
         let disk = disk(seed);
         let file = open(&disk, "a");
@@ -41,14 +41,14 @@ fn synced_bytes_under_a_synced_name_survive_every_crash() {
         disk.sync_dir(Path::new("/d")).unwrap();
         file.write_at(&[9; 5000], 5000).unwrap();
         disk.crash();
-        let found = content(&disk, "a");
-        assert!(found.len() >= 5000 && found[..5000].iter().all(|&byte| byte == 7), "seed {seed}");
-        assert!(found[5000..].iter().all(|&byte| byte == 9 || byte == 0), "seed {seed}");
+        let bytes = content(&disk, "a");
+        assert!(bytes.len() >= 5000 && bytes[..5000].iter().all(|&byte| byte == 7), "seed {seed}");
+        assert!(bytes[5000..].iter().all(|&byte| byte == 9 || byte == 0), "seed {seed}");
     }
 }
 
 #[test]
-fn unsynced_sectors_stay_go_and_tear_and_lengths_do_too() {
+fn unsynced_sectors_and_lengths_are_kept_lost_or_torn() {
     let (mut kept, mut lost, mut torn, mut lengths) = (false, false, false, BTreeSet::new());
     for seed in 0..300 {
         let disk = disk(seed);
@@ -59,9 +59,9 @@ fn unsynced_sectors_stay_go_and_tear_and_lengths_do_too() {
         file.write_at(&[2; 4096], 0).unwrap();
         file.write_at(&[3; 100], 6000).unwrap();
         disk.crash();
-        let found = content(&disk, "a");
-        lengths.insert(found.len());
-        for sector in found[..4096].chunks(512) {
+        let bytes = content(&disk, "a");
+        lengths.insert(bytes.len());
+        for sector in bytes[..4096].chunks(512) {
             match sector.iter().filter(|&&byte| byte == 2).count() {
                 0 => lost = true,
                 512 => kept = true,
@@ -75,7 +75,7 @@ fn unsynced_sectors_stay_go_and_tear_and_lengths_do_too() {
 }
 
 #[test]
-fn names_without_a_directory_sync_may_go_or_stay() {
+fn unsynced_directory_changes_are_kept_or_lost() {
     let (mut created, mut renamed, mut removed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for seed in 0..100 {
         let disk = disk(seed);
@@ -97,7 +97,7 @@ fn names_without_a_directory_sync_may_go_or_stay() {
 }
 
 #[test]
-fn durably_removed_directory_frees_its_files_and_they_never_return() {
+fn durably_removed_directory_frees_its_files_permanently() {
     for seed in 0..20 {
         let disk = disk(seed);
         let (parent, directory) = (Path::new("/d"), Path::new("/d/sub"));
@@ -118,7 +118,7 @@ fn durably_removed_directory_frees_its_files_and_they_never_return() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_crash() {
+fn crash_is_deterministic_for_a_seed() {
     let run = |seed| {
         let disk = disk(seed);
         let file = open(&disk, "a");
@@ -132,7 +132,7 @@ fn the_same_seed_gives_the_same_crash() {
 }
 
 #[test]
-fn after_a_failed_sync_the_bytes_are_gone_even_if_a_second_sync_works() {
+fn failed_sync_loses_data_even_if_retry_succeeds() {
     let disk = disk(1);
     let file = open(&disk, "a");
     disk.sync_dir(Path::new("/d")).unwrap();
@@ -145,41 +145,41 @@ fn after_a_failed_sync_the_bytes_are_gone_even_if_a_second_sync_works() {
 }
 
 #[test]
-fn a_sync_fails_where_it_was_planned_to() {
+fn scheduled_sync_failure_applies_only_under_its_directory() {
     let disk = disk(1);
     let file = open(&disk, "a");
-    disk.fail_sync_below(Path::new("/e"), 1);
+    disk.fail_sync_under(Path::new("/e"), 1);
     file.sync_data().unwrap();
-    disk.fail_sync_below(Path::new("/d"), 2);
+    disk.fail_sync_under(Path::new("/d"), 2);
     file.sync_data().unwrap();
     assert!(matches!(file.sync_data(), Err(DiskError::Io { .. })));
 }
 
 #[test]
-fn handles_and_locks_die_with_their_process() {
+fn kill_invalidates_handles_and_locks() {
     let disk = disk(1);
     let file = open(&disk, "a");
     file.write_at(b"cached", 0).unwrap();
-    let held = disk.lock(Path::new("/d/LOCK")).unwrap();
+    let old_lock = disk.lock(Path::new("/d/LOCK")).unwrap();
     disk.kill();
     assert!(file.write_at(b"x", 0).is_err() && file.sync_data().is_err());
-    let again = disk.lock(Path::new("/d/LOCK")).unwrap();
-    drop(held);
+    let new_lock = disk.lock(Path::new("/d/LOCK")).unwrap();
+    drop(old_lock);
     assert!(matches!(disk.lock(Path::new("/d/LOCK")), Err(DiskError::Locked { .. })));
-    drop(again);
+    drop(new_lock);
     // The page cache survives the process.
     assert_eq!(content(&disk, "a"), b"cached");
 }
 
 #[test]
-fn the_framed_file_is_the_old_or_the_new_one_after_a_cut_anywhere() {
+fn framed_write_is_atomic_under_power_failure() {
     let path = Path::new("/d/state");
     let mut seen = BTreeSet::new();
-    for cut in 1..8 {
+    for fail_at in 1..8 {
         for seed in 0..40 {
             let disk = disk(seed);
             write_framed(&disk, path, *b"ALTRTEST", 1, &[1; 3000]).unwrap();
-            disk.power_off_at(cut);
+            disk.power_off_at(fail_at);
             let written = write_framed(&disk, path, *b"ALTRTEST", 2, &[2; 2000]);
             disk.crash();
             let (version, payload) = read_framed(&disk, path, *b"ALTRTEST").unwrap();
@@ -192,7 +192,7 @@ fn the_framed_file_is_the_old_or_the_new_one_after_a_cut_anywhere() {
 }
 
 #[test]
-fn a_full_filesystem_refuses_and_takes_again_after_a_removal() {
+fn full_disk_rejects_writes_until_space_is_freed() {
     let disk = disk(1);
     disk.set_capacity(3 * 4096);
     let file = open(&disk, "a");
@@ -205,7 +205,7 @@ fn a_full_filesystem_refuses_and_takes_again_after_a_removal() {
 }
 
 #[test]
-fn planned_failures_and_hooks_hit_the_operation_they_name() {
+fn scheduled_faults_and_hooks_fail_the_targeted_operation() {
     let disk = disk(1);
     let file = open(&disk, "a");
     disk.fail_write(2);
@@ -215,13 +215,13 @@ fn planned_failures_and_hooks_hit_the_operation_they_name() {
     disk.fail_read(1);
     assert!(file.read_at(&mut [0], 0).is_err());
     file.read_at(&mut [0], 0).unwrap();
-    disk.set_cold(true);
+    disk.set_cold_cache(true);
     assert!(!file.read_nowait(&mut [0], 0).unwrap());
     disk.set_hook(|op| match op.kind {
-        OpKind::Rename => Verdict::Fail,
-        OpKind::Write => Verdict::Full,
-        OpKind::Remove => Verdict::PowerOff,
-        _ => Verdict::Proceed,
+        OpKind::Rename => FaultAction::Fail,
+        OpKind::Write => FaultAction::Full,
+        OpKind::Remove => FaultAction::PowerOff,
+        _ => FaultAction::Proceed,
     });
     assert!(disk.rename(Path::new("/d/a"), Path::new("/d/b")).is_err());
     assert!(matches!(file.write_at(b"4", 0), Err(DiskError::Full { .. })));
@@ -233,7 +233,7 @@ fn planned_failures_and_hooks_hit_the_operation_they_name() {
 }
 
 #[test]
-fn misaligned_direct_access_is_refused() {
+fn misaligned_direct_io_is_rejected() {
     let disk = disk(1);
     let direct = OpenOptions { direct: true, ..CREATE };
     let file = disk.open(Path::new("/d/a"), direct).unwrap();
@@ -242,13 +242,13 @@ fn misaligned_direct_access_is_refused() {
     assert!(file.write_at(&block.as_slice()[..512], 0).is_err());
     assert!(file.write_at(&block.as_slice()[1..=DIRECT_ALIGN], 0).is_err());
     assert!(file.write_at(block.as_slice(), 512).is_err());
-    disk.set_direct_refused(true);
-    assert!(matches!(disk.open(Path::new("/d/a"), direct), Err(DiskError::DirectRefused { .. })));
+    disk.set_direct_io_unsupported(true);
+    assert!(matches!(disk.open(Path::new("/d/a"), direct), Err(DiskError::DirectIoUnsupported { .. })));
 }
 
 #[test]
-fn a_quiet_disk_holds_no_more_memory_than_its_files() {
-    let disk = FaultyDisk::quiet();
+fn disk_without_crashes_stores_only_current_content() {
+    let disk = FaultyDisk::without_crashes();
     let file = disk.open(Path::new("a"), CREATE).unwrap();
     for round in 0..50 {
         file.write_at(&[round; 40_960], 0).unwrap();
@@ -263,7 +263,7 @@ fn a_quiet_disk_holds_no_more_memory_than_its_files() {
 }
 
 #[test]
-fn a_directory_made_durably_keeps_what_is_synced_in_it() {
+fn durably_created_directory_keeps_synced_files() {
     let path = Path::new("/var/lib/altair");
     for seed in 0..50 {
         let disk = FaultyDisk::new(seed);
@@ -283,8 +283,8 @@ fn a_directory_made_durably_keeps_what_is_synced_in_it() {
 }
 
 #[test]
-fn a_page_of_a_failed_sync_is_lost_unless_it_is_written_again() {
-    for (again, kept) in [(false, 0), (true, 7)] {
+fn page_of_failed_sync_is_lost_unless_rewritten() {
+    for (rewrite, expected) in [(false, 0), (true, 7)] {
         let disk = disk(1);
         let file = open(&disk, "a");
         file.write_at(&[0; 1024], 0).unwrap();
@@ -293,12 +293,12 @@ fn a_page_of_a_failed_sync_is_lost_unless_it_is_written_again() {
         file.write_at(&[7; 1024], 0).unwrap();
         disk.fail_sync(1);
         file.sync_data().unwrap_err();
-        if again {
+        if rewrite {
             // Writing one sector dirties the page, and a sync writes the entire page.
             file.write_at(&[7; 512], 0).unwrap();
         }
         file.sync_data().unwrap();
         disk.crash();
-        assert_eq!(content(&disk, "a"), [kept; 1024]);
+        assert_eq!(content(&disk, "a"), [expected; 1024]);
     }
 }

@@ -29,7 +29,7 @@ const IDS_MAX: usize = 100_000;
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// An HTTP status and response body. After any status other than 204, the records are redelivered.
-type Answer = (u16, &'static str);
+type StatusAndBody = (u16, &'static str);
 
 /// A record as it appears in the body of a batched request.
 #[derive(Debug, Deserialize)]
@@ -57,38 +57,38 @@ impl Receiver {
     }
 
     /// Verifies a request and prints those of its records that have not been printed before.
-    fn take(&self, headers: &HeaderMap, body: &[u8], now_s: u64, out: &mut impl Write) -> Answer {
-        let (id, sent_s) = (text(headers, "webhook-id"), text(headers, "webhook-timestamp"));
+    fn process(&self, headers: &HeaderMap, body: &[u8], now_s: u64, out: &mut impl Write) -> StatusAndBody {
+        let (id, sent_s) = (header_text(headers, "webhook-id"), header_text(headers, "webhook-timestamp"));
         if !sent_s.parse().is_ok_and(|sent_s| now_s.abs_diff(sent_s) <= TOLERANCE_S) {
             return (401, "webhook-timestamp is not within five minutes of this machine's time");
         }
         let signed = [id.as_bytes(), b".", sent_s.as_bytes(), b".", body].concat();
         // There are two signatures during secret rotation. One valid signature is enough.
-        let signatures = text(headers, "webhook-signature").split(' ');
+        let signatures = header_text(headers, "webhook-signature").split(' ');
         let mut signatures =
-            signatures.filter_map(|one| BASE64_STANDARD.decode(one.strip_prefix("v1,")?).ok());
+            signatures.filter_map(|signature| BASE64_STANDARD.decode(signature.strip_prefix("v1,")?).ok());
         if !signatures.any(|signature| hmac::verify(&self.key, &signed, &signature).is_ok()) {
             return (
                 401,
                 "invalid webhook-signature: check that WEBHOOK_SECRET is this subscription's secret",
             );
         }
-        let Some(records) = records(headers, body) else {
+        let Some(records) = parse_records(headers, body) else {
             return (400, "the request does not contain valid records");
         };
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let [last, before] = &mut *seen;
+        let [current, previous] = &mut *seen;
         for Record { id, topic, partition, offset, value, value_base64 } in records {
-            if last.contains(&id) || before.contains(&id) {
+            if current.contains(&id) || previous.contains(&id) {
                 continue;
             }
             let value = value.or(value_base64).unwrap_or_default();
             if writeln!(out, "{topic}/{partition}@{offset} {value:?}").is_err() {
                 return (500, "failed to write to standard output");
             }
-            last.insert(id);
-            if last.len() >= IDS_MAX {
-                *before = std::mem::take(last);
+            current.insert(id);
+            if current.len() >= IDS_MAX {
+                *previous = std::mem::take(current);
             }
         }
         (204, "")
@@ -96,30 +96,30 @@ impl Receiver {
 }
 
 /// Parses the records of a request: a single raw value, or a JSON array for a subscription with `--batch`.
-fn records(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Record>> {
+fn parse_records(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Record>> {
     if headers.contains_key("altair-records") {
         return serde_json::from_slice(body).ok();
     }
     Some(vec![Record {
-        id: text(headers, "webhook-id").to_owned(),
-        topic: text(headers, "altair-topic").to_owned(),
-        partition: text(headers, "altair-partition").parse().ok()?,
-        offset: text(headers, "altair-offset").parse().ok()?,
+        id: header_text(headers, "webhook-id").to_owned(),
+        topic: header_text(headers, "altair-topic").to_owned(),
+        partition: header_text(headers, "altair-partition").parse().ok()?,
+        offset: header_text(headers, "altair-offset").parse().ok()?,
         value: Some(String::from_utf8_lossy(body).into_owned()),
         value_base64: None,
     }])
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-async fn answer(receiver: &Receiver, request: Request<Incoming>) -> Result<Response<String>> {
+async fn handle_request(receiver: &Receiver, request: Request<Incoming>) -> Result<Response<String>> {
     let (head, body) = request.into_parts();
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(anyhow::Error::from_boxed)?;
     #[expect(clippy::disallowed_methods, reason = "an example has no simulated clock")]
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let (status, text) = receiver.take(&head.headers, &body.to_bytes(), now_s, &mut std::io::stdout());
+    let (status, text) = receiver.process(&head.headers, &body.to_bytes(), now_s, &mut std::io::stdout());
     Ok(Response::builder().status(status).body(text.to_owned())?)
 }
 
@@ -134,7 +134,7 @@ async fn main() -> Result<()> {
         let (stream, _) = listener.accept().await?;
         let receiver = Arc::clone(&receiver);
         tokio::spawn(async move {
-            let service = service_fn(|request| answer(&receiver, request));
+            let service = service_fn(|request| handle_request(&receiver, request));
             // Errors can be ignored, because the broker retries any request that did not complete.
             let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
@@ -148,8 +148,8 @@ mod tests {
     const NOW_S: u64 = 1_614_265_330;
     const BODY: &[u8] = b"two coffees";
 
-    fn secret(letter: u8) -> String {
-        format!("whsec_{}", BASE64_STANDARD.encode([letter; 32]))
+    fn secret(byte: u8) -> String {
+        format!("whsec_{}", BASE64_STANDARD.encode([byte; 32]))
     }
 
     fn sign(secret: &str, id: &str, sent_s: u64, body: &[u8]) -> String {
@@ -177,56 +177,56 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed_wrongly_or_long_ago_is_refused_and_all_else_is_printed_once() {
+    fn invalid_or_stale_requests_are_rejected_and_duplicates_are_dropped() {
         let [old, new] = [secret(b'o'), secret(b'n')];
         let receiver = Receiver::new(&new).unwrap();
         let mut out = Vec::new();
-        for (secrets, sent_s, why) in [
+        for (secrets, sent_s, expected_text) in [
             (&[old.as_str()][..], NOW_S, "WEBHOOK_SECRET"),
             (&[], NOW_S, "WEBHOOK_SECRET"),
             (&[&new], NOW_S - 301, "five minutes"),
             (&[&new], NOW_S + 301, "five minutes"),
         ] {
             let headers = headers("a", secrets, sent_s, BODY);
-            let (status, text) = receiver.take(&headers, BODY, NOW_S, &mut out);
-            assert!(status == 401 && text.contains(why), "{status} {text}");
+            let (status, text) = receiver.process(&headers, BODY, NOW_S, &mut out);
+            assert!(status == 401 && text.contains(expected_text), "{status} {text}");
         }
         // The last two requests have two signatures, as during secret rotation.
         for (id, secrets) in
             [("a", &[new.as_str()][..]), ("a", &[&new]), ("b", &[&old, &new]), ("b", &[&new, &old])]
         {
             let headers = headers(id, secrets, NOW_S - 299, BODY);
-            assert_eq!(receiver.take(&headers, BODY, NOW_S, &mut out), (204, ""));
+            assert_eq!(receiver.process(&headers, BODY, NOW_S, &mut out), (204, ""));
         }
         assert_eq!(String::from_utf8(out).unwrap(), "orders/3@4711 \"two coffees\"\n".repeat(2));
     }
 
     #[test]
-    fn each_record_of_a_batch_has_the_id_that_it_has_alone() {
+    fn batched_records_are_deduplicated_by_record_id() {
         let secret = secret(b'n');
         let receiver = Receiver::new(&secret).unwrap();
         let mut out = Vec::new();
-        receiver.take(&headers("a", &[&secret], NOW_S, BODY), BODY, NOW_S, &mut out);
+        receiver.process(&headers("a", &[&secret], NOW_S, BODY), BODY, NOW_S, &mut out);
         let batch = br#"[
             {"id": "a", "attempt": 2, "topic": "orders", "partition": 3, "offset": 4711, "value": "two coffees"},
             {"id": "b", "attempt": 1, "topic": "orders", "partition": 3, "offset": 4712, "value_base64": "/w=="}
         ]"#;
         let mut headers = headers("a-batch", &[&secret], NOW_S, batch);
         headers.insert("altair-records", 2.into());
-        assert_eq!(receiver.take(&headers, batch, NOW_S, &mut out), (204, ""));
+        assert_eq!(receiver.process(&headers, batch, NOW_S, &mut out), (204, ""));
         let printed = "orders/3@4711 \"two coffees\"\norders/3@4712 \"/w==\"\n";
         assert_eq!(String::from_utf8(out).unwrap(), printed);
     }
 
     #[test]
-    fn these_tests_sign_as_the_libraries_of_the_standard_do() {
+    fn test_signer_matches_standard_webhooks_test_vector() {
         let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let signature = sign(secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", NOW_S, br#"{"test": 2432232314}"#);
         assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
     }
 
     #[test]
-    fn it_does_not_start_without_a_secret() {
+    fn receiver_requires_valid_secret() {
         assert!(["", "whsec_", "whsec_%"].iter().all(|secret| Receiver::new(secret).is_err()));
     }
 }

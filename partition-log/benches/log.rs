@@ -15,17 +15,17 @@ use partition_log::{LogConfig, PartitionLog, ReadOutcome};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{Compression, RecordBatchBuilder};
 
-const RECORDS: u64 = 64;
-const FETCH: usize = 256 << 10;
+const RECORDS_PER_BATCH: u64 = 64;
+const FETCH_BYTES: usize = 256 << 10;
 /// Number of batches in the log that the fetch benchmarks read repeatedly.
 const BATCHES: u64 = 1 << 10;
 /// Size in bytes at which the log is replaced by an empty one.
-const GROWS_TO: u64 = 1 << 30;
+const MAX_LOG_BYTES: u64 = 1 << 30;
 
 /// Builds a batch of slightly less than 64 KiB, so that four fit in one fetch.
 fn batch() -> Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::None);
-    for _ in 0..RECORDS {
+    for _ in 0..RECORDS_PER_BATCH {
         builder.push(7, None, Some(&[7; 980]), &[]);
     }
     builder.build().unwrap()
@@ -46,18 +46,18 @@ fn append(log: &mut PartitionLog, batch: &Bytes) {
 }
 
 /// Measures the time of `count` appends, excluding the time to create new logs.
-fn appends(count: u64, batch: &Bytes) -> Duration {
-    let (mut spent, mut left) = (Duration::ZERO, count);
-    while left > 0 {
+fn time_appends(count: u64, batch: &Bytes) -> Duration {
+    let (mut elapsed, mut remaining) = (Duration::ZERO, count);
+    while remaining > 0 {
         let dir = fresh_dir();
         let mut log = open(dir.path(), 4 << 20);
-        let now = left.min(GROWS_TO / batch.len() as u64);
-        let begun = Instant::now();
-        (0..now).for_each(|_| append(&mut log, batch));
-        spent += begun.elapsed();
-        left -= now;
+        let batch_count = remaining.min(MAX_LOG_BYTES / batch.len() as u64);
+        let start = Instant::now();
+        (0..batch_count).for_each(|_| append(&mut log, batch));
+        elapsed += start.elapsed();
+        remaining -= batch_count;
     }
-    spent
+    elapsed
 }
 
 fn log(criterion: &mut Criterion) {
@@ -65,22 +65,22 @@ fn log(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log, batches of 64 KiB");
     group.sample_size(20);
     group.throughput(Throughput::Bytes(batch.len() as u64));
-    group.bench_function("append", |bench| bench.iter_custom(|count| appends(count, &batch)));
+    group.bench_function("append", |bench| bench.iter_custom(|count| time_appends(count, &batch)));
 
-    group.throughput(Throughput::Bytes(FETCH as u64));
+    group.throughput(Throughput::Bytes(FETCH_BYTES as u64));
     for (name, tail_cache_bytes) in [("fetch from memory", 128 << 20), ("fetch from the page cache", 0)] {
         let dir = fresh_dir();
         let mut log = open(dir.path(), tail_cache_bytes);
         // Each batch has its own memory, as batches from producers do.
         (0..BATCHES).for_each(|_| append(&mut log, &Bytes::copy_from_slice(&batch)));
         let (reader, end) = (log.reader(), log.next_offset());
-        let mut at = Offset(0);
+        let mut offset = Offset(0);
         group.bench_function(name, |bench| {
             bench.iter(|| {
-                let ReadOutcome::Data(read) = reader.read(at, end, FETCH, false).unwrap() else {
+                let ReadOutcome::Data(read) = reader.read(offset, end, FETCH_BYTES, false).unwrap() else {
                     unreachable!("a blocking read never returns WouldBlock");
                 };
-                at = Offset((at.0 + RECORDS * read.len() as u64) % end.0);
+                offset = Offset((offset.0 + RECORDS_PER_BATCH * read.len() as u64) % end.0);
                 read
             });
         });

@@ -20,7 +20,7 @@ pub struct ReadBatches {
 impl ReadBatches {
     /// Creates a value from batches that may be adjacent slices of `buffer`.
     #[must_use]
-    pub fn cut_from(buffer: Bytes, batches: Vec<Bytes>) -> Self {
+    pub fn from_buffer(buffer: Bytes, batches: Vec<Bytes>) -> Self {
         // An empty result is accounted as zero bytes, so it must not keep the buffer alive.
         let buffer = if batches.is_empty() { Bytes::new() } else { buffer };
         Self { batches, buffer }
@@ -28,17 +28,17 @@ impl ReadBatches {
 
     /// Returns a value with the same buffer but different batches, which may be a subset of these.
     #[must_use]
-    pub fn instead(&self, batches: Vec<Bytes>) -> Self {
-        Self::cut_from(self.buffer.clone(), batches)
+    pub fn with_batches(&self, batches: Vec<Bytes>) -> Self {
+        Self::from_buffer(self.buffer.clone(), batches)
     }
 
     /// Returns all batches as one contiguous buffer. Copies them only if they are not already adjacent.
     #[must_use]
-    pub fn joined(&self) -> Bytes {
+    pub fn to_contiguous(&self) -> Bytes {
         let len = self.batches.iter().map(Bytes::len).sum();
-        match (&self.batches[..], self.place()) {
+        match (&self.batches[..], self.position_in_buffer()) {
             ([only], _) => only.clone(),
-            (_, Some(from)) => self.buffer.slice(from..from + len),
+            (_, Some(start)) => self.buffer.slice(start..start + len),
             (batches, None) => {
                 let mut joined = BytesMut::with_capacity(len);
                 batches.iter().for_each(|batch| joined.extend_from_slice(batch));
@@ -48,11 +48,11 @@ impl ReadBatches {
     }
 
     /// Returns the position of the first batch in the buffer, if all batches are adjacent slices of it.
-    fn place(&self) -> Option<usize> {
+    fn position_in_buffer(&self) -> Option<usize> {
         let (first, last) = (self.batches.first()?.as_ptr_range(), self.batches.last()?.as_ptr_range());
         let buffer = self.buffer.as_ptr_range();
-        let touch = self.batches.windows(2).all(|two| two[0].as_ptr_range().end == two[1].as_ptr());
-        (touch && buffer.start <= first.start && last.end <= buffer.end)
+        let adjacent = self.batches.windows(2).all(|pair| pair[0].as_ptr_range().end == pair[1].as_ptr());
+        (adjacent && buffer.start <= first.start && last.end <= buffer.end)
             .then(|| first.start.addr() - buffer.start.addr())
     }
 }
@@ -110,35 +110,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_joined_where_they_stand() {
+    fn adjacent_batches_are_joined_without_copying() {
         let buffer = Bytes::from(b"..abcdef..".to_vec());
-        let joined =
-            ReadBatches::cut_from(buffer.clone(), vec![buffer.slice(2..4), buffer.slice(4..8)]).joined();
+        let joined = ReadBatches::from_buffer(buffer.clone(), vec![buffer.slice(2..4), buffer.slice(4..8)])
+            .to_contiguous();
         assert_eq!((&joined[..], joined.as_ptr()), (&b"abcdef"[..], buffer[2..].as_ptr()));
     }
 
     #[test]
-    fn without_batches_no_buffer_is_held() {
+    fn empty_result_releases_the_buffer() {
         let buffer = Bytes::from(vec![0; 100]);
-        let none = ReadBatches::cut_from(buffer.clone(), vec![buffer.slice(..10)]).instead(Vec::new());
-        assert!(none.is_empty() && buffer.is_unique());
+        let empty =
+            ReadBatches::from_buffer(buffer.clone(), vec![buffer.slice(..10)]).with_batches(Vec::new());
+        assert!(empty.is_empty() && buffer.is_unique());
     }
 
     proptest! {
         #[test]
-        fn wherever_they_stand_they_are_joined_as_they_are(
-            known in (0..=16usize, 0..=16usize),
-            cuts in proptest::collection::vec((0..=16usize, 0..4usize, any::<bool>()), 0..5),
+        fn joined_batches_equal_their_concatenation(
+            buffer_range in (0..=16usize, 0..=16usize),
+            slices in proptest::collection::vec((0..=16usize, 0..4usize, any::<bool>()), 0..5),
         ) {
             let all = Bytes::from((0..32).collect::<Vec<u8>>());
-            let mut end = known.0;
-            let batches: Vec<Bytes> = cuts.into_iter().map(|(from, len, follows)| {
+            let mut end = buffer_range.0;
+            let batches: Vec<Bytes> = slices.into_iter().map(|(from, len, follows)| {
                 let from = if follows { end } else { from };
                 end = from + len;
                 all.slice(from..end)
             }).collect();
-            let buffer = all.slice(known.0..known.0 + known.1);
-            prop_assert_eq!(ReadBatches::cut_from(buffer, batches.clone()).joined(), batches.concat());
+            let buffer = all.slice(buffer_range.0..buffer_range.0 + buffer_range.1);
+            prop_assert_eq!(ReadBatches::from_buffer(buffer, batches.clone()).to_contiguous(), batches.concat());
         }
     }
 }

@@ -24,11 +24,11 @@ use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::{BatchHeader, filler, keys, thinned};
 
 use crate::leader_epochs::LeaderEpochs;
-use crate::scan::{BatchScan, Scanned, Wait};
+use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment::Segment;
-use crate::shared::Shared;
-use crate::superseded::{Keys, Records, Search};
-use crate::taken::Taken;
+use crate::shared::SharedLog;
+use crate::superseded::{KeyCollector, RecordBitmap, SupersededSearch};
+use crate::taken::AppendTimes;
 use crate::{LogError, PartitionLog};
 
 /// Number of log bytes that one step reads.
@@ -36,20 +36,20 @@ const STEP_BYTES: usize = 1 << 20;
 /// Number of bytes per write. Each chunk gets one index entry.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of offsets that one filler batch covers.
-const FILLER_MAX: u64 = 1 << 31;
+const MAX_FILLER_OFFSETS: u64 = 1 << 31;
 
 /// The offsets up to which a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Bounds {
+pub struct CompactionBounds {
     /// A record below this offset is removed if a newer record with the same key is also below it.
-    pub upto: Offset,
+    pub end: Offset,
     /// Tombstones and abort markers below this offset are removed too.
-    pub tombstones: Offset,
+    pub tombstone_end: Offset,
 }
 
 /// The result of one compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum CompactionStep {
     /// More steps are needed.
     More {
         /// Number of log bytes that this step read.
@@ -60,7 +60,7 @@ pub enum Step {
         /// Number of records removed.
         removed: u64,
         /// Number of records that remain below the bound.
-        left: u64,
+        retained: u64,
         /// Number of bytes by which the log shrank.
         freed: u64,
     },
@@ -69,8 +69,8 @@ pub enum Step {
 /// One round of compaction over the entire log.
 #[derive(Debug)]
 pub struct Compaction {
-    shared: Arc<Shared>,
-    bounds: Bounds,
+    shared: Arc<SharedLog>,
+    bounds: CompactionBounds,
     /// Offset ranges of aborted transactions by producer, in ascending order.
     aborted: BTreeMap<ProducerId, Vec<Range<u64>>>,
     segment_bytes: u64,
@@ -78,11 +78,11 @@ pub struct Compaction {
     roll_interval_ms: Option<u64>,
     inputs: Vec<Arc<Segment>>,
     /// Ordinal (position within this round) of the first record of each input segment.
-    firsts: Vec<u64>,
+    first_ordinals: Vec<u64>,
     /// Number of records scanned so far.
     seen: u64,
     /// Index in `inputs` of the segment being read.
-    at: usize,
+    current: usize,
     scan: Option<BatchScan>,
     phase: Phase,
     freed: u64,
@@ -91,13 +91,13 @@ pub struct Compaction {
 #[derive(Debug)]
 enum Phase {
     /// Reads the keys of all records.
-    Reading(Keys),
+    Reading(KeyCollector),
     /// Finds the records that are superseded by a newer one.
-    Searching(Search),
+    Searching(SupersededSearch),
     /// Writes the retained records to new segments.
-    Writing { superseded: Records, removed: u64, writer: Option<Writer> },
+    Writing { superseded: RecordBitmap, removed: u64, writer: Option<OutputWriter> },
     /// A step failed.
-    Ended,
+    Failed,
 }
 
 impl PartitionLog {
@@ -107,34 +107,34 @@ impl PartitionLog {
     ///
     /// # Errors
     /// [`LogError::Failed`], or [`LogError::Disk`] if there is no space for the new segment.
-    pub fn compaction(
+    pub fn start_compaction(
         &mut self,
-        bounds: Bounds,
+        bounds: CompactionBounds,
         aborted: impl IntoIterator<Item = (ProducerId, Range<u64>)>,
     ) -> Result<Compaction, LogError> {
-        self.shared.check()?;
-        let is_meant = |active: &Arc<Segment>| active.len() > 0 && active.base() < bounds.upto.0;
-        if self.active.as_ref().is_some_and(is_meant) {
-            self.begin_segment(self.next_offset().0)?;
+        self.shared.check_not_failed()?;
+        let needs_roll = |active: &Arc<Segment>| active.len() > 0 && active.base() < bounds.end.0;
+        if self.active.as_ref().is_some_and(needs_roll) {
+            self.roll_segment(self.next_offset().0)?;
         }
         let segments =
-            self.shared.view().segments.range(..bounds.upto.0).map(|(_, one)| one.clone()).collect();
-        let place = &self.shared.place;
-        let mut of_producers: BTreeMap<ProducerId, Vec<Range<u64>>> = BTreeMap::new();
+            self.shared.view().segments.range(..bounds.end.0).map(|(_, segment)| segment.clone()).collect();
+        let log_dir = &self.shared.log_dir;
+        let mut by_producer: BTreeMap<ProducerId, Vec<Range<u64>>> = BTreeMap::new();
         for (producer, range) in aborted {
-            of_producers.entry(producer).or_default().push(range);
+            by_producer.entry(producer).or_default().push(range);
         }
         Ok(Compaction {
             bounds,
-            aborted: of_producers,
+            aborted: by_producer,
             segment_bytes: self.config().segment_bytes,
             roll_interval_ms: self.roll_interval_ms(),
             inputs: segments,
-            firsts: Vec::new(),
+            first_ordinals: Vec::new(),
             seen: 0,
-            at: 0,
+            current: 0,
             scan: None,
-            phase: Phase::Reading(Keys::new(place.disk.clone(), place.dir.join("compacting"))),
+            phase: Phase::Reading(KeyCollector::new(log_dir.disk.clone(), log_dir.dir.join("compacting"))),
             freed: 0,
             shared: self.shared.clone(),
         })
@@ -147,170 +147,174 @@ impl Compaction {
     /// # Errors
     /// Same as for reads and flushes. An error ends the round, and a new round may be started. Segments that
     /// were already replaced stay replaced.
-    pub fn step(&mut self) -> Result<Step, LogError> {
-        match std::mem::replace(&mut self.phase, Phase::Ended) {
-            Phase::Reading(keys) if self.at < self.inputs.len() => self.read(keys),
+    pub fn step(&mut self) -> Result<CompactionStep, LogError> {
+        match std::mem::replace(&mut self.phase, Phase::Failed) {
+            Phase::Reading(keys) if self.current < self.inputs.len() => self.read_keys(keys),
             Phase::Reading(keys) => {
-                self.firsts.push(self.seen);
-                self.phase = Phase::Searching(keys.search(self.seen)?);
-                Ok(Step::More { bytes: 0 })
+                self.first_ordinals.push(self.seen);
+                self.phase = Phase::Searching(keys.into_search(self.seen)?);
+                Ok(CompactionStep::More { bytes: 0 })
             }
             Phase::Searching(mut search) => {
                 self.phase = match search.step()? {
                     Some(()) => Phase::Searching(search),
                     None => {
-                        let superseded = search.end();
+                        let superseded = search.finish();
                         let removed = superseded.count(0, self.seen);
-                        self.at = 0;
+                        self.current = 0;
                         Phase::Writing { superseded, removed, writer: None }
                     }
                 };
-                Ok(Step::More { bytes: 0 })
+                Ok(CompactionStep::More { bytes: 0 })
             }
             Phase::Writing { superseded, removed, writer } => {
                 self.phase = Phase::Writing { superseded, removed, writer };
-                self.write()
+                self.write_retained()
             }
-            Phase::Ended => Err(LogError::Failed),
+            Phase::Failed => Err(LogError::Failed),
         }
     }
 
-    fn read(&mut self, mut seen: Keys) -> Result<Step, LogError> {
-        let segment = &self.inputs[self.at];
+    fn read_keys(&mut self, mut key_set: KeyCollector) -> Result<CompactionStep, LogError> {
+        let segment = &self.inputs[self.current];
         let mut scan = match self.scan.take() {
             Some(scan) => scan,
             None => {
-                self.firsts.push(self.seen);
-                scan_of(segment)?
+                self.first_ordinals.push(self.seen);
+                open_scan(segment)?
             }
         };
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let found = match scan.next()? {
-                Scanned::Batch(found) if found.0.next_offset() <= self.bounds.upto => found,
+                ScanResult::Batch(found) if found.0.next_offset() <= self.bounds.end => found,
                 _ => {
-                    self.at += 1;
-                    self.phase = Phase::Reading(seen);
-                    return Ok(Step::More { bytes });
+                    self.current += 1;
+                    self.phase = Phase::Reading(key_set);
+                    return Ok(CompactionStep::More { bytes });
                 }
             };
             let (header, batch) = found;
-            let mut of_batch = Vec::new();
-            let mut number = self.seen;
+            let mut batch_keys = Vec::new();
+            let mut ordinal = self.seen;
             if header.is_control() || is_aborted(&self.aborted, &header) {
                 // Commit markers are no longer needed. An abort marker is kept as long as a tombstone,
                 // because a consumer that has read aborted batches, possibly from a slower replica, waits for
                 // it.
-                let mut goes = !header.is_control() || header.base_offset < self.bounds.tombstones.0;
-                let read =
-                    keys(&batch, |record| goes |= record.key.is_some_and(|key| key.last() == Some(&1)));
-                let numbers = number..number + u64::from(header.record_count.cast_unsigned());
-                if goes && read.is_ok() {
-                    numbers.clone().try_for_each(|number| seen.drop(number))?;
+                let mut remove = !header.is_control() || header.base_offset < self.bounds.tombstone_end.0;
+                let parsed =
+                    keys(&batch, |record| remove |= record.key.is_some_and(|key| key.last() == Some(&1)));
+                let ordinals = ordinal..ordinal + u64::from(header.record_count.cast_unsigned());
+                if remove && parsed.is_ok() {
+                    ordinals.clone().try_for_each(|ordinal| key_set.add_removed(ordinal))?;
                 }
-                self.seen = numbers.end;
+                self.seen = ordinals.end;
                 bytes += batch.len();
                 continue;
             }
-            let read = keys(&batch, |record| {
+            let parsed = keys(&batch, |record| {
                 if let Some(key) = record.key {
-                    let is_over =
-                        record.offset < self.bounds.tombstones || mutant::on(Mutant::TombstoneEarly);
-                    of_batch.push((key.to_vec(), number, record.is_tombstone && is_over));
+                    let is_expired = record.offset < self.bounds.tombstone_end
+                        || mutant::is_active(Mutant::TombstoneEarly);
+                    batch_keys.push((key.to_vec(), ordinal, record.is_tombstone && is_expired));
                 }
-                number += 1;
+                ordinal += 1;
             });
             // A batch that cannot be decoded is kept unchanged.
-            if read.is_ok() {
-                of_batch.iter().try_for_each(|(key, number, goes)| seen.add(key, *number, *goes))?;
+            if parsed.is_ok() {
+                batch_keys
+                    .iter()
+                    .try_for_each(|(key, ordinal, remove)| key_set.add(key, *ordinal, *remove))?;
             }
             self.seen += u64::from(header.record_count.cast_unsigned());
             bytes += batch.len();
         }
         self.scan = Some(scan);
-        self.phase = Phase::Reading(seen);
-        Ok(Step::More { bytes })
+        self.phase = Phase::Reading(key_set);
+        Ok(CompactionStep::More { bytes })
     }
 
-    fn write(&mut self) -> Result<Step, LogError> {
+    fn write_retained(&mut self) -> Result<CompactionStep, LogError> {
         let Phase::Writing { superseded, removed, writer } = &mut self.phase else {
-            return Ok(Step::More { bytes: 0 });
+            return Ok(CompactionStep::More { bytes: 0 });
         };
-        let Some(segment) = self.inputs.get(self.at) else {
+        let Some(segment) = self.inputs.get(self.current) else {
             if let Some(writer) = writer.take() {
                 self.freed += writer.finish()?;
             }
-            let left = self.firsts.last().map_or(0, |all| all - *removed);
-            return Ok(Step::Done { removed: *removed, left, freed: self.freed });
+            let retained = self.first_ordinals.last().map_or(0, |all| all - *removed);
+            return Ok(CompactionStep::Done { removed: *removed, retained, freed: self.freed });
         };
-        let records = |at: usize| self.firsts[at]..self.firsts[at + 1];
-        let is_whole = |at: usize| superseded.count(records(at).start, records(at).end) == 0;
+        let records = |index: usize| self.first_ordinals[index]..self.first_ordinals[index + 1];
+        let is_clean = |index: usize| superseded.count(records(index).start, records(index).end) == 0;
         if self.scan.is_none() {
-            let is_large = |at: usize| self.inputs[at].len() >= self.segment_bytes / 2;
-            let fits = |first: &Arc<Segment>| may_merge(first, segment, self.roll_interval_ms);
+            let is_large = |index: usize| self.inputs[index].len() >= self.segment_bytes / 2;
+            let fits = |first: &Arc<Segment>| can_merge(first, segment, self.roll_interval_ms);
             if let Some(writer) = writer.take_if(|open| !open.inputs.first().is_none_or(fits)) {
                 self.freed += writer.finish()?;
             }
             // Small segments are merged, unless there is no segment to merge with.
-            let joins_next = self.inputs.get(self.at + 1).is_some_and(|next| {
-                !(is_whole(self.at + 1) && is_large(self.at + 1))
-                    && may_merge(segment, next, self.roll_interval_ms)
+            let merge_next = self.inputs.get(self.current + 1).is_some_and(|next| {
+                !(is_clean(self.current + 1) && is_large(self.current + 1))
+                    && can_merge(segment, next, self.roll_interval_ms)
             });
-            if is_whole(self.at) && (is_large(self.at) || writer.is_none() && !joins_next) {
+            if is_clean(self.current) && (is_large(self.current) || writer.is_none() && !merge_next) {
                 if let Some(writer) = writer.take() {
                     self.freed += writer.finish()?;
                 }
-                self.at += 1;
-                return Ok(Step::More { bytes: 0 });
+                self.current += 1;
+                return Ok(CompactionStep::More { bytes: 0 });
             }
-            self.seen = records(self.at).start;
+            self.seen = records(self.current).start;
             writer
-                .get_or_insert_with(|| Writer::new(&self.shared, self.segment_bytes, segment.base()))
+                .get_or_insert_with(|| OutputWriter::new(&self.shared, self.segment_bytes, segment.base()))
                 .inputs
                 .push(segment.clone());
         }
-        let mut scan = self.scan.take().map_or_else(|| scan_of(segment), Ok)?;
-        let Some(writing) = writer else { return Ok(Step::More { bytes: 0 }) };
+        let mut scan = self.scan.take().map_or_else(|| open_scan(segment), Ok)?;
+        let Some(writing) = writer else { return Ok(CompactionStep::More { bytes: 0 }) };
         let mut bytes = 0;
         while bytes < STEP_BYTES {
-            let Scanned::Batch((header, batch)) = scan.next()? else {
+            let ScanResult::Batch((header, batch)) = scan.next()? else {
                 // The output must end where the next segment begins, even if the last records were removed.
-                writing.fill(segment.next())?;
-                self.at += 1;
+                writing.fill_to(segment.next_offset())?;
+                self.current += 1;
                 if writing.written >= self.segment_bytes / 2
                     && let Some(writer) = writer.take()
                 {
                     self.freed += writer.finish()?;
                 }
-                return Ok(Step::More { bytes });
+                return Ok(CompactionStep::More { bytes });
             };
             bytes += batch.len();
-            if header.next_offset() > self.bounds.upto {
+            if header.next_offset() > self.bounds.end {
                 writing.add(&header, &batch)?;
                 continue;
             }
             let first = self.seen;
             self.seen += u64::from(header.record_count.cast_unsigned());
-            let gone = superseded.count(first, self.seen);
-            if gone == 0 && header.record_count > 0 {
+            let dropped = superseded.count(first, self.seen);
+            if dropped == 0 && header.record_count > 0 {
                 writing.add(&header, &batch)?;
-            } else if gone < self.seen - first {
+            } else if dropped < self.seen - first {
                 let mut record = first..;
-                let thin = thinned(&batch, |_| !record.next().is_some_and(|record| superseded.has(record)));
-                if let Some(thin) = thin.map_err(LogError::BadBatch)? {
-                    writing.add(&BatchHeader::parse(&thin).map_err(LogError::BadBatch)?, &thin)?;
+                let filtered =
+                    thinned(&batch, |_| !record.next().is_some_and(|record| superseded.contains(record)));
+                if let Some(filtered) = filtered.map_err(LogError::BadBatch)? {
+                    writing.add(&BatchHeader::parse(&filtered).map_err(LogError::BadBatch)?, &filtered)?;
                 }
             }
         }
         self.scan = Some(scan);
-        Ok(Step::More { bytes })
+        Ok(CompactionStep::More { bytes })
     }
 }
 
 /// Returns true if the records of both segments were appended within one roll interval, or if their age is
 /// irrelevant or unknown.
-fn may_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) -> bool {
-    let (Some(interval_ms), Some(older), Some(newer)) = (roll_interval_ms, older.taken(), newer.taken())
+fn can_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) -> bool {
+    let (Some(interval_ms), Some(older), Some(newer)) =
+        (roll_interval_ms, older.append_times(), newer.append_times())
     else {
         return true;
     };
@@ -323,21 +327,21 @@ fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHea
     let ranges =
         header.producer().filter(|_| header.is_transactional()).and_then(|stamp| aborted.get(&stamp.id));
     ranges.is_some_and(|ranges| {
-        let at = ranges.partition_point(|range| range.end <= header.base_offset);
-        ranges.get(at).is_some_and(|range| range.contains(&header.base_offset))
+        let index = ranges.partition_point(|range| range.end <= header.base_offset);
+        ranges.get(index).is_some_and(|range| range.contains(&header.base_offset))
     })
 }
 
-fn scan_of(segment: &Segment) -> Result<BatchScan, LogError> {
-    let scan = segment.scan_for_offset(segment.base(), Wait::Allowed)?;
+fn open_scan(segment: &Segment) -> Result<BatchScan, LogError> {
+    let scan = segment.scan_for_offset(segment.base(), Blocking::Allowed)?;
     // Only a non-blocking read can return `None`.
     scan.ok_or(LogError::NoSuchRange { segment: Offset(segment.base()) })
 }
 
 /// Writes the compacted segments that replace a run of input segments.
 #[derive(Debug)]
-struct Writer {
-    shared: Arc<Shared>,
+struct OutputWriter {
+    shared: Arc<SharedLog>,
     epochs: Arc<LeaderEpochs>,
     segment_bytes: u64,
     inputs: Vec<Arc<Segment>>,
@@ -352,8 +356,8 @@ struct Writer {
     max_timestamp: i64,
 }
 
-impl Writer {
-    fn new(shared: &Arc<Shared>, segment_bytes: u64, next: u64) -> Self {
+impl OutputWriter {
+    fn new(shared: &Arc<SharedLog>, segment_bytes: u64, next: u64) -> Self {
         let epochs = shared.view().epochs.clone();
         let (inputs, outputs, chunk, offsets) = (Vec::new(), Vec::new(), Vec::new(), next..next);
         let shared = shared.clone();
@@ -373,13 +377,13 @@ impl Writer {
 
     /// Appends a batch, preceded by a filler batch for any offset gap before it.
     fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), LogError> {
-        self.fill(header.base_offset)?;
+        self.fill_to(header.base_offset)?;
         self.push(batch, header.next_offset().0, header.max_timestamp)
     }
 
-    fn fill(&mut self, upto: u64) -> Result<(), LogError> {
-        while self.next < upto {
-            let end = upto.min(self.next + FILLER_MAX);
+    fn fill_to(&mut self, end_offset: u64) -> Result<(), LogError> {
+        while self.next < end_offset {
+            let end = end_offset.min(self.next + MAX_FILLER_OFFSETS);
             // Offsets below the log start no longer have an epoch, but they are never read.
             let epoch = self.epochs.epoch_at(Offset(end - 1)).unwrap_or(LeaderEpoch(0));
             self.push(&filler(self.next..end, epoch), end, i64::MIN)?;
@@ -393,10 +397,10 @@ impl Writer {
             len > self.segment_bytes || next - last.base() > u64::from(u32::MAX)
         });
         if is_full {
-            self.write()?;
+            self.write_chunk()?;
         }
         if is_full || self.outputs.is_empty() {
-            self.outputs.push(Arc::new(self.create()?));
+            self.outputs.push(Arc::new(self.create_segment()?));
         }
         if self.chunk.is_empty() {
             self.offsets.start = self.next;
@@ -404,20 +408,20 @@ impl Writer {
         self.chunk.extend_from_slice(bytes);
         self.max_timestamp = self.max_timestamp.max(max_timestamp);
         (self.next, self.offsets.end) = (next, next);
-        if self.chunk.len() >= CHUNK_BYTES { self.write() } else { Ok(()) }
+        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
     }
 
-    fn create(&self) -> Result<Segment, LogError> {
-        let generation = self.shared.generations.fetch_add(1, Ordering::AcqRel) + 1;
-        let place = self.shared.place.of(generation);
-        place.disk.remove_dir_all(&place.dir)?;
-        place.disk.create_dir_all(&place.dir)?;
-        Ok(Segment::create(place, self.next)?)
+    fn create_segment(&self) -> Result<Segment, LogError> {
+        let generation = self.shared.last_generation.fetch_add(1, Ordering::AcqRel) + 1;
+        let log_dir = self.shared.log_dir.for_generation(generation);
+        log_dir.disk.remove_dir_all(&log_dir.dir)?;
+        log_dir.disk.create_dir_all(&log_dir.dir)?;
+        Ok(Segment::create(log_dir, self.next)?)
     }
 
-    fn write(&mut self) -> Result<(), LogError> {
+    fn write_chunk(&mut self) -> Result<(), LogError> {
         if let Some(last) = self.outputs.last().filter(|_| !self.chunk.is_empty()) {
-            last.append_stored(&self.chunk, self.offsets.clone(), self.max_timestamp)?;
+            last.append_stamped(&self.chunk, self.offsets.clone(), self.max_timestamp)?;
             self.written += self.chunk.len() as u64;
             self.chunk.clear();
             self.max_timestamp = i64::MIN;
@@ -428,26 +432,28 @@ impl Writer {
     /// Makes the output segments durable and swaps them in for the input segments. Returns the number of
     /// bytes freed.
     fn finish(mut self) -> Result<u64, LogError> {
-        self.write()?;
-        let times: Vec<Taken> = self.inputs.iter().filter_map(|input| input.taken()).collect();
-        let first_ms = times.iter().map(|taken| taken.first_ms).min();
-        let taken = first_ms.zip(times.iter().map(|taken| taken.last_ms).max());
+        self.write_chunk()?;
+        let times: Vec<AppendTimes> = self.inputs.iter().filter_map(|input| input.append_times()).collect();
+        let first_ms = times.iter().map(|append_times| append_times.first_ms).min();
+        let append_times = first_ms.zip(times.iter().map(|append_times| append_times.last_ms).max());
         for output in &self.outputs {
-            taken.into_iter().for_each(|(first_ms, last_ms)| output.set_taken(Taken { first_ms, last_ms }));
+            append_times
+                .into_iter()
+                .for_each(|(first_ms, last_ms)| output.set_append_times(AppendTimes { first_ms, last_ms }));
             output.seal()?;
-            self.shared.place.disk.sync_dir(output.dir())?;
+            self.shared.log_dir.disk.sync_dir(output.dir())?;
         }
-        self.shared.place.disk.sync_dir(&self.shared.place.dir)?;
-        Ok(self.replace())
+        self.shared.log_dir.disk.sync_dir(&self.shared.log_dir.dir)?;
+        Ok(self.replace_inputs())
     }
 
-    fn replace(&mut self) -> u64 {
+    fn replace_inputs(&mut self) -> u64 {
         let mut view = self.shared.view();
         let mut written = 0;
         let mut replaced = Vec::new();
         for input in &self.inputs {
             // Retention may have deleted the first inputs in the meantime.
-            if view.segments.get(&input.base()).is_some_and(|there| Arc::ptr_eq(there, input)) {
+            if view.segments.get(&input.base()).is_some_and(|existing| Arc::ptr_eq(existing, input)) {
                 replaced.extend(view.segments.remove(&input.base()));
             }
         }
@@ -455,21 +461,21 @@ impl Writer {
             return 0;
         }
         let log_start = view.log_start;
-        for output in self.outputs.extract_if(.., |output| output.next() > log_start) {
+        for output in self.outputs.extract_if(.., |output| output.next_offset() > log_start) {
             written += output.len();
             view.segments.insert(output.base(), output);
         }
-        view.tail.drop_below(self.next);
-        view.replacements += 1;
-        let number = view.replacements;
+        view.tail.evict_below(self.next);
+        view.replacement_count += 1;
+        let replacement = view.replacement_count;
         drop(view);
         let freed = replaced.iter().map(|segment| segment.len()).sum::<u64>().saturating_sub(written);
-        locked(&self.shared.replaced).extend(replaced.into_iter().map(|segment| (number, segment)));
+        locked(&self.shared.replaced).extend(replaced.into_iter().map(|segment| (replacement, segment)));
         freed
     }
 }
 
-impl Drop for Writer {
+impl Drop for OutputWriter {
     fn drop(&mut self) {
         // Outputs that were swapped into the log have already been removed from `outputs`.
         for output in self.outputs.drain(..) {

@@ -1,7 +1,7 @@
 //! Configuration of a partition log.
 
 use crate::segment_cache::SegmentCache;
-use crate::tail_cache::TailBudget;
+use crate::tail_cache::TailCacheBudget;
 use crate::wal_usage::WalUsage;
 
 /// Configuration of a partition log.
@@ -16,7 +16,7 @@ pub struct LogConfig {
     pub tail_cache_bytes: usize,
     /// Memory limit for the tail caches of all logs together. Clones share it, so a broker has one budget for
     /// all partitions.
-    pub tail_budget: TailBudget,
+    pub tail_budget: TailCacheBudget,
     /// Records older than this many milliseconds may be deleted. Default: no time limit.
     pub retention_ms: Option<u64>,
     /// The oldest segments may be deleted when the log exceeds this many bytes. Default: no size limit.
@@ -38,7 +38,7 @@ impl Default for LogConfig {
             segment_bytes: 1 << 30,
             index_interval_bytes: 4096,
             tail_cache_bytes: 1 << 20,
-            tail_budget: TailBudget::default(),
+            tail_budget: TailCacheBudget::default(),
             retention_ms: None,
             retention_bytes: None,
             write_once_bytes: 4 << 10,

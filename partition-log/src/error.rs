@@ -8,24 +8,24 @@ use wire::record::RecordError;
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The offset is below the log start offset or above the log end offset.
-    #[error("offset {wanted} is out of range [{start}, {end})")]
+    #[error("offset {requested} is out of range [{start}, {end})")]
     OffsetOutOfRange {
         /// The requested offset.
-        wanted: Offset,
+        requested: Offset,
         /// The log start offset.
         start: Offset,
         /// The log end offset.
         end: Offset,
     },
     /// Stored bytes differ from what was written. The replica must be repaired from its peers.
-    #[error("segment {segment} is corrupt at offset {at}: {what}")]
+    #[error("segment {segment} is corrupt at offset {offset}: {reason}")]
     Corrupt {
         /// Base offset of the segment.
         segment: Offset,
         /// Offset of the batch that was expected at the corrupt position.
-        at: Offset,
+        offset: Offset,
         /// The check that failed.
-        what: &'static str,
+        reason: &'static str,
     },
     /// The bytes to append are not exactly one complete batch.
     #[error("invalid record batch")]
@@ -40,12 +40,12 @@ pub enum LogError {
     },
     /// The files do not contain everything that the restored state references. The replica must be rebuilt
     /// from its peers (I4).
-    #[error("cannot restore segment {segment}: {what}")]
+    #[error("cannot restore segment {segment}: {reason}")]
     Unrestorable {
         /// Base offset of the segment.
         segment: Offset,
         /// The mismatch between the files and the state.
-        what: &'static str,
+        reason: &'static str,
     },
     /// The segment does not exist, or is shorter than the requested position.
     #[error("segment {segment} does not exist or does not contain the requested range")]
@@ -66,7 +66,7 @@ impl LogError {
     /// Returns true if the operation failed only because disk space or file descriptors ran out. The log is
     /// unchanged, and the same call may succeed later.
     #[must_use]
-    pub fn is_shortage(&self) -> bool {
-        matches!(self, Self::Disk(error) if error.is_shortage())
+    pub fn is_resource_exhausted(&self) -> bool {
+        matches!(self, Self::Disk(error) if error.is_resource_exhausted())
     }
 }

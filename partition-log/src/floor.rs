@@ -19,8 +19,8 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
         Err(FrameError::Missing { .. }) => Ok(0),
         // Without a floor, a missing segment is treated as lost, which is the safe choice.
-        Err(FrameError::Damaged { path, what }) => {
-            tracing::warn!(path = %path.display(), what, "ignoring corrupt log start floor file");
+        Err(FrameError::Corrupt { path, reason }) => {
+            tracing::warn!(path = %path.display(), what = reason, "ignoring corrupt log start floor file");
             Ok(0)
         }
         Err(FrameError::Disk(error)) => Err(error.into()),

@@ -9,20 +9,20 @@ use disk::locked;
 use crate::LogError;
 use crate::floor::raise_floor;
 use crate::segment::Segment;
-use crate::shared::Shared;
-use crate::state::CutMark;
+use crate::shared::SharedLog;
+use crate::state::RecoveryPoint;
 use crate::taken::SegmentTimes;
 
 /// The work of one flush, created by [`crate::PartitionLog::flush_plan`].
 #[derive(Debug)]
 #[must_use = "a plan does nothing until it runs"]
 pub struct FlushPlan {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) full: Vec<Arc<Segment>>,
+    pub(crate) shared: Arc<SharedLog>,
+    pub(crate) full_segments: Vec<Arc<Segment>>,
     pub(crate) active: Option<Arc<Segment>>,
     /// The append times to persist, if the `segments.taken` file needs an update.
     pub(crate) times: Option<SegmentTimes>,
-    pub(crate) mark: CutMark,
+    pub(crate) recovery_point: RecoveryPoint,
 }
 
 impl FlushPlan {
@@ -33,34 +33,34 @@ impl FlushPlan {
     /// # Errors
     /// After resource exhaustion ([`LogError::is_resource_exhausted`]), a later plan redoes all of the work.
     /// Any other error is fatal to the broker (I3), and the log rejects further writes.
-    pub fn run(self) -> Result<CutMark, LogError> {
-        self.shared.check()?;
+    pub fn run(self) -> Result<RecoveryPoint, LogError> {
+        self.shared.check_not_failed()?;
         let shared = self.shared.clone();
-        shared.guard(self.sync())?;
-        let mark = self.mark;
+        shared.track_failure(self.sync())?;
+        let recovery_point = self.recovery_point;
         // The plan itself references segments. Drop it first, so that any of them that have since fallen
         // below the log start can be deleted.
         drop(self);
-        shared.guard(reap(&shared))?;
-        Ok(mark)
+        shared.track_failure(delete_unreferenced(&shared))?;
+        Ok(recovery_point)
     }
 
     fn sync(&self) -> Result<(), LogError> {
-        for segment in &self.full {
+        for segment in &self.full_segments {
             segment.seal()?;
             // The `.sealed` file is a new directory entry.
-            self.shared.names_unsynced.store(true, Ordering::Release);
+            self.shared.dir_needs_sync.store(true, Ordering::Release);
         }
         if let Some(active) = &self.active {
             active.flush()?;
         }
         if let Some(times) = &self.times {
-            self.shared.record(times)?;
+            self.shared.persist_times(times)?;
         }
         // Clear the flag before the sync, so that a file created concurrently sets it again.
-        if self.shared.names_unsynced.swap(false, Ordering::AcqRel) {
-            let synced = self.shared.place.disk.sync_dir(&self.shared.place.dir);
-            synced.inspect_err(|_| self.shared.names_unsynced.store(true, Ordering::Release))?;
+        if self.shared.dir_needs_sync.swap(false, Ordering::AcqRel) {
+            let synced = self.shared.log_dir.disk.sync_dir(&self.shared.log_dir.dir);
+            synced.inspect_err(|_| self.shared.dir_needs_sync.store(true, Ordering::Release))?;
         }
         Ok(())
     }
@@ -71,21 +71,22 @@ impl FlushPlan {
 /// A state that is restored later may still reference these segments, so the log start floor is persisted
 /// first. A missing segment below the floor was deleted by a committed command; a missing segment above it is
 /// lost (I11).
-fn reap(shared: &Shared) -> Result<(), LogError> {
-    let graveyard = || locked(&shared.graveyard);
+fn delete_unreferenced(shared: &SharedLog) -> Result<(), LogError> {
+    let pending_deletion = || locked(&shared.pending_deletion);
     // The list holds the only reference, and no new reference can be created.
-    let mut dead: Vec<_> = graveyard().extract_if(.., |segment| Arc::strong_count(segment) == 1).collect();
-    let removed = remove(shared, &dead);
-    if removed.is_err() {
-        graveyard().append(&mut dead);
+    let mut segments: Vec<_> =
+        pending_deletion().extract_if(.., |segment| Arc::strong_count(segment) == 1).collect();
+    let result = delete_segments(shared, &segments);
+    if result.is_err() {
+        pending_deletion().append(&mut segments);
     }
-    removed
+    result
 }
 
-fn remove(shared: &Shared, dead: &[Arc<Segment>]) -> Result<(), LogError> {
-    let Some(floor) = dead.iter().map(|segment| segment.next()).max() else { return Ok(()) };
-    let (disk, dir) = (&*shared.place.disk, &shared.place.dir);
+fn delete_segments(shared: &SharedLog, segments: &[Arc<Segment>]) -> Result<(), LogError> {
+    let Some(floor) = segments.iter().map(|segment| segment.next_offset()).max() else { return Ok(()) };
+    let (disk, dir) = (&*shared.log_dir.disk, &shared.log_dir.dir);
     raise_floor(disk, dir, floor)?;
-    dead.iter().try_for_each(|segment| segment.remove_files())?;
+    segments.iter().try_for_each(|segment| segment.remove_files())?;
     Ok(disk.sync_dir(dir)?)
 }

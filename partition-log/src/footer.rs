@@ -45,19 +45,19 @@ pub(crate) fn encode(info: &SegmentInfo) -> [u8; FOOTER_LEN] {
 
 /// Decodes and validates a footer. Returns `None` if it is corrupt.
 pub(crate) fn decode(bytes: &[u8; FOOTER_LEN]) -> Option<SegmentInfo> {
-    if bytes[..8] != MAGIC || narrow(bytes, 60) != crc32c::crc32c(&bytes[..60]) {
+    if bytes[..8] != MAGIC || read_u32(bytes, 60) != crc32c::crc32c(&bytes[..60]) {
         return None;
     }
     Some(SegmentInfo {
-        len: wide(bytes, 8),
-        base: Offset(wide(bytes, 16)),
-        next: Offset(wide(bytes, 24)),
-        max_timestamp: wide(bytes, 32).cast_signed(),
-        crc: narrow(bytes, 40),
-        index_entries: narrow(bytes, 44),
-        index_crc: narrow(bytes, 48),
-        time_index_crc: narrow(bytes, 52),
-        taken: None,
+        len: read_u64(bytes, 8),
+        base: Offset(read_u64(bytes, 16)),
+        next: Offset(read_u64(bytes, 24)),
+        max_timestamp: read_u64(bytes, 32).cast_signed(),
+        crc: read_u32(bytes, 40),
+        index_entries: read_u32(bytes, 44),
+        index_crc: read_u32(bytes, 48),
+        time_index_crc: read_u32(bytes, 52),
+        append_times: None,
         generation: 0,
     })
 }
@@ -83,15 +83,15 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<SegmentInfo>, 
     Ok(decode(&bytes))
 }
 
-fn wide(bytes: &[u8; FOOTER_LEN], at: usize) -> u64 {
+fn read_u64(bytes: &[u8; FOOTER_LEN], offset: usize) -> u64 {
     let mut field = [0; 8];
-    field.copy_from_slice(&bytes[at..at + 8]);
+    field.copy_from_slice(&bytes[offset..offset + 8]);
     u64::from_le_bytes(field)
 }
 
-fn narrow(bytes: &[u8; FOOTER_LEN], at: usize) -> u32 {
+fn read_u32(bytes: &[u8; FOOTER_LEN], offset: usize) -> u32 {
     let mut field = [0; 4];
-    field.copy_from_slice(&bytes[at..at + 4]);
+    field.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(field)
 }
 
@@ -109,7 +109,7 @@ mod tests {
             index_entries: 9,
             index_crc: 10,
             time_index_crc: 11,
-            taken: None,
+            append_times: None,
             generation: 0,
         }
     }
@@ -118,18 +118,18 @@ mod tests {
     fn golden_bytes() {
         let bytes = encode(&example());
         #[rustfmt::skip]
-        let wanted = [
+        let expected = [
             &b"ALTRSEG1"[..],
             &[6, 5, 0, 0, 0, 0, 0, 0], &[2, 1, 0, 0, 0, 0, 0, 0], &[4, 3, 0, 0, 0, 0, 0, 0],
             &[254, 255, 255, 255, 255, 255, 255, 255],
             &[8, 7, 0, 0], &[9, 0, 0, 0], &[10, 0, 0, 0], &[11, 0, 0, 0], &[0; 4],
         ].concat();
-        assert_eq!(bytes[..60], wanted);
+        assert_eq!(bytes[..60], expected);
         assert_eq!(decode(&bytes), Some(example()));
     }
 
     #[test]
-    fn any_flipped_bit_is_seen() {
+    fn any_flipped_bit_is_detected() {
         for bit in 0..FOOTER_LEN * 8 {
             let mut bytes = encode(&example());
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -18,30 +18,30 @@
 //! last indexed one.
 
 /// Length of an offset index entry in bytes.
-pub(crate) const OFFSET_ENTRY: usize = 8;
+pub(crate) const OFFSET_ENTRY_LEN: usize = 8;
 /// Length of a time index entry in bytes.
-pub(crate) const TIME_ENTRY: usize = 12;
+pub(crate) const TIME_ENTRY_LEN: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
-    pub(crate) relative: u32,
+    pub(crate) relative_offset: u32,
     pub(crate) position: u32,
     /// Largest timestamp of all batches before this one.
-    pub(crate) max_before: i64,
+    pub(crate) prior_max_timestamp: i64,
 }
 
 impl IndexEntry {
-    fn offset_bytes(&self) -> [u8; OFFSET_ENTRY] {
-        let mut bytes = [0; OFFSET_ENTRY];
-        bytes[..4].copy_from_slice(&self.relative.to_le_bytes());
+    fn offset_bytes(&self) -> [u8; OFFSET_ENTRY_LEN] {
+        let mut bytes = [0; OFFSET_ENTRY_LEN];
+        bytes[..4].copy_from_slice(&self.relative_offset.to_le_bytes());
         bytes[4..].copy_from_slice(&self.position.to_le_bytes());
         bytes
     }
 
-    fn time_bytes(&self) -> [u8; TIME_ENTRY] {
-        let mut bytes = [0; TIME_ENTRY];
-        bytes[..8].copy_from_slice(&self.max_before.to_le_bytes());
-        bytes[8..].copy_from_slice(&self.relative.to_le_bytes());
+    fn time_bytes(&self) -> [u8; TIME_ENTRY_LEN] {
+        let mut bytes = [0; TIME_ENTRY_LEN];
+        bytes[..8].copy_from_slice(&self.prior_max_timestamp.to_le_bytes());
+        bytes[8..].copy_from_slice(&self.relative_offset.to_le_bytes());
         bytes
     }
 }
@@ -64,11 +64,17 @@ impl Default for SegmentIndex {
 impl SegmentIndex {
     /// Records a batch, and adds an index entry if one is due. `position` is the batch's position in the log
     /// file.
-    pub(crate) fn note(&mut self, relative: u32, position: u32, max_timestamp: i64, interval: u32) {
+    pub(crate) fn add_batch(
+        &mut self,
+        relative_offset: u32,
+        position: u32,
+        max_timestamp: i64,
+        interval: u32,
+    ) {
         let due = match self.entries.last() {
             Some(last) => {
                 assert!(
-                    relative > last.relative && position > last.position,
+                    relative_offset > last.relative_offset && position > last.position,
                     "batches must be added in order"
                 );
                 position - last.position >= interval
@@ -76,7 +82,7 @@ impl SegmentIndex {
             None => true,
         };
         if due {
-            self.push(IndexEntry { relative, position, max_before: self.max_timestamp });
+            self.push(IndexEntry { relative_offset, position, prior_max_timestamp: self.max_timestamp });
         }
         self.max_timestamp = self.max_timestamp.max(max_timestamp);
     }
@@ -102,23 +108,23 @@ impl SegmentIndex {
     }
 
     /// Returns the last entry at or before the relative offset.
-    pub(crate) fn before_offset(&self, relative: u64) -> Option<IndexEntry> {
-        let after = self.entries.partition_point(|entry| u64::from(entry.relative) <= relative);
+    pub(crate) fn lookup_offset(&self, relative_offset: u64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| u64::from(entry.relative_offset) <= relative_offset);
         self.entries.get(after.checked_sub(1)?).copied()
     }
 
     /// Returns the last entry for which all earlier records are older than `timestamp`.
-    pub(crate) fn before_time(&self, timestamp: i64) -> Option<IndexEntry> {
-        let after = self.entries.partition_point(|entry| entry.max_before < timestamp);
+    pub(crate) fn lookup_time(&self, timestamp: i64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| entry.prior_max_timestamp < timestamp);
         self.entries.get(after.saturating_sub(1)).copied()
     }
 
     /// Encodes the entries from index `from` onward, and returns the bytes for the offset index and the time
     /// index.
-    pub(crate) fn bytes_from(&self, from: usize) -> (Vec<u8>, Vec<u8>) {
+    pub(crate) fn encode_from(&self, from: usize) -> (Vec<u8>, Vec<u8>) {
         let new = self.entries.get(from..).unwrap_or_default();
-        let mut offsets = Vec::with_capacity(new.len() * OFFSET_ENTRY);
-        let mut times = Vec::with_capacity(new.len() * TIME_ENTRY);
+        let mut offsets = Vec::with_capacity(new.len() * OFFSET_ENTRY_LEN);
+        let mut times = Vec::with_capacity(new.len() * TIME_ENTRY_LEN);
         for entry in new {
             offsets.extend_from_slice(&entry.offset_bytes());
             times.extend_from_slice(&entry.time_bytes());
@@ -135,8 +141,8 @@ impl SegmentIndex {
         max_timestamp: i64,
     ) -> Option<Self> {
         let mut index = Self::default();
-        let (offsets, rest) = offsets.as_chunks::<OFFSET_ENTRY>();
-        let (times, time_rest) = times.as_chunks::<TIME_ENTRY>();
+        let (offsets, rest) = offsets.as_chunks::<OFFSET_ENTRY_LEN>();
+        let (times, time_rest) = times.as_chunks::<TIME_ENTRY_LEN>();
         if !rest.is_empty() || !time_rest.is_empty() || offsets.len() != times.len() {
             return None;
         }
@@ -144,18 +150,20 @@ impl SegmentIndex {
             offsets.iter().zip(times)
         {
             index.push(IndexEntry {
-                relative: u32::from_le_bytes([*r0, *r1, *r2, *r3]),
+                relative_offset: u32::from_le_bytes([*r0, *r1, *r2, *r3]),
                 position: u32::from_le_bytes(*position),
-                max_before: i64::from_le_bytes([*t0, *t1, *t2, *t3, *t4, *t5, *t6, *t7]),
+                prior_max_timestamp: i64::from_le_bytes([*t0, *t1, *t2, *t3, *t4, *t5, *t6, *t7]),
             });
         }
         index.max_timestamp = max_timestamp;
-        (index.checksums() == checksums && index.rises()).then_some(index)
+        (index.checksums() == checksums && index.is_ascending()).then_some(index)
     }
 
-    fn rises(&self) -> bool {
+    fn is_ascending(&self) -> bool {
         self.entries.is_sorted_by(|a, b| {
-            a.relative < b.relative && a.position < b.position && a.max_before <= b.max_before
+            a.relative_offset < b.relative_offset
+                && a.position < b.position
+                && a.prior_max_timestamp <= b.prior_max_timestamp
         })
     }
 }
@@ -168,36 +176,36 @@ mod tests {
     fn example() -> SegmentIndex {
         let mut index = SegmentIndex::default();
         for n in 0..10 {
-            index.note(3 * n, 60 * n, i64::from(10 * n), 100);
+            index.add_batch(3 * n, 60 * n, i64::from(10 * n), 100);
         }
         index
     }
 
     #[test]
-    fn lookup_begins_at_or_before_the_offset() {
+    fn offset_lookup_returns_entry_at_or_before_offset() {
         let index = example();
         assert_eq!(index.len(), 5);
-        let found = [0, 5, 6, 7, 29, 400].map(|offset| index.before_offset(offset).unwrap().position);
+        let found = [0, 5, 6, 7, 29, 400].map(|offset| index.lookup_offset(offset).unwrap().position);
         assert_eq!(found, [0, 0, 120, 120, 480, 480]);
-        assert_eq!(SegmentIndex::default().before_offset(0), None);
+        assert_eq!(SegmentIndex::default().lookup_offset(0), None);
     }
 
     #[test]
-    fn everything_before_the_place_for_a_time_is_older() {
+    fn time_lookup_skips_only_older_batches() {
         let index = example();
-        let found = [i64::MIN, 0, 10, 11, 30, 31, 999].map(|time| index.before_time(time).unwrap().position);
+        let found = [i64::MIN, 0, 10, 11, 30, 31, 999].map(|time| index.lookup_time(time).unwrap().position);
         assert_eq!(found, [0, 0, 0, 120, 120, 240, 480]);
     }
 
     #[test]
-    fn files_give_the_index_back_and_damage_is_seen() {
+    fn index_round_trips_and_corruption_is_detected() {
         let index = example();
-        let (offsets, times) = index.bytes_from(0);
-        let back = SegmentIndex::from_bytes(&offsets, &times, index.checksums(), 90);
-        assert_eq!(back, Some(index.clone()));
-        let mut damaged = times.clone();
-        damaged[13] ^= 1;
-        assert_eq!(SegmentIndex::from_bytes(&offsets, &damaged, index.checksums(), 90), None);
+        let (offsets, times) = index.encode_from(0);
+        let decoded = SegmentIndex::from_bytes(&offsets, &times, index.checksums(), 90);
+        assert_eq!(decoded, Some(index.clone()));
+        let mut corrupt = times.clone();
+        corrupt[13] ^= 1;
+        assert_eq!(SegmentIndex::from_bytes(&offsets, &corrupt, index.checksums(), 90), None);
         assert_eq!(SegmentIndex::from_bytes(&offsets[..8], &times, index.checksums(), 90), None);
         assert_eq!(SegmentIndex::from_bytes(&offsets[..9], &times[..12], index.checksums(), 90), None);
     }
@@ -205,9 +213,9 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut index = SegmentIndex::default();
-        index.note(0, 0, 7, 1);
-        index.note(258, 1027, 9, 1);
-        let (offsets, times) = index.bytes_from(1);
+        index.add_batch(0, 0, 7, 1);
+        index.add_batch(258, 1027, 9, 1);
+        let (offsets, times) = index.encode_from(1);
         assert_eq!(offsets, [2, 1, 0, 0, 3, 4, 0, 0]);
         assert_eq!(times, [7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0]);
     }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use disk::{Disk, DiskError, DiskFile, OpenOptions};
 use wire::ids::Offset;
 
-use self::journal::{InstallJournal, JOURNAL};
+use self::journal::{InstallJournal, JOURNAL_FILE};
 use crate::log_file::LogFile;
-use crate::paths::{SUFFIXES, base_of, extents_dir, home, incoming, segment_file};
+use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
 use crate::recovery::{self, OpenReport, reseal};
-use crate::segment::{Place, has_bytes};
+use crate::segment::{LogDir, has_complete_file};
 use crate::state::{SegmentInfo, StateSnapshot};
 use crate::{LogConfig, LogError, PartitionLog, SegmentCache, WalUsage};
 
@@ -28,25 +28,25 @@ const INDEX_INTERVAL: u32 = 4096;
 
 /// Writes one segment that is being downloaded from a peer.
 #[derive(Debug)]
-pub struct SegmentWriter {
-    place: Place,
+pub struct IncomingSegmentWriter {
+    log_dir: LogDir,
     base: Offset,
     file: Arc<dyn DiskFile>,
 }
 
-impl SegmentWriter {
+impl IncomingSegmentWriter {
     /// Opens the incoming segment with base offset `base` for the log in `dir`. Creates it or resumes a
     /// partial download.
     ///
     /// # Errors
     /// [`LogError::Disk`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Self, LogError> {
-        let dir = incoming(dir);
+        let dir = incoming_dir(dir);
         disk.create_dir_all(&dir)?;
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let file = disk.open(&segment_file(&dir, base.0, "log"), options)?;
         Ok(Self {
-            place: Place {
+            log_dir: LogDir {
                 disk,
                 dir,
                 cache: SegmentCache::new(1),
@@ -63,7 +63,7 @@ impl SegmentWriter {
     ///
     /// # Errors
     /// [`LogError::Disk`].
-    pub fn collected(&self) -> Result<u64, LogError> {
+    pub fn downloaded_bytes(&self) -> Result<u64, LogError> {
         Ok(self.file.len()?)
     }
 
@@ -84,11 +84,11 @@ impl SegmentWriter {
         if info.base != self.base {
             return Err(LogError::NoSuchRange { segment: info.base });
         }
-        let checked = reseal(&self.place, info, INDEX_INTERVAL);
-        if let Err(LogError::Corrupt { .. }) = &checked {
-            self.place.disk.remove(&segment_file(&self.place.dir, self.base.0, "log"))?;
+        let result = reseal(&self.log_dir, info, INDEX_INTERVAL);
+        if let Err(LogError::Corrupt { .. }) = &result {
+            self.log_dir.disk.remove(&segment_file(&self.log_dir.dir, self.base.0, "log"))?;
         }
-        checked.map(drop)
+        result.map(drop)
     }
 }
 
@@ -97,8 +97,8 @@ impl SegmentWriter {
 ///
 /// # Errors
 /// [`LogError::Disk`].
-pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Result<u64, LogError> {
-    let incoming = incoming(dir);
+pub fn prune_incoming(disk: &dyn Disk, dir: &Path, needed: &[SegmentInfo]) -> Result<u64, LogError> {
+    let incoming = incoming_dir(dir);
     let files = match disk.list(&incoming) {
         Err(DiskError::NotFound { .. }) => return Ok(0),
         files => files?,
@@ -106,10 +106,10 @@ pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Re
     let mut bytes = 0;
     for file in files {
         // Use binary search: the segments are sorted, and a long log has thousands.
-        let is_wanted = |base| wanted.binary_search_by_key(&base, |segment| segment.base.0).is_ok();
-        if base_of(&file.name).is_some_and(is_wanted) {
+        let is_needed = |base| needed.binary_search_by_key(&base, |segment| segment.base.0).is_ok();
+        if parse_base_offset(&file.name).is_some_and(is_needed) {
             bytes += file.len;
-        } else if file.name != JOURNAL {
+        } else if file.name != JOURNAL_FILE {
             disk.remove(&incoming.join(&file.name))?;
         }
     }
@@ -121,7 +121,7 @@ pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Re
 /// # Errors
 /// [`LogError::Disk`].
 pub fn discard_incoming(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
-    let incoming = incoming(dir);
+    let incoming = incoming_dir(dir);
     if disk.exists(&incoming) {
         disk.remove_dir_all(&incoming)?;
         disk.sync_dir(dir)?;
@@ -131,23 +131,23 @@ pub fn discard_incoming(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
 
 /// Replaces a log's segments with those downloaded from a peer.
 #[derive(Debug)]
-pub struct Installation {
+pub struct SegmentInstaller {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     config: LogConfig,
     state: StateSnapshot,
     /// Base offsets of the downloaded segments. They are cached here because they can no longer be determined
     /// once the first segment has been moved.
-    collected: Option<Vec<Offset>>,
+    downloaded: Option<Vec<Offset>>,
     /// The snapshot to record in a journal before the first file is moved.
     snapshot: Option<Vec<u8>>,
 }
 
-impl Installation {
+impl SegmentInstaller {
     /// Creates an installer for the segments downloaded for the log in `dir`. `state` is the peer's state.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: StateSnapshot) -> Self {
-        Self { disk, dir: dir.to_path_buf(), config, state, collected: None, snapshot: None }
+        Self { disk, dir: dir.to_path_buf(), config, state, downloaded: None, snapshot: None }
     }
 
     /// Makes the installation crash-safe: it writes a journal before it changes any file.
@@ -161,7 +161,7 @@ impl Installation {
     ///
     /// # Errors
     /// [`LogError::Unrestorable`] if the journal is corrupt; [`LogError::Disk`].
-    pub fn pending(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, LogError> {
+    pub fn pending_snapshot(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, LogError> {
         Ok(InstallJournal::read(disk, dir)?.map(|journal| journal.snapshot))
     }
 
@@ -173,9 +173,9 @@ impl Installation {
     pub fn resume(mut self) -> Result<(PartitionLog, OpenReport), LogError> {
         if let Some(journal) = InstallJournal::read(&*self.disk, &self.dir)? {
             for segment in &mut self.state.segments {
-                segment.taken = journal.times.get(&segment.base.0).copied();
+                segment.append_times = journal.times.get(&segment.base.0).copied();
             }
-            self.collected = Some(journal.collected);
+            self.downloaded = Some(journal.downloaded);
         }
         self.run()
     }
@@ -191,60 +191,65 @@ impl Installation {
     /// calling again continues where the installation stopped; until a call succeeds, the files match neither
     /// the previous state nor the peer's. Otherwise the same as [`PartitionLog::open`].
     pub fn run(&mut self) -> Result<(PartitionLog, OpenReport), LogError> {
-        let collected = match self.collected.take() {
-            Some(collected) => collected,
+        let downloaded = match self.downloaded.take() {
+            Some(downloaded) => downloaded,
             None => self.prepare()?,
         };
-        let collected = self.collected.insert(collected);
+        let downloaded = self.downloaded.insert(downloaded);
         let (disk, dir) = (&self.disk, &self.dir);
-        move_in(&**disk, dir, collected)?;
+        move_into_log(&**disk, dir, downloaded)?;
         let state = Some(self.state.clone());
         let (log, report) = recovery::open(disk.clone(), dir, self.config.clone(), state, None)?;
         // The state file does not contain the append times, and the next flush may be a long time away.
-        log.shared.record(&log.arrivals.with(log.times()))?;
+        log.shared.persist_times(&log.append_time_index.with_segment_times(log.segment_times()))?;
         Ok((log, report))
     }
 
     /// Finds the downloaded segments, and writes the journal if one was requested.
     fn prepare(&self) -> Result<Vec<Offset>, LogError> {
-        let collected = self.find()?;
+        let downloaded = self.find_downloaded()?;
         if let Some(snapshot) = self.snapshot.clone() {
-            let times =
-                self.state.segments.iter().filter_map(|info| Some((info.base.0, info.taken?))).collect();
-            InstallJournal { collected: collected.clone(), times, snapshot }.write(&*self.disk, &self.dir)?;
+            let times = self
+                .state
+                .segments
+                .iter()
+                .filter_map(|info| Some((info.base.0, info.append_times?)))
+                .collect();
+            InstallJournal { downloaded: downloaded.clone(), times, snapshot }
+                .write(&*self.disk, &self.dir)?;
         }
-        Ok(collected)
+        Ok(downloaded)
     }
 
     /// Returns the base offsets of the downloaded segments. All other segments must be present locally, and
     /// are synced here.
-    fn find(&self) -> Result<Vec<Offset>, LogError> {
+    fn find_downloaded(&self) -> Result<Vec<Offset>, LogError> {
         let (disk, dir) = (&self.disk, &self.dir);
-        let (mut collected, mut held) = (Vec::new(), Vec::new());
+        let (mut downloaded, mut local) = (Vec::new(), Vec::new());
         for info in &self.state.segments {
-            if has_bytes(disk, &incoming(dir), info)? {
-                collected.push(info.base);
-            } else if has_bytes(disk, &home(dir, info.generation), info)? {
-                held.push((info.base, home(dir, info.generation)));
+            if has_complete_file(disk, &incoming_dir(dir), info)? {
+                downloaded.push(info.base);
+            } else if has_complete_file(disk, &segment_dir(dir, info.generation), info)? {
+                local.push((info.base, segment_dir(dir, info.generation)));
             } else {
                 let what = "the segment was not downloaded and is not present locally";
-                return Err(LogError::Unrestorable { segment: info.base, what });
+                return Err(LogError::Unrestorable { segment: info.base, reason: what });
             }
         }
         // An unsealed segment may exist only in the page cache.
-        for (base, dir) in held {
+        for (base, dir) in local {
             if !disk.exists(&segment_file(&dir, base.0, "sealed")) {
                 LogFile::open(disk, &dir, base.0, OpenOptions::default())?.sync_data()?;
             }
         }
-        Ok(collected)
+        Ok(downloaded)
     }
 }
 
 /// Moves the downloaded segments into the log directory, skipping files that were already moved.
-fn move_in(disk: &dyn Disk, dir: &Path, collected: &[Offset]) -> Result<(), LogError> {
-    let from = incoming(dir);
-    for base in collected {
+fn move_into_log(disk: &dyn Disk, dir: &Path, downloaded: &[Offset]) -> Result<(), LogError> {
+    let from = incoming_dir(dir);
+    for base in downloaded {
         for suffix in SUFFIXES {
             match disk.rename(&segment_file(&from, base.0, suffix), &segment_file(dir, base.0, suffix)) {
                 Ok(()) | Err(DiskError::NotFound { .. }) => {}
@@ -255,7 +260,7 @@ fn move_in(disk: &dyn Disk, dir: &Path, collected: &[Offset]) -> Result<(), LogE
     disk.sync_dir(dir)?;
     // Downloaded segments contain all of their bytes, so delete the extents of the segments that they
     // replaced. This must happen after the rename, because the old files have holes where the extents are.
-    for base in collected {
+    for base in downloaded {
         disk.remove_dir_all(&extents_dir(dir, base.0))?;
     }
     Ok(disk.sync_dir(dir)?)

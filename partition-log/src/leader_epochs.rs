@@ -25,11 +25,11 @@ impl LeaderEpochs {
     /// Creates a history from `entries`. Returns `None` unless both epochs and offsets strictly increase.
     #[must_use]
     pub fn from_entries(entries: Vec<EpochStart>) -> Option<Self> {
-        let rises = |pair: &[EpochStart]| match pair {
+        let is_ascending = |pair: &[EpochStart]| match pair {
             [a, b] => a.epoch < b.epoch && a.start < b.start,
             _ => true,
         };
-        entries.windows(2).all(rises).then_some(Self { entries })
+        entries.windows(2).all(is_ascending).then_some(Self { entries })
     }
 
     /// Returns the epochs, oldest first.
@@ -55,9 +55,9 @@ impl LeaderEpochs {
     /// offset range. A client compares the result with its own position to detect log divergence (KIP-101).
     /// An epoch older than all known epochs has no remaining records, so it ends at the log start offset.
     #[must_use]
-    pub fn end_of(&self, epoch: LeaderEpoch, log: Range<Offset>) -> (LeaderEpoch, Offset) {
+    pub fn end_offset_for(&self, epoch: LeaderEpoch, log: Range<Offset>) -> (LeaderEpoch, Offset) {
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
-        let found = after.checked_sub(1).and_then(|at| self.entries.get(at));
+        let found = after.checked_sub(1).and_then(|index| self.entries.get(index));
         // The oldest entry may start before the log start offset.
         let end = self.entries.get(after).map_or(log.end, |next| next.start.max(log.start));
         (found.map_or(epoch, |entry| entry.epoch), end)
@@ -77,7 +77,7 @@ impl LeaderEpochs {
 
     /// Removes the epochs that ended at or below the log start offset. Keeps the epoch that covers the log
     /// start, and the latest epoch.
-    pub(crate) fn trim(&mut self, log_start: Offset) {
+    pub(crate) fn truncate_from_start(&mut self, log_start: Offset) {
         let covering = self.entries.partition_point(|entry| entry.start <= log_start).saturating_sub(1);
         self.entries.drain(..covering);
     }
@@ -96,17 +96,18 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_belongs_to_the_epoch_begun_at_or_before_it() {
+    fn offset_maps_to_last_epoch_starting_at_or_before_it() {
         let epochs = epochs(&[(2, 10), (5, 20)]);
-        let found: Vec<_> = [9, 10, 19, 20, 99].map(|at| epochs.epoch_at(Offset(at)).map(|e| e.0)).to_vec();
+        let found: Vec<_> =
+            [9, 10, 19, 20, 99].map(|offset| epochs.epoch_at(Offset(offset)).map(|e| e.0)).to_vec();
         assert_eq!(found, [None, Some(2), Some(2), Some(5), Some(5)]);
     }
 
     #[test]
-    fn an_epoch_ends_where_the_next_begins() {
+    fn epoch_ends_where_the_next_begins() {
         let epochs = epochs(&[(2, 10), (5, 20)]);
         let end = |epoch| {
-            let (epoch, end) = epochs.end_of(LeaderEpoch(epoch), Offset(12)..Offset(30));
+            let (epoch, end) = epochs.end_offset_for(LeaderEpoch(epoch), Offset(12)..Offset(30));
             (epoch.0, end.0)
         };
         assert_eq!([end(2), end(4), end(5), end(9)], [(2, 20), (2, 20), (5, 30), (5, 30)]);
@@ -114,8 +115,9 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_of_an_empty_log_ends_where_the_log_starts() {
-        let end = |epochs: LeaderEpochs, at| epochs.end_of(LeaderEpoch(3), Offset(7)..Offset(at));
+    fn epoch_without_records_ends_at_log_start() {
+        let end =
+            |epochs: LeaderEpochs, offset| epochs.end_offset_for(LeaderEpoch(3), Offset(7)..Offset(offset));
         assert_eq!(end(LeaderEpochs::default(), 7), (LeaderEpoch(3), Offset(7)));
         assert_eq!(
             end(epochs(&[(4, 7)]), 9),
@@ -125,20 +127,21 @@ mod tests {
     }
 
     #[test]
-    fn epochs_never_go_back() {
+    fn epochs_must_increase() {
         let mut epochs = epochs(&[(5, 20)]);
         assert!(!epochs.assign(LeaderEpoch(5), Offset(30)).unwrap());
         assert!(matches!(epochs.assign(LeaderEpoch(4), Offset(30)), Err(LogError::StaleEpoch { .. })));
-        let back = [(3, 9), (3, 10)].map(|(e, s)| EpochStart { epoch: LeaderEpoch(e), start: Offset(s) });
-        assert_eq!(LeaderEpochs::from_entries(back.to_vec()), None);
+        let repeated_epoch =
+            [(3, 9), (3, 10)].map(|(e, s)| EpochStart { epoch: LeaderEpoch(e), start: Offset(s) });
+        assert_eq!(LeaderEpochs::from_entries(repeated_epoch.to_vec()), None);
     }
 
     #[test]
-    fn trimming_keeps_the_epoch_in_force_at_the_log_start() {
+    fn truncation_keeps_the_epoch_covering_the_log_start() {
         let mut trimmed = epochs(&[(2, 10), (5, 20), (6, 30)]);
-        trimmed.trim(Offset(25));
+        trimmed.truncate_from_start(Offset(25));
         assert_eq!(trimmed, epochs(&[(5, 20), (6, 30)]));
-        trimmed.trim(Offset(99));
+        trimmed.truncate_from_start(Offset(99));
         assert_eq!(trimmed, epochs(&[(6, 30)]));
     }
 }

@@ -65,22 +65,22 @@ mod wal_usage;
 mod written_back;
 
 pub use batches::ReadBatches;
-pub use compaction::{Bounds, Compaction, Step};
+pub use compaction::{Compaction, CompactionBounds, CompactionStep};
 pub use config::LogConfig;
 pub use error::LogError;
 pub use flush::FlushPlan;
-pub use install::{Installation, SegmentWriter, discard_incoming, keep_collected};
+pub use install::{IncomingSegmentWriter, SegmentInstaller, discard_incoming, prune_incoming};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
-pub use log::{Appended, PartitionLog};
-pub use log_file::{DurableCopy, open_segment};
+pub use log::{AppendedOffsets, PartitionLog};
+pub use log_file::{WalBatchLocation, open_segment};
 pub use producer_state::{
-    BATCHES_REMEMBERED, Batches, ProducerEntry, ProducerState, RememberedBatch, Verdict,
+    BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState, RecentBatches, SequenceCheck,
 };
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
 pub use recovery::OpenReport;
 pub use segment_cache::SegmentCache;
-pub use state::{CutMark, SegmentInfo, StateError, StateSnapshot};
-pub use tail_cache::TailBudget;
-pub use taken::{SegmentTimes, Taken, decode_times, encode_times};
+pub use state::{RecoveryPoint, SegmentInfo, StateDecodeError, StateSnapshot};
+pub use tail_cache::TailCacheBudget;
+pub use taken::{AppendTimes, SegmentTimes, decode_times, encode_times};
 pub use wal_usage::WalUsage;
-pub use written_back::WrittenBack;
+pub use written_back::WritebackRange;

@@ -10,19 +10,19 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
 
-use crate::arrivals::Arrivals;
+use crate::arrivals::AppendTimeIndex;
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
-use crate::log_file::DurableCopy;
+use crate::log_file::WalBatchLocation;
 use crate::producer_state::ProducerState;
 use crate::reader::LogReader;
 use crate::retention;
-use crate::segment::{Segment, Written};
-use crate::shared::Shared;
+use crate::segment::{Segment, SegmentAppend};
+use crate::shared::SharedLog;
 use crate::stamped::StampedBatch;
-use crate::state::{CutMark, SegmentInfo, StateSnapshot};
-use crate::taken::{self, SegmentTimes, Taken};
-use crate::written_back::WrittenBack;
+use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
+use crate::taken::{self, AppendTimes, SegmentTimes};
+use crate::written_back::WritebackRange;
 use crate::{LogConfig, LogError};
 
 /// Maximum segment size, because index positions have 32 bits.
@@ -34,11 +34,11 @@ const ROLLS_PER_RETENTION: u64 = 8;
 
 /// A log is busy if at least `segment_bytes` divided by this number (1 MiB by default) is appended between
 /// two flushes. This limits a segment to hard links to a few thousand WAL files.
-const BUSY_SEGMENT_PART: u64 = 1024;
+const BUSY_SEGMENT_DIVISOR: u64 = 1024;
 
 /// The offsets assigned to an appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Appended {
+pub struct AppendedOffsets {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
     /// Offset of the next record.
@@ -48,7 +48,7 @@ pub struct Appended {
 /// The single writer of a partition's log. Use [`PartitionLog::reader`] to create readers.
 #[derive(Debug)]
 pub struct PartitionLog {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) config: LogConfig,
     /// The segment that receives appends. `None` until the first append to an empty log.
     pub(crate) active: Option<Arc<Segment>>,
@@ -59,7 +59,7 @@ pub struct PartitionLog {
     /// True if enough was appended before the last flush to make hard links to WAL files worthwhile.
     pub(crate) busy: bool,
     pub(crate) producers: ProducerState,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) append_time_index: AppendTimeIndex,
 }
 
 impl PartitionLog {
@@ -73,15 +73,20 @@ impl PartitionLog {
     /// [`LogError::BadBatch`], [`LogError::StaleEpoch`] and resource exhaustion
     /// ([`LogError::is_resource_exhausted`]) leave the log unchanged. After any other error, the log rejects
     /// further writes.
-    pub fn append(&mut self, batch: Bytes, epoch: LeaderEpoch, time_ms: i64) -> Result<Appended, LogError> {
+    pub fn append(
+        &mut self,
+        batch: Bytes,
+        epoch: LeaderEpoch,
+        time_ms: i64,
+    ) -> Result<AppendedOffsets, LogError> {
         let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
-        self.append_from((header, batch), epoch, time_ms, None)
+        self.append_parsed((header, batch), epoch, time_ms, None)
     }
 
     /// Returns true if [`PartitionLog::append_parsed`] would reference a batch of this length in the WAL
     /// instead of writing it again.
     #[must_use]
-    pub fn wants_copy(&self, len: usize) -> bool {
+    pub fn prefers_wal_extent(&self, len: usize) -> bool {
         self.busy && len >= self.config.write_once_bytes
     }
 
@@ -91,14 +96,14 @@ impl PartitionLog {
     ///
     /// # Errors
     /// Same as [`PartitionLog::append`].
-    pub fn append_from(
+    pub fn append_parsed(
         &mut self,
         (header, batch): (BatchHeader, Bytes),
         epoch: LeaderEpoch,
         time_ms: i64,
-        copy: Option<&DurableCopy>,
-    ) -> Result<Appended, LogError> {
-        self.shared.check()?;
+        wal_location: Option<&WalBatchLocation>,
+    ) -> Result<AppendedOffsets, LogError> {
+        self.shared.check_not_failed()?;
         debug_assert_eq!(
             BatchHeader::parse(&batch).ok(),
             Some(header),
@@ -118,17 +123,17 @@ impl PartitionLog {
         let new_epochs = epochs.map(|epochs| with_epoch(&epochs, epoch, Offset(base))).transpose()?;
         let stamped = StampedBatch { base, next, epoch, batch };
         let segment = self.segment_for(base, next, stamped.len() as u64, time_ms)?;
-        let written = Written {
+        let request = SegmentAppend {
             batch: &stamped,
             max_timestamp: header.max_timestamp,
             time_ms,
             index_interval: self.config.index_interval_bytes,
-            copy: copy.filter(|_| self.wants_copy(stamped.len())),
+            wal_location: wal_location.filter(|_| self.prefers_wal_extent(stamped.len())),
         };
-        self.shared.guard(segment.append(written))?;
+        self.shared.track_failure(segment.append(request))?;
         self.unflushed_bytes += stamped.len() as u64;
         let mut view = self.shared.view();
-        self.arrivals.note(base, time_ms, view.log_start);
+        self.append_time_index.record(base, time_ms, view.log_start);
         assert_eq!(
             view.next_offset, base,
             "offsets must be contiguous because the log has a single writer (I6)"
@@ -139,7 +144,7 @@ impl PartitionLog {
         view.tail.push(stamped);
         view.next_offset = next;
         drop(view);
-        Ok(Appended { base_offset: Offset(base), next_offset: Offset(next) })
+        Ok(AppendedOffsets { base_offset: Offset(base), next_offset: Offset(next) })
     }
 
     /// Returns the idempotent producer state.
@@ -187,12 +192,12 @@ impl PartitionLog {
     /// proportion to the overlap.
     #[must_use]
     pub fn bytes_between(&self, offsets: Range<Offset>) -> u64 {
-        let share = |segment: &Arc<Segment>| {
-            let (base, next) = (segment.base(), segment.next());
-            let inside = next.min(offsets.end.0).saturating_sub(base.max(offsets.start.0));
-            segment.len().saturating_mul(inside).div_ceil((next - base).max(1))
+        let prorated_bytes = |segment: &Arc<Segment>| {
+            let (base, next) = (segment.base(), segment.next_offset());
+            let overlap = next.min(offsets.end.0).saturating_sub(base.max(offsets.start.0));
+            segment.len().saturating_mul(overlap).div_ceil((next - base).max(1))
         };
-        self.shared.view().segments.values().map(share).sum()
+        self.shared.view().segments.values().map(prorated_bytes).sum()
     }
 
     /// Number of segments.
@@ -230,12 +235,12 @@ impl PartitionLog {
     ///
     /// # Errors
     /// [`LogError::Failed`].
-    pub fn begin_at(&mut self, offset: Offset) -> Result<bool, LogError> {
+    pub fn set_initial_offset(&mut self, offset: Offset) -> Result<bool, LogError> {
         // Check the end offset, because only that is identical on every replica at every Raft entry.
         if self.next_offset() != Offset(0) {
             return Ok(false);
         }
-        self.move_start(offset, true)?;
+        self.advance_start(offset, true)?;
         Ok(true)
     }
 
@@ -246,13 +251,13 @@ impl PartitionLog {
     /// # Errors
     /// [`LogError::Failed`].
     pub fn set_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
-        self.move_start(offset, false)
+        self.advance_start(offset, false)
     }
 
-    fn move_start(&mut self, offset: Offset, takes_end_along: bool) -> Result<(), LogError> {
-        self.shared.check()?;
+    fn advance_start(&mut self, offset: Offset, also_set_end: bool) -> Result<(), LogError> {
+        self.shared.check_not_failed()?;
         let mut view = self.shared.view();
-        if takes_end_along {
+        if also_set_end {
             view.next_offset = offset.0;
         }
         let start = offset.0.min(view.next_offset);
@@ -260,12 +265,12 @@ impl PartitionLog {
             return Ok(());
         }
         view.log_start = start;
-        let mut doomed = Vec::new();
+        let mut obsolete = Vec::new();
         // Keep an empty segment: the next batch is appended to it, and the file is named after that batch's
         // offset.
-        let is_doomed = |segment: &Arc<Segment>| segment.next() <= start && segment.base() < start;
-        while let Some(first) = view.segments.first_entry().filter(|first| is_doomed(first.get())) {
-            doomed.push(first.remove());
+        let is_obsolete = |segment: &Arc<Segment>| segment.next_offset() <= start && segment.base() < start;
+        while let Some(first) = view.segments.first_entry().filter(|first| is_obsolete(first.get())) {
+            obsolete.push(first.remove());
         }
         assert!(
             view.log_start <= view.next_offset,
@@ -273,33 +278,35 @@ impl PartitionLog {
         );
         let first = view.segments.keys().next();
         assert!(first.is_none_or(|first| *first <= start), "every readable offset must be in a segment");
-        view.tail.drop_below(start);
+        view.tail.evict_below(start);
         let mut epochs = view.epochs.as_ref().clone();
-        epochs.trim(Offset(start));
+        epochs.truncate_from_start(Offset(start));
         view.epochs = Arc::new(epochs);
         drop(view);
-        self.unsealed.retain(|segment| !is_doomed(segment));
-        if self.active.as_ref().is_some_and(is_doomed) {
+        self.unsealed.retain(|segment| !is_obsolete(segment));
+        if self.active.as_ref().is_some_and(is_obsolete) {
             self.active = None;
         }
-        locked(&self.shared.graveyard).append(&mut doomed);
+        locked(&self.shared.pending_deletion).append(&mut obsolete);
         Ok(())
     }
 
     /// Estimates append times for segments that have none, or whose times are wrong: too far ahead of
     /// `now_ms`, or within `wrong_range`. Returns true if any segment was updated; the next flush persists
     /// the new times.
-    pub fn estimate_times(&mut self, now_ms: i64, wrong: Option<RangeInclusive<i64>>) -> bool {
-        let is_wrong = |taken: Taken| {
-            let is_ahead = taken.last_ms > now_ms.saturating_add(retention::AHEAD_MAX_MS);
-            is_ahead || wrong.as_ref().is_some_and(|wrong| wrong.contains(&taken.last_ms))
+    pub fn estimate_append_times(&mut self, now_ms: i64, wrong_range: Option<RangeInclusive<i64>>) -> bool {
+        let is_wrong = |append_times: AppendTimes| {
+            let is_ahead = append_times.last_ms > now_ms.saturating_add(retention::MAX_FUTURE_SKEW_MS);
+            is_ahead
+                || wrong_range.as_ref().is_some_and(|wrong_range| wrong_range.contains(&append_times.last_ms))
         };
-        let estimates = retention::estimates(&self.segments(), self.config.retention_ms, now_ms, is_wrong);
-        self.arrivals.correct(is_wrong, now_ms);
+        let estimates =
+            retention::estimate_append_times(&self.segments(), self.config.retention_ms, now_ms, is_wrong);
+        self.append_time_index.correct_wrong_times(is_wrong, now_ms);
         let view = self.shared.view();
-        for (base, taken) in &estimates {
+        for (base, append_times) in &estimates {
             if let Some(segment) = view.segments.get(&base.0) {
-                segment.set_taken(*taken);
+                segment.set_append_times(*append_times);
             }
         }
         !estimates.is_empty()
@@ -310,7 +317,8 @@ impl PartitionLog {
     /// through Raft.
     #[must_use]
     pub fn retention_target(&self, now_ms: Option<i64>) -> Option<Offset> {
-        retention::target(&self.segments(), &self.config, now_ms).filter(|&target| target > self.log_start())
+        retention::target_log_start(&self.segments(), &self.config, now_ms)
+            .filter(|&target| target > self.log_start())
     }
 
     /// Makes everything appended so far durable and returns the recovery point. Blocks on disk I/O. A caller
@@ -318,7 +326,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// Same as [`FlushPlan::run`].
-    pub fn flush(&mut self) -> Result<CutMark, LogError> {
+    pub fn flush(&mut self) -> Result<RecoveryPoint, LogError> {
         self.flush_plan()?.run()
     }
 
@@ -329,23 +337,28 @@ impl PartitionLog {
     /// # Errors
     /// [`LogError::Failed`].
     pub fn flush_plan(&mut self) -> Result<FlushPlan, LogError> {
-        self.shared.check()?;
+        self.shared.check_not_failed()?;
         self.unsealed.retain(|segment| !segment.is_sealed());
-        self.busy = self.unflushed_bytes >= self.config.segment_bytes / BUSY_SEGMENT_PART;
+        self.busy = self.unflushed_bytes >= self.config.segment_bytes / BUSY_SEGMENT_DIVISOR;
         self.unflushed_bytes = 0;
-        let times = taken::due(&self.shared.recorded(), &self.times(), self.config.retention_ms);
-        let times = times.map(|times| self.arrivals.with(times));
+        let times = taken::times_to_persist(
+            &self.shared.persisted_times(),
+            &self.segment_times(),
+            self.config.retention_ms,
+        );
+        let times = times.map(|times| self.append_time_index.with_segment_times(times));
         // This must match the state snapshot, which omits an empty last segment.
         let last = self.shared.view().segments.values().rev().find(|segment| segment.len() > 0).cloned();
-        let mark = last.map_or(CutMark { segment_base: self.next_offset(), synced_len: 0 }, |segment| {
-            CutMark { segment_base: Offset(segment.base()), synced_len: segment.len() }
-        });
+        let recovery_point = last
+            .map_or(RecoveryPoint { segment_base: self.next_offset(), synced_len: 0 }, |segment| {
+                RecoveryPoint { segment_base: Offset(segment.base()), synced_len: segment.len() }
+            });
         Ok(FlushPlan {
             shared: self.shared.clone(),
-            full: self.unsealed.clone(),
+            full_segments: self.unsealed.clone(),
             active: self.active.clone(),
             times,
-            mark,
+            recovery_point,
         })
     }
 
@@ -353,7 +366,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// [`LogError::Disk`].
-    pub fn start_writeback(&self) -> Result<Option<WrittenBack>, LogError> {
+    pub fn start_writeback(&self) -> Result<Option<WritebackRange>, LogError> {
         self.reader().start_writeback()
     }
 
@@ -362,7 +375,7 @@ impl PartitionLog {
     #[must_use]
     pub fn state(&self) -> StateSnapshot {
         let view = self.shared.view();
-        let producers = match mutant::on(Mutant::ProducersNotInSnapshot) {
+        let producers = match mutant::is_active(Mutant::ProducersNotInSnapshot) {
             true => ProducerState::default(),
             false => self.producers.clone(),
         };
@@ -374,29 +387,29 @@ impl PartitionLog {
             segments: view.segments.values().map(|s| s.info()).filter(|info| info.len > 0).collect(),
             producers,
         };
-        assert_eq!(state.check(), Ok(()), "the state snapshot must be consistent");
+        assert_eq!(state.validate(), Ok(()), "the state snapshot must be consistent");
         state
     }
 
     /// Returns how many times compaction has replaced segments. Read before [`PartitionLog::state`], it
     /// identifies the replaced segments that this state no longer references.
     #[must_use]
-    pub fn replacements(&self) -> u64 {
-        self.shared.view().replacements
+    pub fn replacement_count(&self) -> u64 {
+        self.shared.view().replacement_count
     }
 
     /// Returns the append times of each segment, where known.
     #[must_use]
-    pub fn times(&self) -> SegmentTimes {
+    pub fn segment_times(&self) -> SegmentTimes {
         let view = self.shared.view();
-        view.segments.iter().filter_map(|(base, segment)| Some((*base, segment.taken()?))).collect()
+        view.segments.iter().filter_map(|(base, segment)| Some((*base, segment.append_times()?))).collect()
     }
 
     /// Returns bounds on the append time of the record at `offset`, at most a tenth of its age apart, or
     /// `None` if the time is unknown.
     #[must_use]
-    pub fn taken(&self, offset: Offset) -> Option<Taken> {
-        self.arrivals.of(offset.0)
+    pub fn append_time_at(&self, offset: Offset) -> Option<AppendTimes> {
+        self.append_time_index.lookup(offset.0)
     }
 
     fn segments(&self) -> Vec<SegmentInfo> {
@@ -413,21 +426,22 @@ impl PartitionLog {
         time_ms: i64,
     ) -> Result<Arc<Segment>, LogError> {
         if let Some(active) = &self.active {
-            let age_ms = active.taken().map_or(0, |taken| time_ms.saturating_sub(taken.first_ms));
+            let age_ms =
+                active.append_times().map_or(0, |append_times| time_ms.saturating_sub(append_times.first_ms));
             if !self.is_full(active, next, len, age_ms) {
                 return Ok(active.clone());
             }
         }
-        self.begin_segment(base)
+        self.roll_segment(base)
     }
 
     /// Rolls a new active segment that starts at `base`, the log end offset.
-    pub(crate) fn begin_segment(&mut self, base: u64) -> Result<Arc<Segment>, LogError> {
+    pub(crate) fn roll_segment(&mut self, base: u64) -> Result<Arc<Segment>, LogError> {
         // Set the flag first. At worst, a concurrent flush syncs the directory once too often.
-        self.shared.names_unsynced.store(true, Ordering::Release);
-        let created = Segment::create(self.shared.place.clone(), base).map_err(LogError::from);
-        let segment = Arc::new(self.shared.guard(created)?);
-        self.shared.names_unsynced.store(true, Ordering::Release);
+        self.shared.dir_needs_sync.store(true, Ordering::Release);
+        let created = Segment::create(self.shared.log_dir.clone(), base).map_err(LogError::from);
+        let segment = Arc::new(self.shared.track_failure(created)?);
+        self.shared.dir_needs_sync.store(true, Ordering::Release);
         self.shared.view().segments.insert(base, segment.clone());
         self.unsealed.extend(self.active.replace(segment.clone()));
         Ok(segment)
@@ -439,11 +453,11 @@ impl PartitionLog {
     }
 
     fn is_full(&self, active: &Segment, next: u64, len: u64, age_ms: i64) -> bool {
-        let old =
+        let too_old =
             self.roll_interval_ms().is_some_and(|span| u64::try_from(age_ms).is_ok_and(|age| age >= span));
-        let large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
-        let many = next - active.base() > u64::from(u32::MAX);
-        active.len() > 0 && (old || large || many)
+        let too_large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
+        let too_many_offsets = next - active.base() > u64::from(u32::MAX);
+        active.len() > 0 && (too_old || too_large || too_many_offsets)
     }
 }
 

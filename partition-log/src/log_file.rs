@@ -23,19 +23,19 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 
 use crate::paths::{extents_dir, segment_file};
-use crate::scan::Wait;
+use crate::scan::Blocking;
 
 /// Number of leading bytes of an extent that are stored in the table, because they contain the fields that
 /// the log stamps on a batch.
-pub(crate) const HEAD: usize = 16;
+pub(crate) const HEAD_LEN: usize = 16;
 /// Length of an extent table entry in bytes.
-const ENTRY: usize = 44;
+const ENTRY_LEN: usize = 44;
 /// Maximum number of WAL files that one segment keeps open.
-const OPEN_MAX: usize = 4;
+const MAX_OPEN_WAL_FILES: usize = 4;
 
 /// The location of a batch that is durable in a WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DurableCopy {
+pub struct WalBatchLocation {
     /// The WAL file number. Numbers are never reused.
     pub file: u64,
     /// Current path of the file.
@@ -60,7 +60,7 @@ struct Extent {
     len: u32,
     file: u64,
     offset: u64,
-    head: [u8; HEAD],
+    head: [u8; HEAD_LEN],
 }
 
 impl Extent {
@@ -68,8 +68,8 @@ impl Extent {
         u64::from(self.position) + u64::from(self.len)
     }
 
-    fn encode(&self) -> [u8; ENTRY] {
-        let mut bytes = [0; ENTRY];
+    fn encode(&self) -> [u8; ENTRY_LEN] {
+        let mut bytes = [0; ENTRY_LEN];
         bytes[..4].copy_from_slice(&self.position.to_le_bytes());
         bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.file.to_le_bytes());
@@ -81,7 +81,7 @@ impl Extent {
     }
 
     /// Returns `None` if the entry is corrupt or all zeros.
-    fn decode(bytes: &[u8; ENTRY]) -> Option<Self> {
+    fn decode(bytes: &[u8; ENTRY_LEN]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
         if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
             return None;
@@ -109,33 +109,33 @@ pub fn open_segment(disk: &Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Bo
 #[derive(Debug)]
 pub(crate) struct LogFile {
     disk: Arc<dyn Disk>,
-    own: Arc<dyn DiskFile>,
+    local: Arc<dyn DiskFile>,
     /// The file that replaced `local` during a snapshot installation. It is opened when a reader finds a WAL
     /// link missing, and contains all bytes.
-    installed: OnceLock<Arc<dyn DiskFile>>,
+    replacement: OnceLock<Arc<dyn DiskFile>>,
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<ExtentState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ExtentState {
     /// Sorted by position.
     extents: Vec<Extent>,
     /// Numbers of the WAL files that are hard-linked in the extents directory.
-    named: BTreeSet<u64>,
+    linked: BTreeSet<u64>,
     /// The most recently opened WAL files, kept open for reads.
-    open: Vec<(u64, Arc<dyn DiskFile>)>,
+    open_files: Vec<(u64, Arc<dyn DiskFile>)>,
     /// The extent table file, opened on the first write to it.
     table: Option<Arc<dyn DiskFile>>,
     pending_sync: PendingSync,
     /// WAL files up to this number have been or are being copied into the log file, and accept no new
     /// extents.
-    copied_upto: Option<u64>,
+    copied_through: Option<u64>,
 }
 
-impl State {
+impl ExtentState {
     fn is_copied(&self, file: u64) -> bool {
-        self.copied_upto >= Some(file)
+        self.copied_through >= Some(file)
     }
 }
 
@@ -143,16 +143,16 @@ impl State {
 /// the previous process may not have synced it.
 #[derive(Debug, Clone, Copy, Default)]
 struct PendingSync {
-    own: bool,
+    local: bool,
     extents: bool,
     dir: bool,
 }
 
 /// Where the bytes at a position are stored, and the position at which that changes.
-enum Part {
-    Own { upto: u64 },
-    Head { bytes: [u8; HEAD], from: usize },
-    InWal { file: u64, offset: u64, upto: u64 },
+enum ByteSource {
+    Local { end: u64 },
+    Head { bytes: [u8; HEAD_LEN], from: usize },
+    InWal { file: u64, offset: u64, end: u64 },
 }
 
 impl LogFile {
@@ -162,19 +162,21 @@ impl LogFile {
         base: u64,
         options: OpenOptions,
     ) -> Result<Self, DiskError> {
-        let own = disk.open(&segment_file(dir, base, "log"), options)?;
+        let local = disk.open(&segment_file(dir, base, "log"), options)?;
         let dir = extents_dir(dir, base);
-        let mut state = if options.create_new { State::default() } else { load(&**disk, &dir)? };
+        let mut state =
+            if options.create_new { ExtentState::default() } else { load_extents(&**disk, &dir)? };
         let has_extents = !state.extents.is_empty();
-        state.pending_sync = PendingSync { own: !options.create_new, extents: has_extents, dir: has_extents };
-        Ok(Self { disk: disk.clone(), own, installed: OnceLock::new(), dir, state: Mutex::new(state) })
+        state.pending_sync =
+            PendingSync { local: !options.create_new, extents: has_extents, dir: has_extents };
+        Ok(Self { disk: disk.clone(), local, replacement: OnceLock::new(), dir, state: Mutex::new(state) })
     }
 
     /// Returns how many bytes of this segment are stored in each WAL file.
     pub(crate) fn wal_bytes(&self) -> BTreeMap<u64, u64> {
         let state = self.lock();
         let mut wal_bytes = BTreeMap::new();
-        for extent in state.extents.iter().filter(|extent| state.named.contains(&extent.file)) {
+        for extent in state.extents.iter().filter(|extent| state.linked.contains(&extent.file)) {
             *wal_bytes.entry(extent.file).or_default() += u64::from(extent.len);
         }
         wal_bytes
@@ -183,28 +185,28 @@ impl LogFile {
     /// Appends an extent of `len` bytes at `position`, the current end of the file, that references a batch
     /// in the WAL. `head` holds the first bytes as they appear in the segment. Returns false if the WAL file
     /// cannot be referenced; the caller must then write the bytes.
-    pub(crate) fn take(
+    pub(crate) fn append_extent(
         &self,
         (position, len): (u64, usize),
-        head: [u8; HEAD],
-        copy: &DurableCopy,
+        head: [u8; HEAD_LEN],
+        location: &WalBatchLocation,
     ) -> Result<bool, DiskError> {
-        assert!(len >= HEAD, "an extent must be at least as long as its head");
+        assert!(len >= HEAD_LEN, "an extent must be at least as long as its head");
         let (Ok(position), Ok(len)) = (u32::try_from(position), u32::try_from(len)) else { return Ok(false) };
-        let (is_copied, is_named) = {
+        let (is_copied, is_linked) = {
             let state = self.lock();
-            (state.is_copied(copy.file), state.named.contains(&copy.file))
+            (state.is_copied(location.file), state.linked.contains(&location.file))
         };
-        if is_copied || (!is_named && !self.name(copy)?) {
+        if is_copied || (!is_linked && !self.link_wal_file(location)?) {
             return Ok(false);
         }
-        let extent = Extent { position, len, file: copy.file, offset: copy.offset, head };
+        let extent = Extent { position, len, file: location.file, offset: location.offset, head };
         let count = self.lock().extents.len();
         // Write without holding the lock, so that readers are not blocked.
-        self.table()?.write_at(&extent.encode(), (count * ENTRY) as u64)?;
+        self.table()?.write_at(&extent.encode(), (count * ENTRY_LEN) as u64)?;
         let mut state = self.lock();
         // The extents of this WAL file were copied in the meantime, and the copy did not include this one.
-        if state.is_copied(copy.file) {
+        if state.is_copied(location.file) {
             return Ok(false);
         }
         let end = state.extents.last().map_or(0, Extent::end);
@@ -215,28 +217,28 @@ impl LogFile {
     }
 
     /// Hard-links a WAL file into the segment's extents directory. Returns false if that is not possible.
-    fn name(&self, copy: &DurableCopy) -> Result<bool, DiskError> {
+    fn link_wal_file(&self, location: &WalBatchLocation) -> Result<bool, DiskError> {
         if self.lock().extents.is_empty() {
             self.disk.create_dir_all(&self.dir)?;
             self.lock().pending_sync.dir = true;
         }
-        let name = self.name_of(copy.file);
-        let named = match self.disk.link(&copy.path, &name) {
+        let link_path = self.wal_link_path(location.file);
+        let link_result = match self.disk.hard_link(&location.path, &link_path) {
             // A process that died before writing the extent left this link behind.
             Err(DiskError::AlreadyExists { .. }) => {
-                self.disk.remove(&name)?;
-                self.disk.link(&copy.path, &name)
+                self.disk.remove(&link_path)?;
+                self.disk.hard_link(&location.path, &link_path)
             }
             other => other,
         };
-        match named {
+        match link_result {
             // Only the link count prevents the WAL from overwriting the file, so verify it.
-            Ok(()) if self.disk.links(&name)? > 1 => {
-                self.lock().named.insert(copy.file);
+            Ok(()) if self.disk.link_count(&link_path)? > 1 => {
+                self.lock().linked.insert(location.file);
                 Ok(true)
             }
             Ok(()) => {
-                self.disk.remove(&name)?;
+                self.disk.remove(&link_path)?;
                 Ok(false)
             }
             // The WAL released the file in the meantime, or the filesystem does not support hard links.
@@ -253,28 +255,28 @@ impl LogFile {
     pub(crate) fn copy_from_wal(&self, file: u64) -> Result<bool, DiskError> {
         let extents: Vec<Extent> = {
             let mut state = self.lock();
-            state.copied_upto = state.copied_upto.max(Some(file));
+            state.copied_through = state.copied_through.max(Some(file));
             state.extents.iter().filter(|extent| extent.file == file).copied().collect()
         };
         for extent in extents {
-            if !self.copy_here(&extent)? {
+            if !self.copy_extent(&extent)? {
                 return Ok(false);
             }
         }
-        self.own.sync_data()?;
+        self.local.sync_data()?;
         let mut state = self.lock();
-        state.named.remove(&file);
-        state.open.retain(|(open, _)| *open != file);
+        state.linked.remove(&file);
+        state.open_files.retain(|(number, _)| *number != file);
         drop(state);
-        remove(&*self.disk, &self.name_of(file)).map(|()| true)
+        remove_if_exists(&*self.disk, &self.wal_link_path(file)).map(|()| true)
     }
 
     /// Copies an extent into the local log file. Returns false if that is not possible; no data is lost in
     /// that case.
-    fn copy_here(&self, extent: &Extent) -> Result<bool, DiskError> {
+    fn copy_extent(&self, extent: &Extent) -> Result<bool, DiskError> {
         let mut bytes = vec![0; memory_len(extent.len)];
         let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
-            Ok(()) => match self.own.write_at(&bytes, extent.position.into()) {
+            Ok(()) => match self.local.write_at(&bytes, extent.position.into()) {
                 Err(error @ DiskError::Full { .. }) => error,
                 written => return written.map(|()| true),
             },
@@ -285,10 +287,10 @@ impl LogFile {
     }
 
     fn sync(&self, pending_sync: PendingSync) -> Result<(), DiskError> {
-        if pending_sync.own {
-            self.own.sync_data()?;
+        if pending_sync.local {
+            self.local.sync_data()?;
         }
-        if pending_sync.extents && !mutant::on(Mutant::ExtentsNotSynced) {
+        if pending_sync.extents && !mutant::is_active(Mutant::ExtentsNotSynced) {
             self.table()?.sync_data()?;
             self.disk.sync_dir(&self.dir)?;
         }
@@ -298,7 +300,7 @@ impl LogFile {
         }
     }
 
-    fn name_of(&self, file: u64) -> PathBuf {
+    fn wal_link_path(&self, file: u64) -> PathBuf {
         self.dir.join(format!("{file:020}"))
     }
 
@@ -307,101 +309,107 @@ impl LogFile {
             return Ok(table.clone());
         }
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        let table = self.disk.open(&self.dir.join(TABLE), options)?;
+        let table = self.disk.open(&self.dir.join(TABLE_FILE), options)?;
         self.lock().table = Some(table.clone());
         Ok(table)
     }
 
-    fn part(&self, at: u64) -> Part {
+    fn source_at(&self, position: u64) -> ByteSource {
         let state = self.lock();
-        let next = state.extents.partition_point(|extent| extent.end() <= at);
-        let Some(extent) = state.extents.get(next) else { return Part::Own { upto: u64::MAX } };
-        let Some(within) = at.checked_sub(extent.position.into()) else {
-            return Part::Own { upto: extent.position.into() };
+        let next = state.extents.partition_point(|extent| extent.end() <= position);
+        let Some(extent) = state.extents.get(next) else { return ByteSource::Local { end: u64::MAX } };
+        let Some(extent_offset) = position.checked_sub(extent.position.into()) else {
+            return ByteSource::Local { end: extent.position.into() };
         };
-        if !state.named.contains(&extent.file) {
-            return Part::Own { upto: extent.end() };
+        if !state.linked.contains(&extent.file) {
+            return ByteSource::Local { end: extent.end() };
         }
-        match usize::try_from(within) {
-            Ok(from) if from < HEAD => Part::Head { bytes: extent.head, from },
-            _ => Part::InWal { file: extent.file, offset: extent.offset + within, upto: extent.end() },
+        match usize::try_from(extent_offset) {
+            Ok(from) if from < HEAD_LEN => ByteSource::Head { bytes: extent.head, from },
+            _ => ByteSource::InWal {
+                file: extent.file,
+                offset: extent.offset + extent_offset,
+                end: extent.end(),
+            },
         }
     }
 
     /// Opens the WAL file with this number. Returns `None` if it is no longer linked here.
     fn wal_file(&self, file: u64) -> Result<Option<Arc<dyn DiskFile>>, DiskError> {
-        if let Some(open) = self.wal_file_if_open(file) {
-            return Ok(Some(open));
+        if let Some(wal_file) = self.wal_file_if_open(file) {
+            return Ok(Some(wal_file));
         }
-        let opened = match self.disk.open(&self.name_of(file), OpenOptions::default()) {
+        let opened = match self.disk.open(&self.wal_link_path(file), OpenOptions::default()) {
             Err(DiskError::NotFound { .. }) => {
-                self.lock().named.remove(&file);
+                self.lock().linked.remove(&file);
                 // The code that removed the link first put the bytes into the file that is now at the `.log`
                 // path.
-                let now = self.disk.open(self.own.path(), OpenOptions::default())?;
-                self.installed.get_or_init(|| now);
+                let current = self.disk.open(self.local.path(), OpenOptions::default())?;
+                self.replacement.get_or_init(|| current);
                 return Ok(None);
             }
             other => other?,
         };
         let mut state = self.lock();
-        if state.open.len() == OPEN_MAX {
-            state.open.remove(0);
+        if state.open_files.len() == MAX_OPEN_WAL_FILES {
+            state.open_files.remove(0);
         }
-        state.open.push((file, opened.clone()));
+        state.open_files.push((file, opened.clone()));
         Ok(Some(opened))
     }
 
     fn wal_file_if_open(&self, file: u64) -> Option<Arc<dyn DiskFile>> {
         let state = self.lock();
-        state.open.iter().find(|(open, _)| *open == file).map(|(_, open)| open.clone())
+        state.open_files.iter().find(|(entry, _)| *entry == file).map(|(_, entry)| entry.clone())
     }
 
     /// Reads up to `buf.len()` bytes. Returns `None` if the read would block and `blocking` does not allow
     /// that.
-    fn read(&self, buf: &mut [u8], offset: u64, wait: Wait) -> Result<Option<usize>, DiskError> {
+    fn read(&self, buf: &mut [u8], offset: u64, blocking: Blocking) -> Result<Option<usize>, DiskError> {
         let mut done = 0;
         while done < buf.len() {
-            let at = offset + done as u64;
+            let position = offset + done as u64;
             let rest = &mut buf[done..];
-            let part = self.part(at);
-            let upto = match part {
-                Part::Head { bytes, from } => {
-                    let count = rest.len().min(HEAD - from);
+            let source = self.source_at(position);
+            let end = match source {
+                ByteSource::Head { bytes, from } => {
+                    let count = rest.len().min(HEAD_LEN - from);
                     rest[..count].copy_from_slice(&bytes[from..from + count]);
                     done += count;
                     continue;
                 }
-                Part::Own { upto } | Part::InWal { upto, .. } => upto,
+                ByteSource::Local { end } | ByteSource::InWal { end, .. } => end,
             };
-            assert!(upto > at, "each source must cover at least one byte, or the loop would not end");
-            let wanted = memory_len(upto - at).min(rest.len());
-            let (file, from) = match (part, wait) {
-                (Part::InWal { file, offset, .. }, Wait::Allowed) => match self.wal_file(file)? {
+            assert!(end > position, "each source must cover at least one byte, or the loop would not end");
+            let read_len = memory_len(end - position).min(rest.len());
+            let (file, from) = match (source, blocking) {
+                (ByteSource::InWal { file, offset, .. }, Blocking::Allowed) => match self.wal_file(file)? {
                     Some(wal_file) => (wal_file, offset),
                     // The extent was copied in the meantime, so the bytes are now in the local file.
                     None => continue,
                 },
-                (Part::InWal { file, offset, .. }, Wait::Never) => match self.wal_file_if_open(file) {
-                    Some(wal_file) => (wal_file, offset),
-                    None => return Ok(None),
-                },
-                _ => (self.installed.get().unwrap_or(&self.own).clone(), at),
+                (ByteSource::InWal { file, offset, .. }, Blocking::Never) => {
+                    match self.wal_file_if_open(file) {
+                        Some(wal_file) => (wal_file, offset),
+                        None => return Ok(None),
+                    }
+                }
+                _ => (self.replacement.get().unwrap_or(&self.local).clone(), position),
             };
-            let read = match wait {
-                Wait::Allowed => file.read_at(&mut rest[..wanted], from)?,
-                Wait::Never if file.read_nowait(&mut rest[..wanted], from)? => wanted,
-                Wait::Never => return Ok(None),
+            let read = match blocking {
+                Blocking::Allowed => file.read_at(&mut rest[..read_len], from)?,
+                Blocking::Never if file.read_nowait(&mut rest[..read_len], from)? => read_len,
+                Blocking::Never => return Ok(None),
             };
             done += read;
-            if read < wanted {
+            if read < read_len {
                 break;
             }
         }
         Ok(Some(done))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ExtentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.state)
     }
@@ -409,11 +417,11 @@ impl LogFile {
 
 impl DiskFile for LogFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError> {
-        Ok(self.read(buf, offset, Wait::Allowed)?.unwrap_or(0))
+        Ok(self.read(buf, offset, Blocking::Allowed)?.unwrap_or(0))
     }
 
     fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool, DiskError> {
-        Ok(self.read(buf, offset, Wait::Never)?.is_some())
+        Ok(self.read(buf, offset, Blocking::Never)?.is_some())
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<(), DiskError> {
@@ -421,8 +429,8 @@ impl DiskFile for LogFile {
     }
 
     fn write_vectored_at(&self, bufs: &[&[u8]], offset: u64) -> Result<(), DiskError> {
-        self.lock().pending_sync.own = true;
-        self.own.write_vectored_at(bufs, offset)
+        self.lock().pending_sync.local = true;
+        self.local.write_vectored_at(bufs, offset)
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
@@ -430,37 +438,37 @@ impl DiskFile for LogFile {
         // If the sync fails, for example because no file descriptor was available, the next sync must redo
         // everything.
         self.sync(pending_sync).inspect_err(|_| {
-            let now = &mut self.lock().pending_sync;
-            *now = PendingSync {
-                own: now.own || pending_sync.own,
-                extents: now.extents || pending_sync.extents,
-                dir: now.dir || pending_sync.dir,
+            let current = &mut self.lock().pending_sync;
+            *current = PendingSync {
+                local: current.local || pending_sync.local,
+                extents: current.extents || pending_sync.extents,
+                dir: current.dir || pending_sync.dir,
             };
         })
     }
 
     fn start_writeback(&self, offset: u64, len: u64) -> Result<(), DiskError> {
-        self.own.start_writeback(offset, len)
+        self.local.start_writeback(offset, len)
     }
 
     /// In each WAL file, this evicts everything between the first and last extent of the range, since the
     /// bytes in between are equally old.
     fn release_cache(&self, offset: u64, len: u64) -> Result<(), DiskError> {
-        self.own.release_cache(offset, len)?;
+        self.local.release_cache(offset, len)?;
         let mut ranges: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         {
             let state = self.lock();
             let first = state.extents.partition_point(|extent| extent.end() <= offset);
-            let within = |extent: &&Extent| u64::from(extent.position) < offset + len;
-            for extent in state.extents[first..].iter().take_while(within) {
-                let (from, upto) = (extent.offset, extent.offset + u64::from(extent.len));
-                let range = ranges.entry(extent.file).or_insert((from, upto));
-                *range = (range.0.min(from), range.1.max(upto));
+            let in_range = |extent: &&Extent| u64::from(extent.position) < offset + len;
+            for extent in state.extents[first..].iter().take_while(in_range) {
+                let (from, end) = (extent.offset, extent.offset + u64::from(extent.len));
+                let range = ranges.entry(extent.file).or_insert((from, end));
+                *range = (range.0.min(from), range.1.max(end));
             }
         }
-        for (file, (from, upto)) in ranges {
+        for (file, (from, end)) in ranges {
             if let Some(wal_file) = self.wal_file(file)? {
-                wal_file.release_cache(from, upto - from)?;
+                wal_file.release_cache(from, end - from)?;
             }
         }
         Ok(())
@@ -468,73 +476,73 @@ impl DiskFile for LogFile {
 
     /// Truncates the file; never extends it. The truncation of the extent table is durable when this returns.
     fn set_len(&self, len: u64) -> Result<(), DiskError> {
-        if self.own.len()? > len {
-            self.lock().pending_sync.own = true;
-            self.own.set_len(len)?;
+        if self.local.len()? > len {
+            self.lock().pending_sync.local = true;
+            self.local.set_len(len)?;
         }
-        let (kept, is_cut) = {
+        let (kept, is_truncated) = {
             let mut state = self.lock();
             let kept = state.extents.partition_point(|extent| u64::from(extent.position) < len);
-            let is_cut = kept < state.extents.len();
+            let is_truncated = kept < state.extents.len();
             state.extents.truncate(kept);
-            (kept, is_cut)
+            (kept, is_truncated)
         };
-        if is_cut {
+        if is_truncated {
             let table = self.table()?;
-            table.set_len((kept * ENTRY) as u64)?;
+            table.set_len((kept * ENTRY_LEN) as u64)?;
             table.sync_data()?;
         }
-        let surplus: BTreeSet<u64> = {
+        let unused: BTreeSet<u64> = {
             let mut state = self.lock();
             let needed: BTreeSet<u64> = state.extents.iter().map(|extent| extent.file).collect();
-            let surplus = state.named.difference(&needed).copied().collect();
-            state.named.retain(|file| needed.contains(file));
-            surplus
+            let unused = state.linked.difference(&needed).copied().collect();
+            state.linked.retain(|file| needed.contains(file));
+            unused
         };
-        surplus.iter().try_for_each(|file| remove(&*self.disk, &self.name_of(*file)))
+        unused.iter().try_for_each(|file| remove_if_exists(&*self.disk, &self.wal_link_path(*file)))
     }
 
-    fn zero(&self, offset: u64, len: u64) -> Result<(), DiskError> {
-        self.lock().pending_sync.own = true;
-        self.own.zero(offset, len)
+    fn zero_range(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.lock().pending_sync.local = true;
+        self.local.zero_range(offset, len)
     }
 
-    fn reserve(&self, len: u64) -> Result<(), DiskError> {
-        self.lock().pending_sync.own = true;
-        self.own.reserve(len)
+    fn preallocate(&self, len: u64) -> Result<(), DiskError> {
+        self.lock().pending_sync.local = true;
+        self.local.preallocate(len)
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        let own = self.own.len()?;
+        let local_len = self.local.len()?;
         let state = self.lock();
-        let last = state.extents.iter().rev().find(|extent| state.named.contains(&extent.file));
-        Ok(last.map_or(own, |last| own.max(last.end())))
+        let last = state.extents.iter().rev().find(|extent| state.linked.contains(&extent.file));
+        Ok(last.map_or(local_len, |last| local_len.max(last.end())))
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<(), DiskError> {
         let read = self.read_at(buf, offset)?;
         if read < buf.len() {
-            let (path, wanted) = (self.path().to_path_buf(), buf.len());
-            return Err(DiskError::ShortRead { path, offset, wanted, len: offset + read as u64 });
+            let (path, requested) = (self.path().to_path_buf(), buf.len());
+            return Err(DiskError::ShortRead { path, offset, requested, len: offset + read as u64 });
         }
         Ok(())
     }
 
     fn path(&self) -> &Path {
-        self.own.path()
+        self.local.path()
     }
 }
 
-const TABLE: &str = "table";
+const TABLE_FILE: &str = "table";
 
 /// Loads a segment's extents and linked WAL files. The table is read up to the first corrupt entry: entries
 /// torn by a crash were not part of any persisted state.
-fn load(disk: &dyn Disk, dir: &Path) -> Result<State, DiskError> {
+fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<ExtentState, DiskError> {
     if !disk.exists(dir) {
-        return Ok(State::default());
+        return Ok(ExtentState::default());
     }
     let mut bytes = Vec::new();
-    match disk.open(&dir.join(TABLE), OpenOptions::default()) {
+    match disk.open(&dir.join(TABLE_FILE), OpenOptions::default()) {
         Ok(table) => {
             bytes.resize(memory_len(table.len()?), 0);
             let read = table.read_at(&mut bytes, 0)?;
@@ -545,7 +553,7 @@ fn load(disk: &dyn Disk, dir: &Path) -> Result<State, DiskError> {
         Err(error) => return Err(error),
     }
     let mut extents: Vec<Extent> = Vec::new();
-    for entry in bytes.as_chunks::<ENTRY>().0 {
+    for entry in bytes.as_chunks::<ENTRY_LEN>().0 {
         match Extent::decode(entry) {
             Some(extent) if extents.last().is_none_or(|last| last.end() <= extent.position.into()) => {
                 extents.push(extent);
@@ -553,11 +561,11 @@ fn load(disk: &dyn Disk, dir: &Path) -> Result<State, DiskError> {
             _ => break,
         }
     }
-    let named = disk.list(dir)?.iter().filter_map(|entry| entry.name.parse().ok()).collect();
-    Ok(State { extents, named, ..State::default() })
+    let linked = disk.list(dir)?.iter().filter_map(|entry| entry.name.parse().ok()).collect();
+    Ok(ExtentState { extents, linked, ..ExtentState::default() })
 }
 
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     match disk.remove(path) {
         Err(DiskError::NotFound { .. }) => Ok(()),
         other => other,
@@ -566,68 +574,71 @@ fn remove(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 
 #[cfg(test)]
 mod tests {
-    use disk::faulty::{FaultyDisk, OpKind, Verdict};
+    use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 
     use super::*;
 
     #[test]
-    fn an_extent_has_its_golden_bytes() {
-        let extent = Extent { position: 1, len: 0x0203, file: 4, offset: 0x0506, head: [7; HEAD] };
+    fn extent_matches_golden_bytes() {
+        let extent = Extent { position: 1, len: 0x0203, file: 4, offset: 0x0506, head: [7; HEAD_LEN] };
         let bytes = extent.encode();
         #[rustfmt::skip]
         let golden = [
-            &[1, 0, 0, 0, 3, 2, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 6, 5, 0, 0, 0, 0, 0, 0][..], &[7; HEAD],
+            &[1, 0, 0, 0, 3, 2, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 6, 5, 0, 0, 0, 0, 0, 0][..], &[7; HEAD_LEN],
         ].concat();
         assert_eq!(bytes[..40], golden);
         assert_eq!(Extent::decode(&bytes), Some(extent));
-        for bit in 0..ENTRY * 8 {
-            let mut damaged = bytes;
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Extent::decode(&damaged), None, "bit {bit}");
+        for bit in 0..ENTRY_LEN * 8 {
+            let mut corrupt = bytes;
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Extent::decode(&corrupt), None, "bit {bit}");
         }
     }
 
     /// Bytes 0..40 and 90..100 are in the log file, 40..90 in WAL file 1, and 100..150 in WAL file 2.
-    fn mixed(disk: &Arc<dyn Disk>) -> (LogFile, Vec<u8>) {
+    fn file_with_extents(disk: &Arc<dyn Disk>) -> (LogFile, Vec<u8>) {
         disk.create_dir_all(Path::new("/wal")).unwrap();
         disk.create_dir_all(Path::new("/log")).unwrap();
         let options = OpenOptions { create_new: true, write: true, ..OpenOptions::default() };
         let file = LogFile::open(disk, Path::new("/log"), 0, options).unwrap();
-        let whole: Vec<u8> = (0..150).collect();
-        for (number, part) in [(1, 40..90), (2, 100..150)] {
+        let expected: Vec<u8> = (0..150).collect();
+        for (number, range) in [(1, 40..90), (2, 100..150)] {
             let path = PathBuf::from(format!("/wal/{number}"));
             let wal = disk.open(&path, options).unwrap();
             // In the WAL, the batch starts with different bytes than in the segment.
-            wal.write_at(&[[0; HEAD].as_slice(), &whole[part.start + HEAD..part.end]].concat(), 1000)
-                .unwrap();
-            let own = part.start - if number == 1 { 40 } else { 10 }..part.start;
-            file.write_at(&whole[own.clone()], own.start as u64).unwrap();
-            let head = *whole[part.clone()].first_chunk().unwrap();
-            let copy = DurableCopy { file: number, path: path.clone(), offset: 1000 };
-            assert!(file.take((part.start as u64, part.len()), head, &copy).unwrap());
+            wal.write_at(
+                &[[0; HEAD_LEN].as_slice(), &expected[range.start + HEAD_LEN..range.end]].concat(),
+                1000,
+            )
+            .unwrap();
+            let local = range.start - if number == 1 { 40 } else { 10 }..range.start;
+            file.write_at(&expected[local.clone()], local.start as u64).unwrap();
+            let head = *expected[range.clone()].first_chunk().unwrap();
+            let location = WalBatchLocation { file: number, path: path.clone(), offset: 1000 };
+            assert!(file.append_extent((range.start as u64, range.len()), head, &location).unwrap());
             disk.remove(&path).unwrap();
         }
-        (file, whole)
+        (file, expected)
     }
 
-    fn read_everywhere(file: &LogFile, whole: &[u8]) {
-        assert_eq!(file.len().unwrap(), whole.len() as u64);
-        for from in 0..whole.len() {
-            for upto in from..=whole.len() {
-                let mut read = vec![0; upto - from];
+    fn assert_all_ranges_match(file: &LogFile, expected: &[u8]) {
+        assert_eq!(file.len().unwrap(), expected.len() as u64);
+        for from in 0..expected.len() {
+            for end in from..=expected.len() {
+                let mut read = vec![0; end - from];
                 file.read_exact_at(&mut read, from as u64).unwrap();
-                assert_eq!(read, whole[from..upto], "{from}..{upto}");
+                assert_eq!(read, expected[from..end], "{from}..{end}");
                 assert!(file.read_nowait(&mut read, from as u64).unwrap());
             }
         }
-        assert_eq!(file.read_at(&mut [0; 5], whole.len() as u64 - 2).unwrap(), 2);
+        assert_eq!(file.read_at(&mut [0; 5], expected.len() as u64 - 2).unwrap(), 2);
     }
 
     #[test]
-    fn readers_see_one_run_of_bytes_before_and_after_a_copy() {
+    fn reads_are_identical_before_and_after_copying_from_wal() {
         let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
-        let (file, whole) = mixed(&disk);
-        read_everywhere(&file, &whole);
+        let (file, expected) = file_with_extents(&disk);
+        assert_all_ranges_match(&file, &expected);
         assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
         let other = LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap();
         file.copy_from_wal(1).unwrap();
@@ -639,17 +650,17 @@ mod tests {
         );
         for file in [file, other, LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap()]
         {
-            read_everywhere(&file, &whole);
+            assert_all_ranges_match(&file, &expected);
             assert!(file.wal_bytes().is_empty());
         }
     }
 
     #[test]
-    fn what_is_synced_outlives_a_power_cut_and_what_is_cut_does_not_come_back() {
+    fn synced_extents_and_truncation_survive_power_failure() {
         for seed in 0..50 {
             let simulated = FaultyDisk::new(seed);
             let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
-            let (file, whole) = mixed(&disk);
+            let (file, expected) = file_with_extents(&disk);
             // Syncing the log file also syncs the entries of its own directory.
             for dir in ["/wal", "/"] {
                 disk.sync_dir(Path::new(dir)).unwrap();
@@ -664,9 +675,9 @@ mod tests {
             simulated.crash();
             let file = LogFile::open(&disk, Path::new("/log"), 0, write).unwrap();
             assert_eq!(file.wal_bytes(), [(1, 50)].into());
-            let mut own = [0; 40];
-            file.read_exact_at(&mut own, 0).unwrap();
-            assert_eq!(own, whole[..40]);
+            let mut local = [0; 40];
+            file.read_exact_at(&mut local, 0).unwrap();
+            assert_eq!(local, expected[..40]);
         }
     }
 
@@ -677,17 +688,17 @@ mod tests {
             .and_then(|wal| wal.write_at(bytes, 0).and_then(|()| wal.sync_data()))
             .unwrap();
         disk.sync_dir(Path::new("/wal")).unwrap();
-        let copy = DurableCopy { file: number, path, offset: 0 };
-        file.take((position, bytes.len()), *bytes.first_chunk().unwrap(), &copy).unwrap()
+        let location = WalBatchLocation { file: number, path, offset: 0 };
+        file.append_extent((position, bytes.len()), *bytes.first_chunk().unwrap(), &location).unwrap()
     }
 
     #[test]
-    fn an_extent_whose_name_a_power_cut_took_does_not_hide_what_comes_after() {
+    fn extent_with_lost_link_does_not_shadow_later_appends() {
         let mut lost = 0;
         for seed in 0..50 {
             let simulated = FaultyDisk::new(seed);
             let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
-            let (file, whole) = mixed(&disk);
+            let (file, expected) = file_with_extents(&disk);
             for dir in ["/wal", "/log", "/"] {
                 disk.sync_dir(Path::new(dir)).unwrap();
             }
@@ -704,15 +715,15 @@ mod tests {
             let mut read = [0; 30];
             file.read_exact_at(&mut read, 150).unwrap();
             assert_eq!(read, [3; 30], "seed {seed}");
-            assert_eq!(whole.len(), 150);
+            assert_eq!(expected.len(), 150);
         }
         assert!(lost > 0, "at least one seed should lose the link");
     }
 
     #[test]
-    fn a_file_that_was_copied_takes_no_more_extents() {
+    fn copied_wal_file_accepts_no_new_extents() {
         let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
-        let (file, _) = mixed(&disk);
+        let (file, _) = file_with_extents(&disk);
         assert!(append_in_wal(&disk, &file, 3, 150, &[3; 30]));
         file.copy_from_wal(3).unwrap();
         assert!(
@@ -727,16 +738,16 @@ mod tests {
     }
 
     #[test]
-    fn without_room_to_copy_a_file_nothing_fails_and_nothing_is_lost() {
+    fn copy_on_full_disk_keeps_the_wal_link() {
         let simulated = FaultyDisk::new(1);
         let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
-        let (file, whole) = mixed(&disk);
+        let (file, expected) = file_with_extents(&disk);
         simulated.set_hook(|op| match op.kind {
-            OpKind::Write => Verdict::Full,
-            _ => Verdict::Proceed,
+            OpKind::Write => FaultAction::Full,
+            _ => FaultAction::Proceed,
         });
         assert!(!file.copy_from_wal(1).unwrap());
-        read_everywhere(&file, &whole);
+        assert_all_ranges_match(&file, &expected);
         simulated.clear_hook();
         let file =
             LogFile::open(&disk, Path::new("/log"), 0, OpenOptions { write: true, ..OpenOptions::default() });
@@ -744,6 +755,6 @@ mod tests {
         assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
         assert!(file.copy_from_wal(1).unwrap());
         assert_eq!(file.wal_bytes(), [(2, 50)].into());
-        read_everywhere(&file, &whole);
+        assert_all_ranges_match(&file, &expected);
     }
 }

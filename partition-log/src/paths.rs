@@ -11,33 +11,33 @@ pub(crate) fn segment_file(dir: &Path, base: u64, suffix: &str) -> PathBuf {
 
 /// Returns the directory that holds a segment's files. Each compacted segment has its own directory, so that
 /// it can coexist with the segments it replaces.
-pub(crate) fn home(dir: &Path, generation: u32) -> PathBuf {
-    if generation == 0 { dir.to_path_buf() } else { dir.join(format!("{COMPACTED}{generation}")) }
+pub(crate) fn segment_dir(dir: &Path, generation: u32) -> PathBuf {
+    if generation == 0 { dir.to_path_buf() } else { dir.join(format!("{COMPACTED_DIR_PREFIX}{generation}")) }
 }
 
-const COMPACTED: &str = "compacted-";
+const COMPACTED_DIR_PREFIX: &str = "compacted-";
 
 /// Name of the directory for temporary files of a running compaction.
-pub(crate) const COMPACTING: &str = "compacting";
+pub(crate) const COMPACTING_DIR: &str = "compacting";
 
 /// Parses the generation from the name of a compacted segment's directory.
-pub(crate) fn generation_of(name: &str) -> Option<u32> {
-    name.strip_prefix(COMPACTED)?.parse().ok()
+pub(crate) fn parse_generation(name: &str) -> Option<u32> {
+    name.strip_prefix(COMPACTED_DIR_PREFIX)?.parse().ok()
 }
 
 /// Returns the directory that holds a segment's extent table and hard links to WAL files.
 pub(crate) fn extents_dir(dir: &Path, base: u64) -> PathBuf {
-    segment_file(dir, base, EXTENTS)
+    segment_file(dir, base, EXTENTS_SUFFIX)
 }
 
-const EXTENTS: &str = "extents";
+const EXTENTS_SUFFIX: &str = "extents";
 
 /// Parses the base offset from the name of a segment's file or directory.
-pub(crate) fn base_of(name: &str) -> Option<u64> {
+pub(crate) fn parse_base_offset(name: &str) -> Option<u64> {
     let (base, suffix) = name.split_once('.')?;
-    let known = SUFFIXES.contains(&suffix) || suffix == EXTENTS;
-    let ours = known && base.len() == 20 && base.bytes().all(|byte| byte.is_ascii_digit());
-    if ours { base.parse().ok() } else { None }
+    let known_suffix = SUFFIXES.contains(&suffix) || suffix == EXTENTS_SUFFIX;
+    let is_segment_file = known_suffix && base.len() == 20 && base.bytes().all(|byte| byte.is_ascii_digit());
+    if is_segment_file { base.parse().ok() } else { None }
 }
 
 pub(crate) fn floor_file(dir: &Path) -> PathBuf {
@@ -45,11 +45,11 @@ pub(crate) fn floor_file(dir: &Path) -> PathBuf {
 }
 
 /// Returns the path of the file that stores the append times of each segment.
-pub(crate) fn taken_file(dir: &Path) -> PathBuf {
+pub(crate) fn append_times_file(dir: &Path) -> PathBuf {
     dir.join("segments.taken")
 }
 
-pub(crate) fn incoming(dir: &Path) -> PathBuf {
+pub(crate) fn incoming_dir(dir: &Path) -> PathBuf {
     dir.join("incoming")
 }
 
@@ -58,14 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_segment_files_have_a_base() {
-        assert_eq!(base_of("00000000000000000042.timeindex"), Some(42));
+    fn base_offset_is_parsed_only_from_segment_files() {
+        assert_eq!(parse_base_offset("00000000000000000042.timeindex"), Some(42));
         for other in
             ["state-42.snap", "42.log", "00000000000000000042.tmp", "0000000000000000004x.log", "log"]
         {
-            assert_eq!(base_of(other), None, "{other}");
+            assert_eq!(parse_base_offset(other), None, "{other}");
         }
         let path = segment_file(Path::new("d"), 7, "log");
-        assert_eq!(base_of(path.file_name().unwrap().to_str().unwrap()), Some(7));
+        assert_eq!(parse_base_offset(path.file_name().unwrap().to_str().unwrap()), Some(7));
     }
 }

@@ -13,18 +13,18 @@ use wire::record::{BatchHeader, decode_records};
 use crate::LogError;
 use crate::batches::ReadBatches;
 use crate::leader_epochs::LeaderEpochs;
-use crate::scan::{BatchScan, Scanned, Wait};
+use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment::Segment;
-use crate::shared::{Shared, View};
-use crate::stamped::joined;
+use crate::shared::{LogView, SharedLog};
+use crate::stamped::concat_batches;
 use crate::state::{SegmentInfo, StateSnapshot};
-use crate::written_back::WrittenBack;
+use crate::written_back::WritebackRange;
 
 /// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
 /// write and does not delay the WAL's own writes.
 pub const WRITEBACK_BYTES_MIN: u64 = 4 << 20;
 /// Number of bytes per read when verifying a segment's checksum.
-const CHECKED_AT_ONCE: usize = 1 << 20;
+const VERIFY_CHUNK_BYTES: usize = 1 << 20;
 
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,51 +40,52 @@ pub enum ReadOutcome {
 /// sealed and the log start advances.
 #[derive(Debug, Clone)]
 pub struct LogReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
 }
 
 /// The state of a read in progress.
-struct Read {
-    out: Vec<Bytes>,
+struct ReadCursor {
+    batches: Vec<Bytes>,
     /// The buffer that the last batches were sliced from.
     buffer: Bytes,
-    at: u64,
-    upto: u64,
-    room: usize,
-    wait: Wait,
+    offset: u64,
+    end_offset: u64,
+    remaining_bytes: usize,
+    blocking: Blocking,
 }
 
-impl Read {
-    fn take(&mut self, batch: Bytes, next: u64) {
-        assert!(next > self.at, "a read must only move forward");
-        assert!(next <= self.upto, "a read must not pass its end offset (I5)");
-        self.room = self.room.saturating_sub(batch.len());
-        self.at = next;
-        self.out.push(batch);
+impl ReadCursor {
+    fn push(&mut self, batch: Bytes, next: u64) {
+        assert!(next > self.offset, "a read must only move forward");
+        assert!(next <= self.end_offset, "a read must not pass its end offset (I5)");
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(batch.len());
+        self.offset = next;
+        self.batches.push(batch);
     }
 
     /// Skips offsets that have no records because compaction removed them.
-    fn pass(&mut self, next: u64) {
+    fn skip_to(&mut self, next: u64) {
         assert!(
-            self.at < next && next <= self.upto,
+            self.offset < next && next <= self.end_offset,
             "a read must only move forward and must not pass its end offset (I5)"
         );
-        self.at = next;
+        self.offset = next;
     }
 
     fn fits(&self, header: &BatchHeader) -> bool {
-        header.next_offset().0 <= self.upto && (self.out.is_empty() || header.total_len() <= self.room)
+        header.next_offset().0 <= self.end_offset
+            && (self.batches.is_empty() || header.total_len() <= self.remaining_bytes)
     }
 }
 
-enum Step {
+enum ReadStep {
     More,
     Done,
     WouldBlock,
 }
 
 impl LogReader {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedLog>) -> Self {
         Self { shared }
     }
 
@@ -118,58 +119,67 @@ impl LogReader {
     pub fn read(
         &self,
         from: Offset,
-        upto: Offset,
+        end_offset: Offset,
         max_bytes: usize,
         nowait: bool,
     ) -> Result<ReadOutcome, LogError> {
-        let wait = if nowait { Wait::Never } else { Wait::Allowed };
-        let (out, buffer) = (Vec::new(), Bytes::new());
-        let mut read = Read { out, buffer, at: from.0, upto: upto.0, room: max_bytes, wait };
+        let blocking = if nowait { Blocking::Never } else { Blocking::Allowed };
+        let (batches, buffer) = (Vec::new(), Bytes::new());
+        let mut read = ReadCursor {
+            batches,
+            buffer,
+            offset: from.0,
+            end_offset: end_offset.0,
+            remaining_bytes: max_bytes,
+            blocking,
+        };
         loop {
             match self.step(&mut read) {
-                Ok(Step::More) => {}
-                Ok(Step::WouldBlock) if read.out.is_empty() => return Ok(ReadOutcome::WouldBlock),
-                Err(error) if read.out.is_empty() => return Err(error),
+                Ok(ReadStep::More) => {}
+                Ok(ReadStep::WouldBlock) if read.batches.is_empty() => return Ok(ReadOutcome::WouldBlock),
+                Err(error) if read.batches.is_empty() => return Err(error),
                 // Batches read before an error are valid. The next read will hit the error again.
-                Ok(Step::Done | Step::WouldBlock) | Err(_) => {
-                    return Ok(ReadOutcome::Data(ReadBatches::cut_from(read.buffer, read.out)));
+                Ok(ReadStep::Done | ReadStep::WouldBlock) | Err(_) => {
+                    return Ok(ReadOutcome::Data(ReadBatches::from_buffer(read.buffer, read.batches)));
                 }
             }
         }
     }
 
     /// Reads from the tail cache, or from one segment.
-    fn step(&self, read: &mut Read) -> Result<Step, LogError> {
+    fn step(&self, read: &mut ReadCursor) -> Result<ReadStep, LogError> {
         let view = self.shared.view();
-        let wanted = Offset(read.at);
-        if read.at < view.log_start || read.at > view.next_offset {
-            if !read.out.is_empty() {
+        let requested = Offset(read.offset);
+        if read.offset < view.log_start || read.offset > view.next_offset {
+            if !read.batches.is_empty() {
                 // The log start moved past this read, but the batches read so far are still valid.
-                return Ok(Step::Done);
+                return Ok(ReadStep::Done);
             }
             let (start, end) = (Offset(view.log_start), Offset(view.next_offset));
-            return Err(LogError::OffsetOutOfRange { wanted, start, end });
+            return Err(LogError::OffsetOutOfRange { requested, start, end });
         }
-        let full = read.room == 0 && !read.out.is_empty();
-        if full || read.at >= read.upto.min(view.next_offset) {
-            return Ok(Step::Done);
+        let full = read.remaining_bytes == 0 && !read.batches.is_empty();
+        if full || read.offset >= read.end_offset.min(view.next_offset) {
+            return Ok(ReadStep::Done);
         }
-        if let Some(found) = view.tail.collect(read.at, read.upto, read.room, read.out.is_empty()) {
+        if let Some(found) =
+            view.tail.collect(read.offset, read.end_offset, read.remaining_bytes, read.batches.is_empty())
+        {
             // Copy the batches without holding the lock.
             drop(view);
-            read.buffer = joined(&found);
+            read.buffer = concat_batches(&found);
             let mut rest = read.buffer.clone();
-            read.out.extend(found.iter().map(|batch| rest.split_to(batch.len())));
-            return Ok(Step::Done);
+            read.batches.extend(found.iter().map(|batch| rest.split_to(batch.len())));
+            return Ok(ReadStep::Done);
         }
-        let Some(segment) = segment_of(&view, read.at) else {
-            let (segment, what) = (wanted, "no segment contains the offset");
-            return Err(LogError::Corrupt { segment, at: wanted, what });
+        let Some(segment) = segment_containing(&view, read.offset) else {
+            let (segment, reason) = (requested, "no segment contains the offset");
+            return Err(LogError::Corrupt { segment, offset: requested, reason });
         };
         let epochs = view.epochs.clone();
         drop(view);
-        let Some(mut scan) = segment.scan_for_offset(read.at, read.wait)? else {
-            return Ok(Step::WouldBlock);
+        let Some(mut scan) = segment.scan_for_offset(read.offset, read.blocking)? else {
+            return Ok(ReadStep::WouldBlock);
         };
         let step = read_segment(&mut scan, &epochs, read);
         read.buffer = scan.into_buffer();
@@ -185,7 +195,7 @@ impl LogReader {
     pub fn offset_for_time(
         &self,
         timestamp_ms: i64,
-        upto: Offset,
+        end_offset: Offset,
         is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
         let view = self.shared.view();
@@ -193,14 +203,14 @@ impl LogReader {
         let candidates: Vec<Arc<Segment>> = view
             .segments
             .values()
-            .filter(|segment| segment.base() < upto.0 && segment.max_timestamp() >= timestamp_ms)
+            .filter(|segment| segment.base() < end_offset.0 && segment.max_timestamp() >= timestamp_ms)
             .cloned()
             .collect();
         drop(view);
         for segment in candidates {
             let Some(mut scan) = segment.scan_for_time(timestamp_ms)? else { continue };
-            while let Scanned::Batch((header, batch)) = scan.next()? {
-                if header.base_offset >= upto.0 {
+            while let ScanResult::Batch((header, batch)) = scan.next()? {
+                if header.base_offset >= end_offset.0 {
                     return Ok(None);
                 }
                 if header.max_timestamp < timestamp_ms || header.next_offset() <= log_start {
@@ -209,8 +219,8 @@ impl LogReader {
                 if header.is_control() || is_hidden(&header) {
                     continue;
                 }
-                if let Some((offset, time)) = first_since(&header, &batch, timestamp_ms, log_start) {
-                    return Ok((offset < upto).then_some((offset, time)));
+                if let Some((offset, time)) = find_record_by_time(&header, &batch, timestamp_ms, log_start) {
+                    return Ok((offset < end_offset).then_some((offset, time)));
                 }
             }
         }
@@ -223,28 +233,28 @@ impl LogReader {
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
-    pub fn newest_by_time(
+    pub fn offset_of_max_timestamp(
         &self,
-        upto: Offset,
+        end_offset: Offset,
         is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
         let latest = {
             let view = self.shared.view();
-            let segments = view.segments.values().filter(|segment| segment.base() < upto.0);
+            let segments = view.segments.values().filter(|segment| segment.base() < end_offset.0);
             segments.map(|segment| segment.max_timestamp()).max()
         };
         let Some(latest) = latest else { return Ok(None) };
-        match self.offset_for_time(latest, upto, is_hidden)? {
+        match self.offset_for_time(latest, end_offset, is_hidden)? {
             // The record with a segment's maximum timestamp may be below the log start, skipped, or not yet
             // readable.
-            None => self.newest_by_scan(upto, is_hidden),
+            None => self.scan_for_max_timestamp(end_offset, is_hidden),
             found => Ok(found),
         }
     }
 
-    fn newest_by_scan(
+    fn scan_for_max_timestamp(
         &self,
-        upto: Offset,
+        end_offset: Offset,
         is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
         let (log_start, mut segments) = {
@@ -254,21 +264,21 @@ impl LogReader {
         let mut latest: Option<i64> = None;
         // In this order the first segment usually rules out all others.
         segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
-        for segment in segments.iter().filter(|segment| segment.base() < upto.0) {
+        for segment in segments.iter().filter(|segment| segment.base() < end_offset.0) {
             if latest >= Some(segment.max_timestamp()) {
                 continue;
             }
             let Some(mut scan) = segment.scan_for_time(i64::MIN)? else { continue };
-            while let Scanned::Batch((header, batch)) = scan.next()? {
-                if header.base_offset >= upto.0 {
+            while let ScanResult::Batch((header, batch)) = scan.next()? {
+                if header.base_offset >= end_offset.0 {
                     break;
                 }
                 if header.next_offset() > log_start && !header.is_control() && !is_hidden(&header) {
-                    latest = latest.max(latest_from(&header, &batch, log_start));
+                    latest = latest.max(max_timestamp_from(&header, &batch, log_start));
                 }
             }
         }
-        latest.map_or(Ok(None), |latest| self.offset_for_time(latest, upto, is_hidden))
+        latest.map_or(Ok(None), |latest| self.offset_for_time(latest, end_offset, is_hidden))
     }
 
     /// Reads raw bytes from the log file of the segment with this base offset and generation, for a replica
@@ -283,13 +293,13 @@ impl LogReader {
         position: u64,
         len: usize,
     ) -> Result<Bytes, LogError> {
-        let is_meant =
+        let is_match =
             |segment: &&Arc<Segment>| segment.base() == base.0 && segment.info().generation == generation;
-        let segment = self.shared.view().segments.get(&base.0).filter(is_meant).cloned();
+        let segment = self.shared.view().segments.get(&base.0).filter(is_match).cloned();
         // The persisted state that was offered to the peer may still reference a segment that compaction has
         // replaced.
         let replaced =
-            || locked(&self.shared.replaced).iter().map(|(_, segment)| segment).find(is_meant).cloned();
+            || locked(&self.shared.replaced).iter().map(|(_, segment)| segment).find(is_match).cloned();
         let segment = segment.or_else(replaced);
         let found = match segment {
             Some(segment) => segment.read_range(position, len)?,
@@ -304,29 +314,31 @@ impl LogReader {
     /// # Errors
     /// [`LogError::Corrupt`] on a mismatch, [`LogError::NoSuchRange`] if the segment no longer exists, or
     /// [`LogError::Disk`].
-    pub fn check_segment(&self, base: Offset) -> Result<(), LogError> {
+    pub fn verify_segment(&self, base: Offset) -> Result<(), LogError> {
         let segment = self.shared.view().segments.get(&base.0).cloned();
         let segment = segment.ok_or(LogError::NoSuchRange { segment: base })?;
-        let (written, mut crc, mut position) = (segment.info(), 0, 0);
-        while position < written.len {
-            let left = memory_len(written.len - position);
-            let bytes = segment.read_range(position, left.min(CHECKED_AT_ONCE))?;
+        let (info, mut crc, mut position) = (segment.info(), 0, 0);
+        while position < info.len {
+            let remaining = memory_len(info.len - position);
+            let bytes = segment.read_range(position, remaining.min(VERIFY_CHUNK_BYTES))?;
             let bytes = bytes.ok_or(LogError::NoSuchRange { segment: base })?;
             crc = crc32c::crc32c_append(crc, &bytes);
             position += bytes.len() as u64;
         }
-        match crc == written.crc {
+        match crc == info.crc {
             true => Ok(()),
-            false => Err(LogError::Corrupt { segment: base, at: base, what: "segment checksum mismatch" }),
+            false => {
+                Err(LogError::Corrupt { segment: base, offset: base, reason: "segment checksum mismatch" })
+            }
         }
     }
 
     /// Returns true if the log has a segment with exactly this content, so that it does not need to be
     /// downloaded.
     #[must_use]
-    pub fn holds(&self, info: &SegmentInfo) -> bool {
-        let held = self.shared.view().segments.get(&info.base.0).map(|segment| segment.info());
-        held.is_some_and(|held| (held.next, held.len, held.crc) == (info.next, info.len, info.crc))
+    pub fn has_segment(&self, info: &SegmentInfo) -> bool {
+        let local = self.shared.view().segments.get(&info.base.0).map(|segment| segment.info());
+        local.is_some_and(|local| (local.next, local.len, local.crc) == (info.next, info.len, info.crc))
     }
 
     /// Deletes the files of segments whose compaction replacement number is below `before`, unless a reader
@@ -335,13 +347,13 @@ impl LogReader {
     /// # Errors
     /// [`LogError::Disk`]. The remaining files are then deleted by a later call.
     pub fn remove_replaced(&self, before: u64) -> Result<(), LogError> {
-        let is_over =
+        let is_obsolete =
             |(number, segment): &mut (u64, Arc<Segment>)| *number < before && Arc::strong_count(segment) == 1;
-        let mut over: Vec<_> = locked(&self.shared.replaced).extract_if(.., is_over).collect();
-        while let Some((number, segment)) = over.pop() {
+        let mut obsolete: Vec<_> = locked(&self.shared.replaced).extract_if(.., is_obsolete).collect();
+        while let Some((number, segment)) = obsolete.pop() {
             if let Err(error) = segment.remove_files() {
-                over.push((number, segment));
-                locked(&self.shared.replaced).append(&mut over);
+                obsolete.push((number, segment));
+                locked(&self.shared.replaced).append(&mut obsolete);
                 return Err(error.into());
             }
         }
@@ -350,18 +362,20 @@ impl LogReader {
 
     /// Rewrites the segment generations in a state received from a peer, so that segments that already exist
     /// locally are referenced by their local generation.
-    pub fn claim(&self, state: &mut StateSnapshot) {
+    pub fn assign_local_generations(&self, state: &mut StateSnapshot) {
         let view = self.shared.view();
         let replaced = locked(&self.shared.replaced);
         for segment in &mut state.segments {
-            let is_meant = |held: &SegmentInfo| {
-                (held.base, held.next, held.len, held.crc)
+            let is_match = |local: &SegmentInfo| {
+                (local.base, local.next, local.len, local.crc)
                     == (segment.base, segment.next, segment.len, segment.crc)
             };
             // Compaction may have replaced the segment since it was found locally.
-            let held = view.segments.get(&segment.base.0).into_iter();
-            let mut held = held.chain(replaced.iter().map(|(_, one)| one)).map(|one| one.info());
-            segment.generation = held.find(is_meant).map_or(0, |held| held.generation);
+            let local = view.segments.get(&segment.base.0).into_iter();
+            let mut local = local
+                .chain(replaced.iter().map(|(_, candidate)| candidate))
+                .map(|candidate| candidate.info());
+            segment.generation = local.find(is_match).map_or(0, |local| local.generation);
         }
     }
 
@@ -379,26 +393,26 @@ impl LogReader {
     /// After resource exhaustion ([`LogError::is_resource_exhausted`]) the call can be retried. Any other
     /// error is fatal to the broker (I3).
     pub fn copy_from_wal(&self, file: u64) -> Result<(), LogError> {
-        self.shared.check()?;
+        self.shared.check_not_failed()?;
         let segments: Vec<_> = self.shared.view().segments.values().cloned().collect();
         let copied = segments.iter().try_for_each(|segment| segment.copy_from_wal(file));
-        self.shared.guard(copied)
+        self.shared.track_failure(copied)
     }
 
     /// Returns true if a segment is open for appends. The next append then needs a new file only if that
     /// segment is full.
     #[must_use]
-    pub fn is_growing(&self) -> bool {
+    pub fn has_active_segment(&self) -> bool {
         self.shared.view().segments.last_key_value().is_some_and(|(_, segment)| !segment.is_sealed())
     }
 
     /// True if [`LogReader::start_writeback`] would do anything. Does not access the disk.
     #[must_use]
-    pub fn wants_writeback(&self) -> bool {
+    pub fn needs_writeback(&self) -> bool {
         let view = self.shared.view();
         view.segments
             .last_key_value()
-            .is_some_and(|(_, segment)| segment.wants_writeback(WRITEBACK_BYTES_MIN))
+            .is_some_and(|(_, segment)| segment.needs_writeback(WRITEBACK_BYTES_MIN))
     }
 
     /// Starts write-back of the active segment without waiting, if enough has been appended since the last
@@ -407,7 +421,7 @@ impl LogReader {
     ///
     /// # Errors
     /// [`LogError::Disk`].
-    pub fn start_writeback(&self) -> Result<Option<WrittenBack>, LogError> {
+    pub fn start_writeback(&self) -> Result<Option<WritebackRange>, LogError> {
         let last = self.shared.view().segments.last_key_value().map(|(_, segment)| segment.clone());
         match last {
             Some(segment) => Ok(segment.start_writeback(WRITEBACK_BYTES_MIN)?),
@@ -416,73 +430,81 @@ impl LogReader {
     }
 }
 
-fn segment_of(view: &View, offset: u64) -> Option<Arc<Segment>> {
+fn segment_containing(view: &LogView, offset: u64) -> Option<Arc<Segment>> {
     let (_, segment) = view.segments.range(..=offset).next_back()?;
     Some(segment.clone())
 }
 
 /// Reads batches from one segment for as long as they fit within the read's limits.
-fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) -> Result<Step, LogError> {
-    scan.want(read.room);
-    match scan.skip_below(read.at)? {
-        Scanned::Batch(()) => {}
-        Scanned::WouldBlock => return Ok(Step::WouldBlock),
-        Scanned::End => return Err(scan.corrupt("the segment ends before the requested offset")),
+fn read_segment(
+    scan: &mut BatchScan,
+    epochs: &LeaderEpochs,
+    read: &mut ReadCursor,
+) -> Result<ReadStep, LogError> {
+    scan.set_read_hint(read.remaining_bytes);
+    match scan.skip_below(read.offset)? {
+        ScanResult::Batch(()) => {}
+        ScanResult::WouldBlock => return Ok(ReadStep::WouldBlock),
+        ScanResult::End => return Err(scan.corrupt("the segment ends before the requested offset")),
     }
     loop {
         let header = match scan.peek()? {
-            Scanned::Batch(header) => header,
-            Scanned::WouldBlock => return Ok(Step::WouldBlock),
+            ScanResult::Batch(header) => header,
+            ScanResult::WouldBlock => return Ok(ReadStep::WouldBlock),
             // The next segment begins here, or this is the log end.
-            Scanned::End => return Ok(Step::More),
+            ScanResult::End => return Ok(ReadStep::More),
         };
         if !read.fits(&header) {
             // A corrupt header can contain any offsets, so verify the checksum before letting it end an empty
             // read.
-            if read.out.is_empty() {
-                scan.checked(&header)?;
+            if read.batches.is_empty() {
+                scan.read_verified(&header)?;
             }
-            return Ok(Step::Done);
+            return Ok(ReadStep::Done);
         }
-        let Some(batch) = scan.checked(&header)? else { return Ok(Step::WouldBlock) };
+        let Some(batch) = scan.read_verified(&header)? else { return Ok(ReadStep::WouldBlock) };
         // The checksum does not cover the leader epoch, so compare it with the epoch history. Look up the
         // last record, because it is above the log start and its epoch is therefore still known.
-        let known = epochs.epoch_at(header.last_offset());
-        if known.is_none_or(|epoch| i64::from(epoch.0) != i64::from(header.leader_epoch)) {
-            let (segment, at) = (scan.segment(), Offset(header.base_offset));
-            return Err(LogError::Corrupt { segment, at, what: "batch has an unexpected leader epoch" });
+        let expected_epoch = epochs.epoch_at(header.last_offset());
+        if expected_epoch.is_none_or(|epoch| i64::from(epoch.0) != i64::from(header.leader_epoch)) {
+            let (segment, offset) = (scan.segment(), Offset(header.base_offset));
+            return Err(LogError::Corrupt {
+                segment,
+                offset,
+                reason: "batch has an unexpected leader epoch",
+            });
         }
         let next = header.next_offset().0;
         if header.record_count == 0 {
-            read.pass(next)
+            read.skip_to(next)
         } else {
-            read.take(batch, next)
+            read.push(batch, next)
         }
-        scan.want(read.room);
+        scan.set_read_hint(read.remaining_bytes);
     }
 }
 
 /// Returns the largest timestamp among the batch's records at or after `log_start`.
-fn latest_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option<i64> {
-    let whole = Some(header.max_timestamp);
+fn max_timestamp_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option<i64> {
+    let from_header = Some(header.max_timestamp);
     if header.base_offset >= log_start.0 || header.has_append_time() {
-        return whole;
+        return from_header;
     }
-    let Ok(records) = decode_records(batch, INFLATED_BYTES_MAX) else { return whole };
-    let left = records.into_iter().filter(|record| record.offset >= log_start);
-    left.map(|record| record.timestamp_ms).max()
+    let Ok(records) = decode_records(batch, INFLATED_BYTES_MAX) else { return from_header };
+    let remaining = records.into_iter().filter(|record| record.offset >= log_start);
+    remaining.map(|record| record.timestamp_ms).max()
 }
 
 /// Returns the offset and timestamp of the batch's first record whose timestamp is at least `timestamp_ms`.
-fn first_since(
+fn find_record_by_time(
     header: &BatchHeader,
     batch: &Bytes,
     timestamp_ms: i64,
     log_start: Offset,
 ) -> Option<(Offset, i64)> {
-    let whole = Some((Offset(header.base_offset).max(log_start), header.max_timestamp));
+    let from_header = Some((Offset(header.base_offset).max(log_start), header.max_timestamp));
     if header.has_append_time() {
-        return whole;
+        return from_header;
     }
     match decode_records(batch, INFLATED_BYTES_MAX) {
         Ok(records) => records
@@ -490,6 +512,6 @@ fn first_since(
             .find(|record| record.timestamp_ms >= timestamp_ms && record.offset >= log_start)
             .map(|record| (record.offset, record.timestamp_ms)),
         // If the producer sent a batch that cannot be decompressed, fall back to its header.
-        Err(_) => whole,
+        Err(_) => from_header,
     }
 }

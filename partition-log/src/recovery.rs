@@ -8,14 +8,14 @@ use std::sync::Arc;
 use disk::{Disk, DiskError, DiskFile};
 use wire::ids::Offset;
 
-use crate::arrivals::Arrivals;
+use crate::arrivals::AppendTimeIndex;
 use crate::floor::read_floor;
 use crate::log::PartitionLog;
 use crate::log_file::LogFile;
-use crate::paths::{COMPACTING, base_of, floor_file, generation_of, segment_file};
-use crate::segment::{Place, Segment, load_index, rebuild_index};
-use crate::shared::{Shared, View};
-use crate::state::{CutMark, SegmentInfo, StateSnapshot};
+use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
+use crate::segment::{LogDir, Segment, load_index, rebuild_index};
+use crate::shared::{LogView, SharedLog};
+use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
 use crate::tail_cache::TailCache;
 use crate::taken;
 use crate::{LogConfig, LogError, footer};
@@ -24,7 +24,7 @@ use crate::{LogConfig, LogError, footer};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenReport {
     /// Bytes truncated from the active segment, plus the bytes of deleted segments.
-    pub bytes_cut: u64,
+    pub bytes_truncated: u64,
     /// Number of files deleted because the restored state does not reference them.
     pub files_removed: usize,
     /// Number of segments whose indexes or `.sealed` file were rebuilt from the log file.
@@ -46,9 +46,9 @@ impl PartitionLog {
         dir: &Path,
         config: LogConfig,
         restore: Option<StateSnapshot>,
-        mark: Option<CutMark>,
+        recovery_point: Option<RecoveryPoint>,
     ) -> Result<(Self, OpenReport), LogError> {
-        open(disk, dir, config, restore, mark)
+        open(disk, dir, config, restore, recovery_point)
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn open(
     dir: &Path,
     config: LogConfig,
     restore: Option<StateSnapshot>,
-    mark: Option<CutMark>,
+    recovery_point: Option<RecoveryPoint>,
 ) -> Result<(PartitionLog, OpenReport), LogError> {
     disk::create_dir_durably(&*disk, dir, 1)?;
     let fresh = restore.is_none();
@@ -65,18 +65,18 @@ pub(crate) fn open(
     // Compaction rewrites the state without a new Raft entry, so its last segment may differ from the one in
     // the recovery point.
     let is_rewritten = state.segments.last().is_some_and(|last| last.generation > 0);
-    if let Some(mark) = mark
-        && mark != state.mark()
+    if let Some(recovery_point) = recovery_point
+        && recovery_point != state.recovery_point()
         && !is_rewritten
     {
-        let what = "the recovery point does not match the state";
-        return Err(LogError::Unrestorable { segment: mark.segment_base, what });
+        let reason = "the recovery point does not match the state";
+        return Err(LogError::Unrestorable { segment: recovery_point.segment_base, reason });
     }
     let floor = if fresh { remove_floor(&*disk, dir)? } else { read_floor(&*disk, dir)? };
-    let recorded = if fresh { taken::remove(&*disk, dir)? } else { taken::read(&*disk, dir)? };
+    let persisted_times = if fresh { taken::remove(&*disk, dir)? } else { taken::read(&*disk, dir)? };
     for segment in &mut state.segments {
         // Append times in the state come from the peer that had the segment first, so they take precedence.
-        segment.taken = segment.taken.or_else(|| recorded.get(&segment.base.0).copied());
+        segment.append_times = segment.append_times.or_else(|| persisted_times.get(&segment.base.0).copied());
     }
     // Segments below the floor were deleted by a committed command. This state may be older than that
     // command, which is still in the WAL and will be applied again.
@@ -84,29 +84,29 @@ pub(crate) fn open(
     state.log_start = state.log_start.max(Offset(floor)).min(state.next_offset);
 
     let (cache, wal_usage) = (config.cache.clone(), config.wal_usage.clone());
-    let place = Place { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
-    let generations = state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
-    let arrivals = Arrivals::open(&recorded, &state.segments, state.next_offset.0);
+    let log_dir = LogDir { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
+    let last_generation = state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
+    let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
     let mut report = OpenReport::default();
-    remove_unnamed(&place, &state, &mut report)?;
-    let (segments, active) = open_segments(&place, &state, &config, &mut report)?;
-    let view = View {
+    remove_unreferenced(&log_dir, &state, &mut report)?;
+    let (segments, active) = open_segments(&log_dir, &state, &config, &mut report)?;
+    let view = LogView {
         segments,
         log_start: state.log_start.0,
         next_offset: state.next_offset.0,
         epochs: Arc::new(state.epochs),
         tail: TailCache::new(config.tail_cache_bytes, config.tail_budget.clone()),
-        replacements: 0,
+        replacement_count: 0,
     };
     let log = PartitionLog {
-        shared: Arc::new(Shared::new(place, view, recorded, generations)),
+        shared: Arc::new(SharedLog::new(log_dir, view, persisted_times, last_generation)),
         config,
         active,
         unsealed: Vec::new(),
         unflushed_bytes: 0,
         busy: false,
         producers: state.producers,
-        arrivals,
+        append_time_index,
     };
     Ok((log, report))
 }
@@ -123,68 +123,72 @@ fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, DiskError> {
 
 /// Deletes the files of segments that the state does not reference, and the `.sealed` file of its last
 /// segment, which becomes active again.
-fn remove_unnamed(place: &Place, state: &StateSnapshot, report: &mut OpenReport) -> Result<(), DiskError> {
+fn remove_unreferenced(
+    log_dir: &LogDir,
+    state: &StateSnapshot,
+    report: &mut OpenReport,
+) -> Result<(), DiskError> {
     let mut removed = false;
-    for entry in place.disk.list(&place.dir)? {
-        if entry.name == COMPACTING {
-            place.disk.remove_dir_all(&place.dir.join(&entry.name))?;
+    for entry in log_dir.disk.list(&log_dir.dir)? {
+        if entry.name == COMPACTING_DIR {
+            log_dir.disk.remove_dir_all(&log_dir.dir.join(&entry.name))?;
             continue;
         }
-        if let Some(generation) = generation_of(&entry.name) {
+        if let Some(generation) = parse_generation(&entry.name) {
             if !state.segments.iter().any(|segment| segment.generation == generation) {
-                place.disk.remove_dir_all(&place.dir.join(&entry.name))?;
+                log_dir.disk.remove_dir_all(&log_dir.dir.join(&entry.name))?;
                 removed = true;
             }
             continue;
         }
-        let Some(base) = base_of(&entry.name) else { continue };
+        let Some(base) = parse_base_offset(&entry.name) else { continue };
         let found = state.segments.binary_search_by_key(&base, |segment| segment.base.0);
-        let named = found.is_ok_and(|at| state.segments[at].generation == 0);
+        let referenced = found.is_ok_and(|index| state.segments[index].generation == 0);
         let is_active = state.segments.last().is_some_and(|last| last.base.0 == base);
-        if named && !(is_active && entry.name.ends_with(".sealed")) {
+        if referenced && !(is_active && entry.name.ends_with(".sealed")) {
             continue;
         }
-        let path = place.dir.join(&entry.name);
+        let path = log_dir.dir.join(&entry.name);
         match entry.is_dir {
-            true => place.disk.remove_dir_all(&path)?,
-            false => place.disk.remove(&path)?,
+            true => log_dir.disk.remove_dir_all(&path)?,
+            false => log_dir.disk.remove(&path)?,
         }
         removed = true;
-        if !named {
+        if !referenced {
             report.files_removed += 1;
             if entry.name.ends_with(".log") {
-                report.bytes_cut += entry.len;
+                report.bytes_truncated += entry.len;
             }
         }
     }
     // Make the deletions durable before anything is written. A deleted file that reappeared after a power
     // failure would be mistaken for part of the new log.
-    if removed { place.disk.sync_dir(&place.dir) } else { Ok(()) }
+    if removed { log_dir.disk.sync_dir(&log_dir.dir) } else { Ok(()) }
 }
 
-type Opened = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
+type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
 
 fn open_segments(
-    place: &Place,
+    log_dir: &LogDir,
     state: &StateSnapshot,
     config: &LogConfig,
     report: &mut OpenReport,
-) -> Result<Opened, LogError> {
+) -> Result<OpenedSegments, LogError> {
     let mut segments = BTreeMap::new();
     let Some((last, sealed)) = state.segments.split_last() else { return Ok((segments, None)) };
     for info in sealed {
-        let segment = open_sealed(&place.of(info.generation), info, config, report)?;
+        let segment = open_sealed(&log_dir.for_generation(info.generation), info, config, report)?;
         segments.insert(info.base.0, Arc::new(segment));
     }
     if last.generation > 0 {
         // A compacted segment is never appended to, so the next batch starts a new segment.
-        let segment = open_sealed(&place.of(last.generation), last, config, report)?;
+        let segment = open_sealed(&log_dir.for_generation(last.generation), last, config, report)?;
         segments.insert(last.base.0, Arc::new(segment));
         return Ok((segments, None));
     }
-    let before = open_whole(place, last)?.len()?;
-    report.bytes_cut += before.saturating_sub(last.len);
-    let (active, rebuilt) = Segment::reopen(place.clone(), last, config.index_interval_bytes)?;
+    let file_len = open_complete_file(log_dir, last)?.len()?;
+    report.bytes_truncated += file_len.saturating_sub(last.len);
+    let (active, rebuilt) = Segment::reopen(log_dir.clone(), last, config.index_interval_bytes)?;
     report.segments_rescanned += usize::from(rebuilt);
     let active = Arc::new(active);
     segments.insert(last.base.0, active.clone());
@@ -194,37 +198,37 @@ fn open_segments(
 /// Opens a sealed segment. If its `.sealed` file matches the state, it is used without a scan, because reads
 /// validate what they return. Otherwise the entire segment is validated and its indexes are rebuilt.
 fn open_sealed(
-    place: &Place,
+    log_dir: &LogDir,
     info: &SegmentInfo,
     config: &LogConfig,
     report: &mut OpenReport,
 ) -> Result<Segment, LogError> {
-    let wal_bytes = open_whole(place, info)?.wal_bytes();
-    let path = segment_file(&place.dir, info.base.0, "sealed");
-    let footer = footer::read(&*place.disk, &path)?;
-    if let Some(found) = footer.filter(|found| same_log(found, info)) {
-        let found = SegmentInfo { taken: info.taken, generation: info.generation, ..found };
-        return Ok(Segment::sealed(place.clone(), found, wal_bytes));
+    let wal_bytes = open_complete_file(log_dir, info)?.wal_bytes();
+    let path = segment_file(&log_dir.dir, info.base.0, "sealed");
+    let footer = footer::read(&*log_dir.disk, &path)?;
+    if let Some(found) = footer.filter(|found| has_same_content(found, info)) {
+        let found = SegmentInfo { append_times: info.append_times, generation: info.generation, ..found };
+        return Ok(Segment::sealed(log_dir.clone(), found, wal_bytes));
     }
     report.segments_rescanned += 1;
-    Ok(Segment::sealed(place.clone(), reseal(place, info, config.index_interval_bytes)?, wal_bytes))
+    Ok(Segment::sealed(log_dir.clone(), reseal(log_dir, info, config.index_interval_bytes)?, wal_bytes))
 }
 
 /// Validates an entire segment against `info`, truncates any trailing bytes, and rebuilds its indexes and
 /// `.sealed` file.
 pub(crate) fn reseal(
-    place: &Place,
+    log_dir: &LogDir,
     info: &SegmentInfo,
     index_interval: u32,
 ) -> Result<SegmentInfo, LogError> {
     let write = disk::OpenOptions { create: true, write: true, ..disk::OpenOptions::default() };
-    let file = place.open_log(info.base.0, write)?;
+    let file = log_dir.open_log(info.base.0, write)?;
     let index = rebuild_index(file.clone(), info, index_interval)?;
     file.set_len(info.len)?;
     file.sync_data()?;
-    let (offsets, times) = index.bytes_from(0);
+    let (offsets, times) = index.encode_from(0);
     for (suffix, bytes) in [("index", &offsets), ("timeindex", &times)] {
-        let file = place.disk.open(&segment_file(&place.dir, info.base.0, suffix), write)?;
+        let file = log_dir.disk.open(&segment_file(&log_dir.dir, info.base.0, suffix), write)?;
         file.set_len(0)?;
         file.write_at(bytes, 0)?;
         file.sync_data()?;
@@ -237,23 +241,23 @@ pub(crate) fn reseal(
         time_index_crc,
         ..*info
     };
-    footer::write(&*place.disk, &segment_file(&place.dir, info.base.0, "sealed"), &info)?;
-    place.disk.sync_dir(&place.dir)?;
-    debug_assert!(load_index(place, &info)?.is_some());
+    footer::write(&*log_dir.disk, &segment_file(&log_dir.dir, info.base.0, "sealed"), &info)?;
+    log_dir.disk.sync_dir(&log_dir.dir)?;
+    debug_assert!(load_index(log_dir, &info)?.is_some());
     Ok(info)
 }
 
 /// Opens a segment's log file, and fails if it is missing or shorter than `info` says.
-fn open_whole(place: &Place, info: &SegmentInfo) -> Result<Arc<LogFile>, LogError> {
-    match place.open_log(info.base.0, disk::OpenOptions::default()) {
+fn open_complete_file(log_dir: &LogDir, info: &SegmentInfo) -> Result<Arc<LogFile>, LogError> {
+    match log_dir.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => Ok(file),
         Ok(_) | Err(DiskError::NotFound { .. }) => {
-            Err(LogError::Unrestorable { segment: info.base, what: "the log file is missing or too short" })
+            Err(LogError::Unrestorable { segment: info.base, reason: "the log file is missing or too short" })
         }
         Err(error) => Err(error.into()),
     }
 }
 
-fn same_log(a: &SegmentInfo, b: &SegmentInfo) -> bool {
+fn has_same_content(a: &SegmentInfo, b: &SegmentInfo) -> bool {
     (a.base, a.next, a.len, a.crc) == (b.base, b.next, b.len, b.crc)
 }

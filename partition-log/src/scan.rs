@@ -14,17 +14,17 @@ const CRC_START: usize = 21;
 
 /// Minimum read size: large enough to need few system calls, and small enough that the data is still in the
 /// L2 cache when it is validated.
-const CHUNK_MIN: usize = 64 << 10;
+const MIN_READ_BYTES: usize = 64 << 10;
 /// Maximum read size, unless a single batch is larger. Matches the default per-partition fetch size of
 /// clients.
-const CHUNK_MAX: usize = 1 << 20;
+const MAX_READ_BYTES: usize = 1 << 20;
 /// Extra bytes read in addition to the requested batches: the batches between the index entry and the first
 /// requested one, and the header after the last.
-const AROUND: usize = 8 << 10;
+const READ_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wait {
+pub(crate) enum Blocking {
     Allowed,
     /// Read only from the page cache or the log's own caches.
     Never,
@@ -32,7 +32,7 @@ pub(crate) enum Wait {
 
 /// The result of one scan step.
 #[derive(Debug)]
-pub(crate) enum Scanned<T> {
+pub(crate) enum ScanResult<T> {
     Batch(T),
     End,
     WouldBlock,
@@ -45,7 +45,7 @@ pub(crate) struct BatchScan {
     /// Base offset of the segment, for error reporting.
     segment: u64,
     /// Offset that the next batch must have.
-    expected: u64,
+    expected_offset: u64,
     /// File position of the next batch.
     position: u64,
     /// File position at which the log's data ends.
@@ -54,8 +54,8 @@ pub(crate) struct BatchScan {
     buffer: Bytes,
     /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
-    chunk_len: usize,
-    wait: Wait,
+    read_size: usize,
+    blocking: Blocking,
 }
 
 impl BatchScan {
@@ -64,18 +64,28 @@ impl BatchScan {
     pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         segment: u64,
-        expected: u64,
+        expected_offset: u64,
         position: u64,
         limit: u64,
     ) -> Self {
-        let (chunk, chunk_len, wait) = (Bytes::new(), CHUNK_MAX, Wait::Allowed);
-        Self { file, segment, expected, position, limit, buffer: Bytes::new(), chunk, chunk_len, wait }
+        let (chunk, read_size, blocking) = (Bytes::new(), MAX_READ_BYTES, Blocking::Allowed);
+        Self {
+            file,
+            segment,
+            expected_offset,
+            position,
+            limit,
+            buffer: Bytes::new(),
+            chunk,
+            read_size,
+            blocking,
+        }
     }
 
     /// Sets the read size from the number of batch bytes still needed, so that one read fetches them all
     /// (within the size limits) and little else.
-    pub(crate) fn want(&mut self, bytes: usize) {
-        self.chunk_len = (bytes.min(CHUNK_MAX) + AROUND).max(CHUNK_MIN);
+    pub(crate) fn set_read_hint(&mut self, bytes: usize) {
+        self.read_size = (bytes.min(MAX_READ_BYTES) + READ_OVERHEAD_BYTES).max(MIN_READ_BYTES);
     }
 
     /// Returns the buffer that the last batches were sliced from.
@@ -83,14 +93,14 @@ impl BatchScan {
         self.buffer
     }
 
-    pub(crate) fn wait(mut self, wait: Wait) -> Self {
-        self.wait = wait;
+    pub(crate) fn blocking(mut self, blocking: Blocking) -> Self {
+        self.blocking = blocking;
         self
     }
 
     /// Returns the offset after the last batch returned or skipped.
     pub(crate) fn offset(&self) -> u64 {
-        self.expected
+        self.expected_offset
     }
 
     pub(crate) fn position(&self) -> u64 {
@@ -100,64 +110,66 @@ impl BatchScan {
     /// Skips the batches that end at or below `offset`. Their offsets must be contiguous, but their checksums
     /// are not verified: a corrupt header would cause a later offset check or the checksum of the first
     /// returned batch to fail.
-    pub(crate) fn skip_below(&mut self, offset: u64) -> Result<Scanned<()>, LogError> {
+    pub(crate) fn skip_below(&mut self, offset: u64) -> Result<ScanResult<()>, LogError> {
         loop {
             match self.peek()? {
-                Scanned::Batch(header) if header.next_offset().0 <= offset => {
+                ScanResult::Batch(header) if header.next_offset().0 <= offset => {
                     let total = header.total_len();
                     if !self.fill(total)? {
-                        return Ok(Scanned::WouldBlock);
+                        return Ok(ScanResult::WouldBlock);
                     }
-                    self.take(&header);
+                    self.consume(&header);
                 }
-                Scanned::Batch(_) => return Ok(Scanned::Batch(())),
-                Scanned::End => return Ok(Scanned::End),
-                Scanned::WouldBlock => return Ok(Scanned::WouldBlock),
+                ScanResult::Batch(_) => return Ok(ScanResult::Batch(())),
+                ScanResult::End => return Ok(ScanResult::End),
+                ScanResult::WouldBlock => return Ok(ScanResult::WouldBlock),
             }
         }
     }
 
     /// Returns the header of the next batch without consuming it.
-    pub(crate) fn peek(&mut self) -> Result<Scanned<BatchHeader>, LogError> {
+    pub(crate) fn peek(&mut self) -> Result<ScanResult<BatchHeader>, LogError> {
         if self.position == self.limit {
-            return Ok(Scanned::End);
+            return Ok(ScanResult::End);
         }
         if !self.fill(BATCH_HEADER_LEN)? {
-            return Ok(Scanned::WouldBlock);
+            return Ok(ScanResult::WouldBlock);
         }
         let Ok(header) = BatchHeader::parse(&self.chunk) else {
             return Err(self.corrupt("invalid batch header"));
         };
-        if header.base_offset != self.expected {
+        if header.base_offset != self.expected_offset {
             return Err(self.corrupt("batch has an unexpected base offset"));
         }
         if header.total_len() as u64 > self.limit - self.position {
             return Err(self.corrupt("batch extends past the end of the segment"));
         }
-        Ok(Scanned::Batch(header))
+        Ok(ScanResult::Batch(header))
     }
 
     /// Returns the next batch after verifying its checksum.
-    pub(crate) fn next(&mut self) -> Result<Scanned<(BatchHeader, Bytes)>, LogError> {
+    pub(crate) fn next(&mut self) -> Result<ScanResult<(BatchHeader, Bytes)>, LogError> {
         let header = match self.peek()? {
-            Scanned::Batch(header) => header,
-            Scanned::End => return Ok(Scanned::End),
-            Scanned::WouldBlock => return Ok(Scanned::WouldBlock),
+            ScanResult::Batch(header) => header,
+            ScanResult::End => return Ok(ScanResult::End),
+            ScanResult::WouldBlock => return Ok(ScanResult::WouldBlock),
         };
-        Ok(self.checked(&header)?.map_or(Scanned::WouldBlock, |batch| Scanned::Batch((header, batch))))
+        Ok(self
+            .read_verified(&header)?
+            .map_or(ScanResult::WouldBlock, |batch| ScanResult::Batch((header, batch))))
     }
 
     /// Verifies and consumes the batch whose header [`BatchScan::peek`] just returned. Returns `None` if the
     /// read would block.
-    pub(crate) fn checked(&mut self, header: &BatchHeader) -> Result<Option<Bytes>, LogError> {
+    pub(crate) fn read_verified(&mut self, header: &BatchHeader) -> Result<Option<Bytes>, LogError> {
         if !self.fill(header.total_len())? {
             return Ok(None);
         }
-        let checked = self.chunk.get(CRC_START..header.total_len()).unwrap_or_default();
-        if crc32c::crc32c(checked) != header.crc {
+        let checksummed = self.chunk.get(CRC_START..header.total_len()).unwrap_or_default();
+        if crc32c::crc32c(checksummed) != header.crc {
             return Err(self.corrupt("batch checksum mismatch"));
         }
-        Ok(Some(self.take(header)))
+        Ok(Some(self.consume(header)))
     }
 
     /// Returns the base offset of the segment.
@@ -165,15 +177,15 @@ impl BatchScan {
         Offset(self.segment)
     }
 
-    pub(crate) fn corrupt(&self, what: &'static str) -> LogError {
-        LogError::Corrupt { segment: Offset(self.segment), at: Offset(self.expected), what }
+    pub(crate) fn corrupt(&self, reason: &'static str) -> LogError {
+        LogError::Corrupt { segment: Offset(self.segment), offset: Offset(self.expected_offset), reason }
     }
 
-    fn take(&mut self, header: &BatchHeader) -> Bytes {
+    fn consume(&mut self, header: &BatchHeader) -> Bytes {
         let batch = self.chunk.split_to(header.total_len());
         self.position += batch.len() as u64;
         assert!(self.position <= self.limit, "a returned batch must not extend past the end of the log");
-        self.expected = header.next_offset().0;
+        self.expected_offset = header.next_offset().0;
         batch
     }
 
@@ -182,17 +194,17 @@ impl BatchScan {
         if self.chunk.len() >= needed {
             return Ok(true);
         }
-        let left = memory_len(self.limit - self.position);
-        if left < needed {
+        let remaining = memory_len(self.limit - self.position);
+        if remaining < needed {
             return Err(self.corrupt("segment ends in the middle of a batch"));
         }
-        let mut buf = vec![0; left.min(self.chunk_len.max(needed))];
-        match self.wait {
-            Wait::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
+        let mut buf = vec![0; remaining.min(self.read_size.max(needed))];
+        match self.blocking {
+            Blocking::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
                 return Err(self.corrupt("log file is shorter than the segment"));
             }
-            Wait::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
-            Wait::Allowed | Wait::Never => {}
+            Blocking::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
+            Blocking::Allowed | Blocking::Never => {}
         }
         self.buffer = Bytes::from(buf);
         self.chunk = self.buffer.clone();

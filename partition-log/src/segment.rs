@@ -10,21 +10,21 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
-use crate::index::{OFFSET_ENTRY, SegmentIndex, TIME_ENTRY};
-use crate::log_file::{DurableCopy, LogFile};
-use crate::paths::{SUFFIXES, extents_dir, home, segment_file};
-use crate::scan::{BatchScan, Scanned, Wait};
+use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
+use crate::log_file::{LogFile, WalBatchLocation};
+use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
+use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment_cache::{OpenSegment, SegmentCache};
 use crate::stamped::StampedBatch;
 use crate::state::SegmentInfo;
-use crate::taken::Taken;
-use crate::wal_usage::{SegmentUsage, WalUsage};
-use crate::written_back::WrittenBack;
+use crate::taken::AppendTimes;
+use crate::wal_usage::{SegmentWalUsage, WalUsage};
+use crate::written_back::WritebackRange;
 use crate::{LogError, footer};
 
 /// A log's directory, together with the disk and shared caches used to access its files.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct LogDir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) cache: SegmentCache,
@@ -33,11 +33,11 @@ pub(crate) struct Place {
     pub(crate) generation: u32,
 }
 
-impl Place {
+impl LogDir {
     /// Returns the directory of this log's segment with the given generation.
-    pub(crate) fn of(&self, generation: u32) -> Self {
+    pub(crate) fn for_generation(&self, generation: u32) -> Self {
         assert_eq!(self.generation, 0, "must be called on the log's top-level directory");
-        Self { dir: home(&self.dir, generation), generation, ..self.clone() }
+        Self { dir: segment_dir(&self.dir, generation), generation, ..self.clone() }
     }
 
     pub(crate) fn open_log(&self, base: u64, options: OpenOptions) -> Result<Arc<LogFile>, DiskError> {
@@ -53,25 +53,25 @@ impl Place {
 /// exists.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    place: Place,
+    log_dir: LogDir,
     base: u64,
     /// Key in the cache of open segments.
-    key: u64,
-    usage: SegmentUsage,
-    body: Mutex<Body>,
+    cache_key: u64,
+    usage: SegmentWalUsage,
+    state: Mutex<SegmentState>,
 }
 
 #[derive(Debug)]
-struct Body {
+struct SegmentState {
     next: u64,
     len: u64,
     crc: u32,
-    taken: Option<Taken>,
-    kind: Kind,
+    append_times: Option<AppendTimes>,
+    kind: SegmentKind,
 }
 
 #[derive(Debug)]
-enum Kind {
+enum SegmentKind {
     /// The index is in memory. This is the active segment, or a full one that is not sealed yet.
     Growing {
         file: Arc<LogFile>,
@@ -79,7 +79,7 @@ enum Kind {
         /// Number of entries that are already in the index files.
         index_written: usize,
         /// File position up to which write-back has been started.
-        written_back: u64,
+        writeback_end: u64,
     },
     /// The index and the file are opened on demand.
     Sealed(SegmentInfo),
@@ -87,71 +87,74 @@ enum Kind {
 
 /// A batch to append, with the metadata that the segment records for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Written<'a> {
+pub(crate) struct SegmentAppend<'a> {
     pub(crate) batch: &'a StampedBatch,
     pub(crate) max_timestamp: i64,
     /// Timestamp of the Raft entry that contains the batch.
     pub(crate) time_ms: i64,
     pub(crate) index_interval: u32,
     /// The batch's location in the WAL, if the segment may reference it there.
-    pub(crate) copy: Option<&'a DurableCopy>,
+    pub(crate) wal_location: Option<&'a WalBatchLocation>,
 }
 
 impl Segment {
     /// Creates the log file of a new segment. Its directory entry is durable only after a directory sync.
-    pub(crate) fn create(place: Place, base: u64) -> Result<Self, DiskError> {
-        let options = OpenOptions { create_new: true, write: true, lasting: true, ..OpenOptions::default() };
-        let file = place.open_log(base, options)?;
-        let kind = Kind::Growing { file, index: SegmentIndex::default(), index_written: 0, written_back: 0 };
-        let key = place.cache.new_key();
-        let usage = SegmentUsage::new(place.wal_usage.clone(), BTreeMap::new());
+    pub(crate) fn create(log_dir: LogDir, base: u64) -> Result<Self, DiskError> {
+        let options =
+            OpenOptions { create_new: true, write: true, long_lived: true, ..OpenOptions::default() };
+        let file = log_dir.open_log(base, options)?;
+        let kind =
+            SegmentKind::Growing { file, index: SegmentIndex::default(), index_written: 0, writeback_end: 0 };
+        let cache_key = log_dir.cache.new_key();
+        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), BTreeMap::new());
         Ok(Self {
-            place,
+            log_dir,
             base,
-            key,
+            cache_key,
             usage,
-            body: Mutex::new(Body { next: base, len: 0, crc: 0, taken: None, kind }),
+            state: Mutex::new(SegmentState { next: base, len: 0, crc: 0, append_times: None, kind }),
         })
     }
 
     /// Creates a sealed segment whose `.sealed` file matches the state. `wal_bytes` is the number of its
     /// bytes in each WAL file.
-    pub(crate) fn sealed(place: Place, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
-        let key = place.cache.new_key();
-        let (next, len, crc, taken) = (info.next.0, info.len, info.crc, info.taken);
-        let body = Mutex::new(Body { next, len, crc, taken, kind: Kind::Sealed(info) });
-        let usage = SegmentUsage::new(place.wal_usage.clone(), wal_bytes);
-        Self { place, base: info.base.0, key, usage, body }
+    pub(crate) fn sealed(log_dir: LogDir, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
+        let cache_key = log_dir.cache.new_key();
+        let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
+        let state =
+            Mutex::new(SegmentState { next, len, crc, append_times, kind: SegmentKind::Sealed(info) });
+        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), wal_bytes);
+        Self { log_dir, base: info.base.0, cache_key, usage, state }
     }
 
     /// Reopens the active segment of a restored state: truncates it to its recorded length and loads or
     /// rebuilds its index. The returned flag is true if the index was rebuilt.
     pub(crate) fn reopen(
-        place: Place,
+        log_dir: LogDir,
         info: &SegmentInfo,
         index_interval: u32,
     ) -> Result<(Self, bool), LogError> {
         let base = info.base.0;
-        let file =
-            place.open_log(base, OpenOptions { write: true, lasting: true, ..OpenOptions::default() })?;
+        let file = log_dir
+            .open_log(base, OpenOptions { write: true, long_lived: true, ..OpenOptions::default() })?;
         file.set_len(info.len)?;
-        let (index, rebuilt) = match load_index(&place, info)? {
+        let (index, rebuilt) = match load_index(&log_dir, info)? {
             Some(index) => (index, false),
             None => (rebuild_index(file.clone(), info, index_interval)?, true),
         };
         let index_written = if rebuilt { 0 } else { index.len() };
         let growing = file.clone();
-        let kind = Kind::Growing { file: growing, index, index_written, written_back: info.len };
-        let (next, len, crc, taken) = (info.next.0, info.len, info.crc, info.taken);
-        let body = Mutex::new(Body { next, len, crc, taken, kind });
-        let key = place.cache.new_key();
-        let usage = SegmentUsage::new(place.wal_usage.clone(), file.wal_bytes());
-        Ok((Self { place, base, key, usage, body }, rebuilt))
+        let kind = SegmentKind::Growing { file: growing, index, index_written, writeback_end: info.len };
+        let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
+        let state = Mutex::new(SegmentState { next, len, crc, append_times, kind });
+        let cache_key = log_dir.cache.new_key();
+        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), file.wal_bytes());
+        Ok((Self { log_dir, base, cache_key, usage, state }, rebuilt))
     }
 
     /// Returns the directory that holds the segment's files.
     pub(crate) fn dir(&self) -> &Path {
-        &self.place.dir
+        &self.log_dir.dir
     }
 
     pub(crate) fn base(&self) -> u64 {
@@ -159,7 +162,7 @@ impl Segment {
     }
 
     /// Returns the offset after the last record.
-    pub(crate) fn next(&self) -> u64 {
+    pub(crate) fn next_offset(&self) -> u64 {
         self.lock().next
     }
 
@@ -169,107 +172,116 @@ impl Segment {
 
     pub(crate) fn max_timestamp(&self) -> i64 {
         match &self.lock().kind {
-            Kind::Growing { index, .. } => index.max_timestamp(),
-            Kind::Sealed(info) => info.max_timestamp,
+            SegmentKind::Growing { index, .. } => index.max_timestamp(),
+            SegmentKind::Sealed(info) => info.max_timestamp,
         }
     }
 
     /// Returns the append times of the records, or `None` if the segment is empty or the times were not
     /// recorded.
-    pub(crate) fn taken(&self) -> Option<Taken> {
-        self.lock().taken
+    pub(crate) fn append_times(&self) -> Option<AppendTimes> {
+        self.lock().append_times
     }
 
-    pub(crate) fn set_taken(&self, taken: Taken) {
-        self.lock().taken = Some(taken);
+    pub(crate) fn set_append_times(&self, append_times: AppendTimes) {
+        self.lock().append_times = Some(append_times);
     }
 
     pub(crate) fn is_sealed(&self) -> bool {
-        matches!(self.lock().kind, Kind::Sealed(_))
+        matches!(self.lock().kind, SegmentKind::Sealed(_))
     }
 
     pub(crate) fn info(&self) -> SegmentInfo {
-        let body = self.lock();
-        match &body.kind {
-            Kind::Sealed(info) => {
-                SegmentInfo { taken: body.taken, generation: self.place.generation, ..*info }
+        let state = self.lock();
+        match &state.kind {
+            SegmentKind::Sealed(info) => {
+                SegmentInfo { append_times: state.append_times, generation: self.log_dir.generation, ..*info }
             }
-            Kind::Growing { index, .. } => {
+            SegmentKind::Growing { index, .. } => {
                 let (index_crc, time_index_crc) = index.checksums();
                 SegmentInfo {
                     base: Offset(self.base),
-                    next: Offset(body.next),
-                    len: body.len,
+                    next: Offset(state.next),
+                    len: state.len,
                     max_timestamp: index.max_timestamp(),
-                    crc: body.crc,
+                    crc: state.crc,
                     index_entries: u32::try_from(index.len()).unwrap_or(u32::MAX),
                     index_crc,
                     time_index_crc,
-                    taken: body.taken,
-                    generation: self.place.generation,
+                    append_times: state.append_times,
+                    generation: self.log_dir.generation,
                 }
             }
         }
     }
 
     /// Appends a batch. Only the log's single writer calls this.
-    pub(crate) fn append(&self, written: Written<'_>) -> Result<(), LogError> {
-        let Written { batch, max_timestamp, time_ms, index_interval, copy } = written;
-        let (header, rest) = batch.parts();
+    pub(crate) fn append(&self, request: SegmentAppend<'_>) -> Result<(), LogError> {
+        let SegmentAppend { batch, max_timestamp, time_ms, index_interval, wal_location } = request;
+        let (header, rest) = batch.header_and_body();
         let (file, len) = match &*self.lock() {
-            Body { kind: Kind::Growing { file, .. }, len, next, .. } => {
+            SegmentState { kind: SegmentKind::Growing { file, .. }, len, next, .. } => {
                 assert_eq!(batch.base, *next, "the batches of a segment must be contiguous");
                 (file.clone(), *len)
             }
-            Body { kind: Kind::Sealed(_), .. } => return Err(LogError::Failed),
+            SegmentState { kind: SegmentKind::Sealed(_), .. } => return Err(LogError::Failed),
         };
         // Write without holding the lock, so that readers are not blocked during the copy to the page cache.
-        let taken = match (copy, header.first_chunk()) {
-            (Some(copy), Some(head)) if file.take((len, batch.len()), *head, copy)? => Some(copy.file),
+        let linked_file = match (wal_location, header.first_chunk()) {
+            (Some(wal_location), Some(head))
+                if file.append_extent((len, batch.len()), *head, wal_location)? =>
+            {
+                Some(wal_location.file)
+            }
             _ => None,
         };
-        match taken {
+        match linked_file {
             Some(wal_file) => self.usage.add(wal_file, batch.len() as u64),
             None => file.write_vectored_at(&[&header, rest], len)?,
         }
-        let mut body =
-            self.grow((batch.base, batch.next), (len, batch.len()), (max_timestamp, index_interval));
+        let mut state =
+            self.record_append((batch.base, batch.next), (len, batch.len()), (max_timestamp, index_interval));
         // Any earlier records without an append time are older, so this time is a valid upper bound for them
         // too.
-        body.taken = Some(body.taken.map_or(Taken::at(time_ms), |taken| taken.and(time_ms)));
-        body.crc = append_checksum(body.crc, &header, rest);
+        state.append_times = Some(
+            state
+                .append_times
+                .map_or(AppendTimes::at(time_ms), |append_times| append_times.extended_to(time_ms)),
+        );
+        state.crc = append_checksum(state.crc, &header, rest);
         Ok(())
     }
 
     /// Appends batches that are already stamped, such as compaction output. Only the segment's creator calls
     /// this.
-    pub(crate) fn append_stored(
+    pub(crate) fn append_stamped(
         &self,
         bytes: &[u8],
         offsets: Range<u64>,
         max_timestamp: i64,
     ) -> Result<(), LogError> {
         let (file, len) = match &*self.lock() {
-            Body { kind: Kind::Growing { file, .. }, len, .. } => (file.clone(), *len),
-            Body { kind: Kind::Sealed(_), .. } => return Err(LogError::Failed),
+            SegmentState { kind: SegmentKind::Growing { file, .. }, len, .. } => (file.clone(), *len),
+            SegmentState { kind: SegmentKind::Sealed(_), .. } => return Err(LogError::Failed),
         };
         file.write_at(bytes, len)?;
-        let mut body = self.grow((offsets.start, offsets.end), (len, bytes.len()), (max_timestamp, 0));
-        body.crc = crc32c::crc32c_append(body.crc, bytes);
+        let mut state =
+            self.record_append((offsets.start, offsets.end), (len, bytes.len()), (max_timestamp, 0));
+        state.crc = crc32c::crc32c_append(state.crc, bytes);
         Ok(())
     }
 
     /// Updates the index, length and next offset after a write at the end of the file. The caller updates the
     /// checksum.
-    fn grow(
+    fn record_append(
         &self,
         (base, next): (u64, u64),
-        (len, more): (u64, usize),
+        (len, added_len): (u64, usize),
         (max_timestamp, index_interval): (i64, u32),
-    ) -> MutexGuard<'_, Body> {
-        let mut body = self.lock();
+    ) -> MutexGuard<'_, SegmentState> {
+        let mut state = self.lock();
         assert_eq!(
-            (body.len, body.next),
+            (state.len, state.next),
             (len, base),
             "a segment must have a single writer and contiguous batches"
         );
@@ -278,19 +290,19 @@ impl Segment {
             relative.is_ok() && position.is_ok(),
             "a segment must be rolled before its offsets or positions overflow the index"
         );
-        if let (Kind::Growing { index, .. }, Ok(relative), Ok(position)) =
-            (&mut body.kind, relative, position)
+        if let (SegmentKind::Growing { index, .. }, Ok(relative), Ok(position)) =
+            (&mut state.kind, relative, position)
         {
-            index.note(relative, position, max_timestamp, index_interval);
+            index.add_batch(relative, position, max_timestamp, index_interval);
         }
-        body.next = next;
-        body.len += more as u64;
-        body
+        state.next = next;
+        state.len += added_len as u64;
+        state
     }
 
     /// Deletes the segment's files. No other reference to the segment may exist.
     pub(crate) fn remove_files(&self) -> Result<(), DiskError> {
-        let Place { disk, dir, generation, .. } = &self.place;
+        let LogDir { disk, dir, generation, .. } = &self.log_dir;
         if *generation > 0 {
             return disk.remove_dir_all(dir);
         }
@@ -308,22 +320,23 @@ impl Segment {
     /// rebuilt.
     pub(crate) fn flush(&self) -> Result<(), LogError> {
         let (file, from, bytes) = match &*self.lock() {
-            Body { kind: Kind::Growing { file, index, index_written, .. }, .. } => {
-                (file.clone(), *index_written, index.bytes_from(*index_written))
+            SegmentState { kind: SegmentKind::Growing { file, index, index_written, .. }, .. } => {
+                (file.clone(), *index_written, index.encode_from(*index_written))
             }
-            Body { kind: Kind::Sealed(_), .. } => return Ok(()),
+            SegmentState { kind: SegmentKind::Sealed(_), .. } => return Ok(()),
         };
         file.sync_data()?;
         if bytes.0.is_empty() {
             return Ok(());
         }
-        for (suffix, entry, bytes) in [("index", OFFSET_ENTRY, &bytes.0), ("timeindex", TIME_ENTRY, &bytes.1)]
+        for (suffix, entry_len, bytes) in
+            [("index", OFFSET_ENTRY_LEN, &bytes.0), ("timeindex", TIME_ENTRY_LEN, &bytes.1)]
         {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-            self.place.open(self.base, suffix, options)?.write_at(bytes, (from * entry) as u64)?;
+            self.log_dir.open(self.base, suffix, options)?.write_at(bytes, (from * entry_len) as u64)?;
         }
-        if let Kind::Growing { index, index_written, .. } = &mut self.lock().kind {
-            *index_written = from + bytes.0.len() / OFFSET_ENTRY;
+        if let SegmentKind::Growing { index, index_written, .. } = &mut self.lock().kind {
+            *index_written = from + bytes.0.len() / OFFSET_ENTRY_LEN;
             assert!(*index_written <= index.len(), "the index files must be a prefix of the in-memory index");
         }
         Ok(())
@@ -332,28 +345,30 @@ impl Segment {
     /// Flushes a full segment and writes its `.sealed` file. The new directory entries are durable only after
     /// a directory sync.
     pub(crate) fn seal(&self) -> Result<(), LogError> {
-        if matches!(self.lock().kind, Kind::Sealed(_)) {
+        if matches!(self.lock().kind, SegmentKind::Sealed(_)) {
             return Ok(());
         }
         self.flush()?;
         let info = self.info();
         assert!(info.len > 0 && info.base < info.next, "a segment being sealed must not be empty");
-        for (suffix, entry) in [("index", OFFSET_ENTRY), ("timeindex", TIME_ENTRY)] {
+        for (suffix, entry_len) in [("index", OFFSET_ENTRY_LEN), ("timeindex", TIME_ENTRY_LEN)] {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-            let file = self.place.open(self.base, suffix, options)?;
-            file.set_len(u64::from(info.index_entries) * entry as u64)?;
+            let file = self.log_dir.open(self.base, suffix, options)?;
+            file.set_len(u64::from(info.index_entries) * entry_len as u64)?;
             file.sync_data()?;
         }
-        footer::write(&*self.place.disk, &segment_file(&self.place.dir, self.base, "sealed"), &info)?;
-        let mut body = self.lock();
-        if let Kind::Growing { file, index, .. } = std::mem::replace(&mut body.kind, Kind::Sealed(info)) {
-            self.place.cache.put(self.key, Arc::new(OpenSegment { file, index }));
+        footer::write(&*self.log_dir.disk, &segment_file(&self.log_dir.dir, self.base, "sealed"), &info)?;
+        let mut state = self.lock();
+        if let SegmentKind::Growing { file, index, .. } =
+            std::mem::replace(&mut state.kind, SegmentKind::Sealed(info))
+        {
+            self.log_dir.cache.put(self.cache_key, Arc::new(OpenSegment { file, index }));
         }
         Ok(())
     }
 
     pub(crate) fn uses_wal_file(&self, file: u64) -> bool {
-        self.usage.has(file)
+        self.usage.contains(file)
     }
 
     /// Copies the segment's extents from a WAL file into its own file, and releases the WAL file.
@@ -362,152 +377,158 @@ impl Segment {
             return Ok(());
         }
         let growing = match &self.lock().kind {
-            Kind::Growing { file, .. } => Some(file.clone()),
-            Kind::Sealed(_) => None,
+            SegmentKind::Growing { file, .. } => Some(file.clone()),
+            SegmentKind::Sealed(_) => None,
         };
         let write = OpenOptions { write: true, ..OpenOptions::default() };
-        let log = growing.map_or_else(|| self.place.open_log(self.base, write), Ok)?;
+        let log = growing.map_or_else(|| self.log_dir.open_log(self.base, write), Ok)?;
         if log.copy_from_wal(file)? {
             self.usage.remove(file);
         }
         // The cached entry may hold WAL files open that are no longer needed.
-        self.place.cache.remove(self.key);
+        self.log_dir.cache.remove(self.cache_key);
         Ok(())
     }
 
     /// Returns true if at least `min_bytes` have been appended since write-back was last started.
-    pub(crate) fn wants_writeback(&self, least: u64) -> bool {
-        let body = self.lock();
-        matches!(body.kind, Kind::Growing { written_back, .. } if body.len - written_back >= least)
+    pub(crate) fn needs_writeback(&self, min_bytes: u64) -> bool {
+        let state = self.lock();
+        matches!(state.kind, SegmentKind::Growing { writeback_end, .. } if state.len - writeback_end >= min_bytes)
     }
 
     /// Starts write-back of the bytes appended since the last write-back, if there are at least `min_bytes`.
-    pub(crate) fn start_writeback(&self, least: u64) -> Result<Option<WrittenBack>, DiskError> {
+    pub(crate) fn start_writeback(&self, min_bytes: u64) -> Result<Option<WritebackRange>, DiskError> {
         let (file, from, len) = match &mut *self.lock() {
-            Body { kind: Kind::Growing { file, written_back, .. }, len, .. }
-                if *len - *written_back >= least =>
+            SegmentState { kind: SegmentKind::Growing { file, writeback_end, .. }, len, .. }
+                if *len - *writeback_end >= min_bytes =>
             {
-                (file.clone(), std::mem::replace(written_back, *len), *len)
+                (file.clone(), std::mem::replace(writeback_end, *len), *len)
             }
             _ => return Ok(None),
         };
         let file: Arc<dyn DiskFile> = file;
         file.start_writeback(from, len - from)?;
-        Ok(Some(WrittenBack { file: Arc::downgrade(&file), from, len: len - from }))
+        Ok(Some(WritebackRange { file: Arc::downgrade(&file), position: from, len: len - from }))
     }
 
     /// Reads up to `len` bytes of the log file at `position`. Returns `None` if the segment is shorter than
     /// `position`.
     pub(crate) fn read_range(&self, position: u64, len: usize) -> Result<Option<Bytes>, LogError> {
-        let body = self.lock();
-        let limit = body.len;
-        let growing: Option<Arc<dyn DiskFile>> = match &body.kind {
-            Kind::Growing { file, .. } => Some(file.clone()),
-            Kind::Sealed(_) => None,
+        let state = self.lock();
+        let limit = state.len;
+        let growing: Option<Arc<dyn DiskFile>> = match &state.kind {
+            SegmentKind::Growing { file, .. } => Some(file.clone()),
+            SegmentKind::Sealed(_) => None,
         };
-        drop(body);
-        let opened = if growing.is_none() { self.open_sealed(Wait::Allowed)? } else { None };
+        drop(state);
+        let opened = if growing.is_none() { self.open_sealed(Blocking::Allowed)? } else { None };
         let file = growing.or_else(|| opened.map(|open| open.file.clone()));
-        let (Some(file), Some(left)) = (file, limit.checked_sub(position)) else { return Ok(None) };
-        let mut buf = vec![0; memory_len(left).min(len)];
+        let (Some(file), Some(remaining)) = (file, limit.checked_sub(position)) else { return Ok(None) };
+        let mut buf = vec![0; memory_len(remaining).min(len)];
         file.read_exact_at(&mut buf, position)?;
         Ok(Some(Bytes::from(buf)))
     }
 
     /// Returns a scan that starts at or before `offset`, or `None` if opening the segment would block.
-    pub(crate) fn scan_for_offset(&self, offset: u64, wait: Wait) -> Result<Option<BatchScan>, LogError> {
+    pub(crate) fn scan_for_offset(
+        &self,
+        offset: u64,
+        blocking: Blocking,
+    ) -> Result<Option<BatchScan>, LogError> {
         let relative = offset - self.base;
-        self.scan(wait, |index| index.before_offset(relative).map(|entry| (entry.relative, entry.position)))
+        self.scan(blocking, |index| {
+            index.lookup_offset(relative).map(|entry| (entry.relative_offset, entry.position))
+        })
     }
 
     /// Returns a scan that starts at a position before which all records are older than `timestamp`.
     pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScan>, LogError> {
-        self.scan(Wait::Allowed, |index| {
-            index.before_time(timestamp).map(|entry| (entry.relative, entry.position))
+        self.scan(Blocking::Allowed, |index| {
+            index.lookup_time(timestamp).map(|entry| (entry.relative_offset, entry.position))
         })
     }
 
     fn scan(
         &self,
-        wait: Wait,
-        look_up: impl Fn(&SegmentIndex) -> Option<(u32, u32)>,
+        blocking: Blocking,
+        lookup: impl Fn(&SegmentIndex) -> Option<(u32, u32)>,
     ) -> Result<Option<BatchScan>, LogError> {
-        let body = self.lock();
-        let limit = body.len;
-        let found: Option<(Arc<dyn DiskFile>, _)> = match &body.kind {
-            Kind::Growing { file, index, .. } => Some((file.clone(), look_up(index))),
-            Kind::Sealed(_) => None,
+        let state = self.lock();
+        let limit = state.len;
+        let found: Option<(Arc<dyn DiskFile>, _)> = match &state.kind {
+            SegmentKind::Growing { file, index, .. } => Some((file.clone(), lookup(index))),
+            SegmentKind::Sealed(_) => None,
         };
-        drop(body);
+        drop(state);
         let (file, entry) = match found {
             Some(found) => found,
-            None => match self.open_sealed(wait)? {
-                Some(open) => (open.file.clone(), look_up(&open.index)),
+            None => match self.open_sealed(blocking)? {
+                Some(open) => (open.file.clone(), lookup(&open.index)),
                 None => return Ok(None),
             },
         };
         let (relative, position) = entry.unwrap_or((0, 0));
         let expected = self.base + u64::from(relative);
-        Ok(Some(BatchScan::new(file, self.base, expected, u64::from(position), limit).wait(wait)))
+        Ok(Some(BatchScan::new(file, self.base, expected, u64::from(position), limit).blocking(blocking)))
     }
 
-    fn open_sealed(&self, wait: Wait) -> Result<Option<Arc<OpenSegment>>, LogError> {
-        if let Some(open) = self.place.cache.get(self.key) {
+    fn open_sealed(&self, blocking: Blocking) -> Result<Option<Arc<OpenSegment>>, LogError> {
+        if let Some(open) = self.log_dir.cache.get(self.cache_key) {
             return Ok(Some(open));
         }
-        if wait == Wait::Never {
+        if blocking == Blocking::Never {
             return Ok(None);
         }
         let info = self.info();
-        let file = self.place.open_log(self.base, OpenOptions::default())?;
-        let index = match load_index(&self.place, &info)? {
+        let file = self.log_dir.open_log(self.base, OpenOptions::default())?;
+        let index = match load_index(&self.log_dir, &info)? {
             Some(index) => index,
             None => {
                 tracing::warn!(
                     segment = self.base,
                     "segment index is missing or corrupt; rebuilding it from the log file"
                 );
-                rebuild_index(file.clone(), &info, REBUILD_INTERVAL)?
+                rebuild_index(file.clone(), &info, REBUILD_INDEX_INTERVAL)?
             }
         };
         let open = Arc::new(OpenSegment { file, index });
-        self.place.cache.put(self.key, open.clone());
+        self.log_dir.cache.put(self.cache_key, open.clone());
         Ok(Some(open))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Body> {
+    fn lock(&self) -> MutexGuard<'_, SegmentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
-        locked(&self.body)
+        locked(&self.state)
     }
 }
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        self.place.cache.remove(self.key);
+        self.log_dir.cache.remove(self.cache_key);
     }
 }
 
 /// Index interval, in bytes, for an index that is rebuilt in memory to serve reads.
-const REBUILD_INTERVAL: u32 = 4096;
+const REBUILD_INDEX_INTERVAL: u32 = 4096;
 
 /// Loads a segment's index files. Returns `None` if they are missing or do not match `info`.
-pub(crate) fn load_index(place: &Place, info: &SegmentInfo) -> Result<Option<SegmentIndex>, DiskError> {
+pub(crate) fn load_index(log_dir: &LogDir, info: &SegmentInfo) -> Result<Option<SegmentIndex>, DiskError> {
     let entries = memory_len(info.index_entries);
-    let read = |suffix, entry: usize| {
-        let file = match place.open(info.base.0, suffix, OpenOptions::default()) {
+    let read = |suffix, entry_len: usize| {
+        let file = match log_dir.open(info.base.0, suffix, OpenOptions::default()) {
             Err(DiskError::NotFound { .. }) => return Ok(None),
             other => other?,
         };
-        let wanted = entries.saturating_mul(entry);
-        if file.len()? < wanted as u64 {
+        let expected_len = entries.saturating_mul(entry_len);
+        if file.len()? < expected_len as u64 {
             return Ok(None);
         }
-        let mut bytes = vec![0; wanted];
-        let whole = file.read_at(&mut bytes, 0)? == wanted;
-        Ok(whole.then_some(bytes))
+        let mut bytes = vec![0; expected_len];
+        let complete = file.read_at(&mut bytes, 0)? == expected_len;
+        Ok(complete.then_some(bytes))
     };
-    let Some(offsets) = read("index", OFFSET_ENTRY)? else { return Ok(None) };
-    let Some(times) = read("timeindex", TIME_ENTRY)? else { return Ok(None) };
+    let Some(offsets) = read("index", OFFSET_ENTRY_LEN)? else { return Ok(None) };
+    let Some(times) = read("timeindex", TIME_ENTRY_LEN)? else { return Ok(None) };
     let checksums = (info.index_crc, info.time_index_crc);
     Ok(SegmentIndex::from_bytes(&offsets, &times, checksums, info.max_timestamp))
 }
@@ -525,15 +546,15 @@ pub(crate) fn rebuild_index(
     loop {
         let position = scan.position();
         match scan.next()? {
-            Scanned::Batch((header, batch)) => {
+            ScanResult::Batch((header, batch)) => {
                 crc = crc32c::crc32c_append(crc, &batch);
                 let relative = u32::try_from(header.base_offset - base);
                 let (Ok(relative), Ok(position)) = (relative, u32::try_from(position)) else {
                     return Err(scan.corrupt("the segment is too large"));
                 };
-                index.note(relative, position, header.max_timestamp, interval);
+                index.add_batch(relative, position, header.max_timestamp, interval);
             }
-            Scanned::End | Scanned::WouldBlock => break,
+            ScanResult::End | ScanResult::WouldBlock => break,
         }
     }
     if scan.offset() != info.next.0 || crc != info.crc {
@@ -543,7 +564,11 @@ pub(crate) fn rebuild_index(
 }
 
 /// Returns true if the segment's log file exists and is at least as long as `info` says.
-pub(crate) fn has_bytes(disk: &Arc<dyn Disk>, dir: &Path, info: &SegmentInfo) -> Result<bool, DiskError> {
+pub(crate) fn has_complete_file(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    info: &SegmentInfo,
+) -> Result<bool, DiskError> {
     match LogFile::open(disk, dir, info.base.0, OpenOptions::default()) {
         Err(DiskError::NotFound { .. }) => Ok(false),
         other => Ok(other?.len()? >= info.len),

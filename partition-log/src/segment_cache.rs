@@ -9,7 +9,7 @@ use crate::index::SegmentIndex;
 
 /// Default cache capacity. A 1 GiB segment has 2 MiB of index, so the cache uses at most about half a GiB and
 /// stays far below the usual limit on open files.
-const SEGMENTS_DEFAULT: usize = 256;
+const DEFAULT_CAPACITY: usize = 256;
 
 /// A sealed segment that is ready for reads.
 #[derive(Debug)]
@@ -21,25 +21,25 @@ pub(crate) struct OpenSegment {
 /// Keeps recently read sealed segments open. Clones share the cache.
 #[derive(Debug, Clone)]
 pub struct SegmentCache {
-    slots: Arc<Mutex<Slots>>,
+    lru: Arc<Mutex<LruState>>,
 }
 
 #[derive(Debug)]
-struct Slots {
+struct LruState {
     by_key: BTreeMap<u64, (u64, Arc<OpenSegment>)>,
-    by_use: BTreeMap<u64, u64>,
+    by_last_use: BTreeMap<u64, u64>,
     next_key: u64,
     clock: u64,
-    segments_max: usize,
+    capacity: usize,
 }
 
 impl SegmentCache {
     /// Creates a cache that holds at most `capacity` segments (at least one).
     #[must_use]
-    pub fn new(segments_max: usize) -> Self {
-        let (by_key, by_use) = (BTreeMap::new(), BTreeMap::new());
-        let slots = Slots { by_key, by_use, next_key: 0, clock: 0, segments_max: segments_max.max(1) };
-        Self { slots: Arc::new(Mutex::new(slots)) }
+    pub fn new(capacity: usize) -> Self {
+        let (by_key, by_last_use) = (BTreeMap::new(), BTreeMap::new());
+        let lru = LruState { by_key, by_last_use, next_key: 0, clock: 0, capacity: capacity.max(1) };
+        Self { lru: Arc::new(Mutex::new(lru)) }
     }
 
     /// Returns the number of open segments.
@@ -56,58 +56,58 @@ impl SegmentCache {
 
     /// Returns a new unique cache key for a segment.
     pub(crate) fn new_key(&self) -> u64 {
-        let mut slots = self.lock();
-        slots.next_key += 1;
-        slots.next_key
+        let mut lru = self.lock();
+        lru.next_key += 1;
+        lru.next_key
     }
 
     pub(crate) fn get(&self, key: u64) -> Option<Arc<OpenSegment>> {
-        let mut slots = self.lock();
-        let now = slots.tick();
-        let (used, segment) = slots.by_key.get_mut(&key)?;
-        let (before, segment) = (std::mem::replace(used, now), segment.clone());
-        slots.by_use.remove(&before);
-        slots.by_use.insert(now, key);
+        let mut lru = self.lock();
+        let now = lru.tick();
+        let (last_use, segment) = lru.by_key.get_mut(&key)?;
+        let (previous_use, segment) = (std::mem::replace(last_use, now), segment.clone());
+        lru.by_last_use.remove(&previous_use);
+        lru.by_last_use.insert(now, key);
         Some(segment)
     }
 
     pub(crate) fn put(&self, key: u64, segment: Arc<OpenSegment>) {
-        let mut slots = self.lock();
-        slots.remove(key);
-        let now = slots.tick();
-        slots.by_key.insert(key, (now, segment));
-        slots.by_use.insert(now, key);
-        while slots.by_key.len() > slots.segments_max {
-            let Some((_, oldest)) = slots.by_use.pop_first() else { break };
-            slots.by_key.remove(&oldest);
+        let mut lru = self.lock();
+        lru.remove(key);
+        let now = lru.tick();
+        lru.by_key.insert(key, (now, segment));
+        lru.by_last_use.insert(now, key);
+        while lru.by_key.len() > lru.capacity {
+            let Some((_, oldest)) = lru.by_last_use.pop_first() else { break };
+            lru.by_key.remove(&oldest);
         }
-        assert_eq!(slots.by_key.len(), slots.by_use.len(), "both maps must contain the same segments");
+        assert_eq!(lru.by_key.len(), lru.by_last_use.len(), "both maps must contain the same segments");
     }
 
     pub(crate) fn remove(&self, key: u64) {
         self.lock().remove(key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Slots> {
-        locked(&self.slots)
+    fn lock(&self) -> MutexGuard<'_, LruState> {
+        locked(&self.lru)
     }
 }
 
 impl Default for SegmentCache {
     fn default() -> Self {
-        Self::new(SEGMENTS_DEFAULT)
+        Self::new(DEFAULT_CAPACITY)
     }
 }
 
-impl Slots {
+impl LruState {
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
 
     fn remove(&mut self, key: u64) {
-        if let Some((used, _)) = self.by_key.remove(&key) {
-            self.by_use.remove(&used);
+        if let Some((last_use, _)) = self.by_key.remove(&key) {
+            self.by_last_use.remove(&last_use);
         }
     }
 }
@@ -122,9 +122,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_recently_used_goes_first() {
+    fn least_recently_used_segment_is_evicted_first() {
         let options = OpenOptions { create: true, ..OpenOptions::default() };
-        let file = FaultyDisk::quiet().open(Path::new("a"), options).unwrap();
+        let file = FaultyDisk::without_crashes().open(Path::new("a"), options).unwrap();
         let segment = Arc::new(OpenSegment { file, index: SegmentIndex::default() });
         let cache = SegmentCache::new(2);
         let [a, b, c] = [(); 3].map(|()| cache.new_key());

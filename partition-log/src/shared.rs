@@ -8,81 +8,86 @@ use disk::locked;
 
 use crate::LogError;
 use crate::leader_epochs::LeaderEpochs;
-use crate::segment::{Place, Segment};
+use crate::segment::{LogDir, Segment};
 use crate::tail_cache::TailCache;
 use crate::taken::{self, SegmentTimes};
 
 /// State that the writer shares with its readers.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) place: Place,
-    view: Mutex<View>,
+pub(crate) struct SharedLog {
+    pub(crate) log_dir: LogDir,
+    view: Mutex<LogView>,
     /// Segments below the log start whose files have not been deleted yet.
-    pub(crate) graveyard: Mutex<Vec<Arc<Segment>>>,
+    pub(crate) pending_deletion: Mutex<Vec<Arc<Segment>>>,
     /// Segments that compaction has replaced, each with its replacement number. Persisted states may still
     /// reference them.
     pub(crate) replaced: Mutex<Vec<(u64, Arc<Segment>)>>,
     /// Generation of the newest segment that compaction wrote.
-    pub(crate) generations: AtomicU32,
+    pub(crate) last_generation: AtomicU32,
     /// True after a failed write or sync; never cleared.
     pub(crate) failed: AtomicBool,
     /// True if files were created since the last directory sync.
-    pub(crate) names_unsynced: AtomicBool,
+    pub(crate) dir_needs_sync: AtomicBool,
     /// The append times currently stored in the `segments.taken` file.
-    recorded: Mutex<SegmentTimes>,
+    persisted_times: Mutex<SegmentTimes>,
 }
 
 /// The state of the log that readers see. The lock is held only for lookups, never during disk I/O.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct LogView {
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
     pub(crate) log_start: u64,
     pub(crate) next_offset: u64,
     pub(crate) epochs: Arc<LeaderEpochs>,
     pub(crate) tail: TailCache,
     /// Number of times that compaction has replaced segments since the log was opened.
-    pub(crate) replacements: u64,
+    pub(crate) replacement_count: u64,
 }
 
-impl Shared {
-    pub(crate) fn new(place: Place, view: View, recorded: SegmentTimes, generations: u32) -> Self {
+impl SharedLog {
+    pub(crate) fn new(
+        log_dir: LogDir,
+        view: LogView,
+        persisted_times: SegmentTimes,
+        last_generation: u32,
+    ) -> Self {
         Self {
-            place,
+            log_dir,
             view: Mutex::new(view),
-            graveyard: Mutex::default(),
+            pending_deletion: Mutex::default(),
             replaced: Mutex::default(),
-            generations: AtomicU32::new(generations),
+            last_generation: AtomicU32::new(last_generation),
             failed: AtomicBool::new(false),
-            names_unsynced: AtomicBool::new(false),
-            recorded: Mutex::new(recorded),
+            dir_needs_sync: AtomicBool::new(false),
+            persisted_times: Mutex::new(persisted_times),
         }
     }
 
-    pub(crate) fn recorded(&self) -> MutexGuard<'_, SegmentTimes> {
-        locked(&self.recorded)
+    pub(crate) fn persisted_times(&self) -> MutexGuard<'_, SegmentTimes> {
+        locked(&self.persisted_times)
     }
 
     /// Durably stores the append times of the segments.
-    pub(crate) fn record(&self, times: &SegmentTimes) -> Result<(), LogError> {
-        taken::write(&*self.place.disk, &self.place.dir, times)?;
-        self.recorded().clone_from(times);
+    pub(crate) fn persist_times(&self, times: &SegmentTimes) -> Result<(), LogError> {
+        taken::write(&*self.log_dir.disk, &self.log_dir.dir, times)?;
+        self.persisted_times().clone_from(times);
         Ok(())
     }
 
-    pub(crate) fn view(&self) -> MutexGuard<'_, View> {
+    pub(crate) fn view(&self) -> MutexGuard<'_, LogView> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.view)
     }
 
     /// Returns an error if an earlier write or sync failed.
-    pub(crate) fn check(&self) -> Result<(), LogError> {
+    pub(crate) fn check_not_failed(&self) -> Result<(), LogError> {
         if self.failed.load(Ordering::Acquire) { Err(LogError::Failed) } else { Ok(()) }
     }
 
     /// Marks the log as failed if `result` is an error other than resource exhaustion, which leaves the log
     /// unchanged.
-    pub(crate) fn guard<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
-        if result.as_ref().is_err_and(|error| !error.is_shortage()) {
+    pub(crate) fn track_failure<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
+        if result.as_ref().is_err_and(|error| !error.is_resource_exhausted()) {
             self.failed.store(true, Ordering::Release);
         }
         result

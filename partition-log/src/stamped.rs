@@ -23,7 +23,7 @@ impl StampedBatch {
     }
 
     /// Returns the stamped header as stored in the log, and the bytes after it.
-    pub(crate) fn parts(&self) -> ([u8; BATCH_HEADER_LEN], &[u8]) {
+    pub(crate) fn header_and_body(&self) -> ([u8; BATCH_HEADER_LEN], &[u8]) {
         let Some((header, rest)) = self.batch.split_first_chunk::<BATCH_HEADER_LEN>() else {
             unreachable!("a stamped batch always has a complete header");
         };
@@ -34,9 +34,9 @@ impl StampedBatch {
 }
 
 /// Copies the batches into one contiguous buffer, in the form in which the log stores them.
-pub(crate) fn joined(batches: &[StampedBatch]) -> Bytes {
+pub(crate) fn concat_batches(batches: &[StampedBatch]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(batches.iter().map(StampedBatch::len).sum());
-    for (header, rest) in batches.iter().map(StampedBatch::parts) {
+    for (header, rest) in batches.iter().map(StampedBatch::header_and_body) {
         bytes.extend_from_slice(&header);
         bytes.extend_from_slice(rest);
     }
@@ -50,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_has_its_place_and_what_came_is_left_alone() {
+    fn stamping_sets_offset_and_epoch_without_modifying_the_original() {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(5, Some(b"key"), Some(&[7; 500]), &[]);
         let batch = builder.build().expect("the batch should build");
         let stamped = StampedBatch { base: 70, next: 71, epoch: LeaderEpoch(3), batch: batch.clone() };
-        let joined = joined(std::slice::from_ref(&stamped));
+        let joined = concat_batches(std::slice::from_ref(&stamped));
         let header = validate_batch(&joined).expect("the checksum should not cover the offset and epoch");
         assert_eq!((header.base_offset, header.leader_epoch), (70, 3));
-        let (head, rest) = stamped.parts();
+        let (head, rest) = stamped.header_and_body();
         assert_eq!([head.as_slice(), rest].concat(), joined);
         assert_eq!(BatchHeader::parse(&batch).expect("the original batch should parse").base_offset, 0);
     }

@@ -3,8 +3,8 @@
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
-use crate::producer_state::{BATCHES_REMEMBERED, ProducerEntry, ProducerState, RememberedBatch};
-use crate::taken::Taken;
+use crate::producer_state::{BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState};
+use crate::taken::AppendTimes;
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;
@@ -18,7 +18,7 @@ const BATCH_LEN: usize = 16;
 /// The position at which recovery truncates the log. Everything after it was not synced or is not referenced
 /// by the state, and is replayed from the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CutMark {
+pub struct RecoveryPoint {
     /// Base offset of the active segment, or the log end offset if there is none.
     pub segment_base: Offset,
     /// Number of durable bytes in that segment.
@@ -45,7 +45,7 @@ pub struct SegmentInfo {
     /// CRC-32C of the time index.
     pub time_index_crc: u32,
     /// Append times of the records, or `None` if they were not recorded. Not part of the encoded state.
-    pub taken: Option<Taken>,
+    pub append_times: Option<AppendTimes>,
     /// Replica-local compaction generation that wrote this segment, or 0 if compaction did not write it.
     pub generation: u32,
 }
@@ -68,7 +68,7 @@ pub struct SegmentInfo {
 /// | 4 | version 2 only: generation |
 /// | 4 | count of producers, ascending by id; then each: |
 /// | 8 + 2 + 8 | id, epoch, time of its last entry |
-/// | 1 | count of batches, 1 to [`BATCHES_REMEMBERED`]; then each: |
+/// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`]; then each: |
 /// | 4 + 4 + 8 | first sequence, last sequence, base offset |
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateSnapshot {
@@ -86,19 +86,19 @@ pub struct StateSnapshot {
 
 /// An error from decoding a state snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum StateError {
+pub enum StateDecodeError {
     /// The state was written by a newer version.
     #[error(
         "unsupported partition state version {0}: this build reads versions {VERSION} and \
          {VERSION_COMPACTED}"
     )]
-    Version(u8),
+    UnsupportedVersion(u8),
     /// The input ends too early.
     #[error("partition state is truncated")]
-    Short,
+    Truncated,
     /// The input has extra bytes after the state.
     #[error("unexpected trailing bytes after the partition state")]
-    Trailing,
+    TrailingBytes,
     /// The fields contradict each other.
     #[error("partition state is inconsistent: {0}")]
     Inconsistent(&'static str),
@@ -107,10 +107,11 @@ pub enum StateError {
 impl StateSnapshot {
     /// Returns the recovery point that corresponds to this state.
     #[must_use]
-    pub fn mark(&self) -> CutMark {
-        self.segments.last().map_or(CutMark { segment_base: self.next_offset, synced_len: 0 }, |active| {
-            CutMark { segment_base: active.base, synced_len: active.len }
-        })
+    pub fn recovery_point(&self) -> RecoveryPoint {
+        self.segments.last().map_or(
+            RecoveryPoint { segment_base: self.next_offset, synced_len: 0 },
+            |active| RecoveryPoint { segment_base: active.base, synced_len: active.len },
+        )
     }
 
     /// Encodes the state.
@@ -148,12 +149,12 @@ impl StateSnapshot {
     /// Decodes a state. Never allocates for a count that exceeds the remaining input.
     ///
     /// # Errors
-    /// [`StateError`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
-        let mut input = Input(bytes);
+    /// [`StateDecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, StateDecodeError> {
+        let mut input = Decoder(bytes);
         let [version] = input.take()?;
         if ![VERSION, VERSION_COMPACTED].contains(&version) {
-            return Err(StateError::Version(version));
+            return Err(StateDecodeError::UnsupportedVersion(version));
         }
         let (log_start, next_offset) = (input.offset()?, input.offset()?);
         let mut epochs = Vec::new();
@@ -161,7 +162,7 @@ impl StateSnapshot {
             epochs.push(EpochStart { epoch: LeaderEpoch(input.u32()?), start: input.offset()? });
         }
         let epochs = LeaderEpochs::from_entries(epochs)
-            .ok_or(StateError::Inconsistent("leader epochs are not in ascending order"))?;
+            .ok_or(StateDecodeError::Inconsistent("leader epochs are not in ascending order"))?;
         let mut segments = Vec::new();
         for _ in 0..input.count(SEGMENT_LEN)? {
             let segment = input.segment()?;
@@ -173,38 +174,42 @@ impl StateSnapshot {
         for _ in 0..input.count(PRODUCER_LEN_MIN)? {
             let (id, producer) = input.producer()?;
             if last_id.is_some_and(|last| last >= id) {
-                return Err(StateError::Inconsistent("producers are out of order"));
+                return Err(StateDecodeError::Inconsistent("producers are out of order"));
             }
             last_id = Some(id);
             producers.push(id, producer);
         }
         if !input.0.is_empty() {
-            return Err(StateError::Trailing);
+            return Err(StateDecodeError::TrailingBytes);
         }
         let state = Self { log_start, next_offset, epochs, segments, producers };
-        state.check()?;
+        state.validate()?;
         Ok(state)
     }
 
-    pub(crate) fn check(&self) -> Result<(), StateError> {
-        let wrong = |what| Err(StateError::Inconsistent(what));
+    pub(crate) fn validate(&self) -> Result<(), StateDecodeError> {
+        let inconsistent = |reason| Err(StateDecodeError::Inconsistent(reason));
         if self.log_start > self.next_offset {
-            return wrong("the log start offset is above the log end offset");
+            return inconsistent("the log start offset is above the log end offset");
         }
         let Some((first, last)) = self.segments.first().zip(self.segments.last()) else {
-            return if self.log_start == self.next_offset { Ok(()) } else { wrong("segments are missing") };
+            return if self.log_start == self.next_offset {
+                Ok(())
+            } else {
+                inconsistent("segments are missing")
+            };
         };
         if first.base > self.log_start {
-            return wrong("the first segment starts after the log start offset");
+            return inconsistent("the first segment starts after the log start offset");
         }
         if last.next != self.next_offset {
-            return wrong("the last segment does not end at the log end offset");
+            return inconsistent("the last segment does not end at the log end offset");
         }
         if self.segments.iter().any(|segment| segment.base >= segment.next || segment.len == 0) {
-            return wrong("a segment is empty");
+            return inconsistent("a segment is empty");
         }
         let gap = |pair: &[SegmentInfo]| matches!(pair, [a, b] if a.next != b.base);
-        if self.segments.windows(2).any(gap) { wrong("segments are not contiguous") } else { Ok(()) }
+        if self.segments.windows(2).any(gap) { inconsistent("segments are not contiguous") } else { Ok(()) }
     }
 }
 
@@ -215,20 +220,20 @@ fn put_count(out: &mut Vec<u8>, count: usize) {
 }
 
 fn put_segment(out: &mut Vec<u8>, segment: &SegmentInfo) {
-    for wide in [segment.base.0, segment.next.0, segment.len] {
-        out.extend_from_slice(&wide.to_le_bytes());
+    for value in [segment.base.0, segment.next.0, segment.len] {
+        out.extend_from_slice(&value.to_le_bytes());
     }
     out.extend_from_slice(&segment.max_timestamp.to_le_bytes());
-    for narrow in [segment.crc, segment.index_entries, segment.index_crc, segment.time_index_crc] {
-        out.extend_from_slice(&narrow.to_le_bytes());
+    for value in [segment.crc, segment.index_entries, segment.index_crc, segment.time_index_crc] {
+        out.extend_from_slice(&value.to_le_bytes());
     }
 }
 
 fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
     out.extend_from_slice(&id.0.to_le_bytes());
     out.extend_from_slice(&producer.epoch.to_le_bytes());
-    out.extend_from_slice(&producer.last_ms.to_le_bytes());
-    let batches = producer.batches.iter().take(BATCHES_REMEMBERED);
+    out.extend_from_slice(&producer.last_append_ms.to_le_bytes());
+    let batches = producer.batches.iter().take(MAX_TRACKED_BATCHES);
     out.push(u8::try_from(batches.len()).unwrap_or(u8::MAX));
     for batch in batches {
         out.extend_from_slice(&batch.first_sequence.to_le_bytes());
@@ -238,34 +243,34 @@ fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
 }
 
 /// A cursor over the bytes that remain to be decoded.
-struct Input<'a>(&'a [u8]);
+struct Decoder<'a>(&'a [u8]);
 
-impl Input<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], StateError> {
-        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(StateError::Short)?;
+impl Decoder<'_> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], StateDecodeError> {
+        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(StateDecodeError::Truncated)?;
         self.0 = rest;
         Ok(*head)
     }
 
-    fn u32(&mut self) -> Result<u32, StateError> {
+    fn u32(&mut self) -> Result<u32, StateDecodeError> {
         self.take().map(u32::from_le_bytes)
     }
 
-    fn u64(&mut self) -> Result<u64, StateError> {
+    fn u64(&mut self) -> Result<u64, StateDecodeError> {
         self.take().map(u64::from_le_bytes)
     }
 
-    fn offset(&mut self) -> Result<Offset, StateError> {
+    fn offset(&mut self) -> Result<Offset, StateDecodeError> {
         self.u64().map(Offset)
     }
 
     /// Reads an item count, and checks that the input has at least `min_item_len` bytes left for each item.
-    fn count(&mut self, each: usize) -> Result<usize, StateError> {
-        let count = usize::try_from(self.u32()?).map_err(|_| StateError::Short)?;
-        if count > self.0.len() / each { Err(StateError::Short) } else { Ok(count) }
+    fn count(&mut self, min_item_len: usize) -> Result<usize, StateDecodeError> {
+        let count = usize::try_from(self.u32()?).map_err(|_| StateDecodeError::Truncated)?;
+        if count > self.0.len() / min_item_len { Err(StateDecodeError::Truncated) } else { Ok(count) }
     }
 
-    fn segment(&mut self) -> Result<SegmentInfo, StateError> {
+    fn segment(&mut self) -> Result<SegmentInfo, StateDecodeError> {
         Ok(SegmentInfo {
             base: self.offset()?,
             next: self.offset()?,
@@ -275,26 +280,26 @@ impl Input<'_> {
             index_entries: self.u32()?,
             index_crc: self.u32()?,
             time_index_crc: self.u32()?,
-            taken: None,
+            append_times: None,
             generation: 0,
         })
     }
 
-    fn producer(&mut self) -> Result<(ProducerId, ProducerEntry), StateError> {
+    fn producer(&mut self) -> Result<(ProducerId, ProducerEntry), StateDecodeError> {
         let id = ProducerId(self.u64()?);
         let epoch = u16::from_le_bytes(self.take()?);
         let last_ms = i64::from_le_bytes(self.take()?);
         let [count] = self.take()?;
         let count = usize::from(count);
-        if count == 0 || count > BATCHES_REMEMBERED {
-            return Err(StateError::Inconsistent("a producer has no batches or too many"));
+        if count == 0 || count > MAX_TRACKED_BATCHES {
+            return Err(StateDecodeError::Inconsistent("a producer has no batches or too many"));
         }
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
             let (first_sequence, last_sequence) = (self.u32()?, self.u32()?);
-            batches.push(RememberedBatch { first_sequence, last_sequence, base_offset: self.offset()? });
+            batches.push(BatchMetadata { first_sequence, last_sequence, base_offset: self.offset()? });
         }
-        Ok((id, ProducerEntry { epoch, last_ms, batches: batches.into() }))
+        Ok((id, ProducerEntry { epoch, last_append_ms: last_ms, batches: batches.into() }))
     }
 }
 
@@ -323,7 +328,7 @@ mod tests {
                 index_entries: 1,
                 index_crc: 5,
                 time_index_crc: 6,
-                taken: None,
+                append_times: None,
                 generation: 0,
             }],
             producers,
@@ -333,7 +338,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         #[rustfmt::skip]
-        let wanted = [
+        let expected = [
             &[1][..],
             &[3, 0, 0, 0, 0, 0, 0, 0], &[7, 0, 0, 0, 0, 0, 0, 0],
             &[2, 0, 0, 0],
@@ -346,47 +351,44 @@ mod tests {
             &[9, 0, 0, 0, 0, 0, 0, 0], &[1, 0], &[77, 0, 0, 0, 0, 0, 0, 0], &[1],
             &[0, 0, 0, 0], &[2, 0, 0, 0], &[4, 0, 0, 0, 0, 0, 0, 0],
         ].concat();
-        assert_eq!(example().encode(), wanted);
-        assert_eq!(StateSnapshot::decode(&wanted), Ok(example()));
+        assert_eq!(example().encode(), expected);
+        assert_eq!(StateSnapshot::decode(&expected), Ok(example()));
 
         let mut compacted = example();
         compacted.segments[0].generation = 258;
         let bytes = compacted.encode();
-        let behind = 1 + 8 + 8 + 4 + 2 * EPOCH_LEN + 4 + SEGMENT_LEN;
-        assert_eq!((bytes[0], &bytes[1..behind]), (2, &wanted[1..behind]));
-        assert_eq!(
-            (&bytes[behind..behind + 4], &bytes[behind + 4..]),
-            (&[2, 1, 0, 0][..], &wanted[behind..])
-        );
+        let split = 1 + 8 + 8 + 4 + 2 * EPOCH_LEN + 4 + SEGMENT_LEN;
+        assert_eq!((bytes[0], &bytes[1..split]), (2, &expected[1..split]));
+        assert_eq!((&bytes[split..split + 4], &bytes[split + 4..]), (&[2, 1, 0, 0][..], &expected[split..]));
         assert_eq!(StateSnapshot::decode(&bytes), Ok(compacted));
     }
 
     #[test]
-    fn a_cut_or_longer_state_is_refused() {
+    fn truncated_or_overlong_state_is_rejected() {
         let bytes = example().encode();
-        for cut in 0..bytes.len() {
+        for len in 0..bytes.len() {
             assert_eq!(
-                StateSnapshot::decode(&bytes[..cut]),
-                Err(StateError::Short),
-                "truncated to {cut} bytes"
+                StateSnapshot::decode(&bytes[..len]),
+                Err(StateDecodeError::Truncated),
+                "truncated to {len} bytes"
             );
         }
-        assert_eq!(StateSnapshot::decode(&[&bytes[..], &[0]].concat()), Err(StateError::Trailing));
-        assert_eq!(StateSnapshot::decode(&[3]), Err(StateError::Version(3)));
+        assert_eq!(StateSnapshot::decode(&[&bytes[..], &[0]].concat()), Err(StateDecodeError::TrailingBytes));
+        assert_eq!(StateSnapshot::decode(&[3]), Err(StateDecodeError::UnsupportedVersion(3)));
     }
 
     #[test]
-    fn a_state_that_contradicts_itself_is_refused() {
-        let spoil: [fn(&mut StateSnapshot); 4] = [
+    fn inconsistent_state_is_rejected() {
+        let corruptions: [fn(&mut StateSnapshot); 4] = [
             |state| state.log_start = Offset(8),
             |state| state.log_start = Offset(1),
             |state| state.next_offset = Offset(9),
             |state| state.segments.clear(),
         ];
-        for change in spoil {
+        for change in corruptions {
             let mut state = example();
             change(&mut state);
-            assert!(matches!(StateSnapshot::decode(&state.encode()), Err(StateError::Inconsistent(_))));
+            assert!(matches!(StateSnapshot::decode(&state.encode()), Err(StateDecodeError::Inconsistent(_))));
         }
     }
 

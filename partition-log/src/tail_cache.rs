@@ -10,7 +10,7 @@ use crate::stamped::StampedBatch;
 
 /// Batches shorter than this are copied. A slice would keep alive the entire peer receive buffer, which is
 /// four times this size, and an idle partition keeps its batches for days.
-const COPIED_BELOW: usize = 16 << 10;
+const COPY_THRESHOLD_BYTES: usize = 16 << 10;
 
 /// A memory limit for the tail caches of many logs together. Clones share it.
 ///
@@ -18,7 +18,7 @@ const COPIED_BELOW: usize = 16 << 10;
 /// share of the other half, or nothing if idle logs hold all of the memory. Its readers then use the page
 /// cache.
 #[derive(Debug, Clone)]
-pub struct TailBudget(Arc<BudgetState>);
+pub struct TailCacheBudget(Arc<BudgetState>);
 
 #[derive(Debug)]
 struct BudgetState {
@@ -29,7 +29,7 @@ struct BudgetState {
     misses: AtomicU64,
 }
 
-impl TailBudget {
+impl TailCacheBudget {
     /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
@@ -50,7 +50,7 @@ impl TailBudget {
 
     /// Returns the number of cache hits and cache misses.
     #[must_use]
-    pub fn reads(&self) -> (u64, u64) {
+    pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.0.hits.load(Ordering::Relaxed), self.0.misses.load(Ordering::Relaxed))
     }
 
@@ -61,14 +61,14 @@ impl TailBudget {
     }
 
     /// Returns true if a log that caches `bytes` must evict some.
-    fn is_too_much(&self, bytes: usize) -> bool {
-        let (taken, half) = (self.bytes(), self.0.bytes_max / 2);
-        let is_even = bytes <= half / self.0.logs.load(Ordering::Relaxed).max(1);
-        bytes > 0 && (taken > self.0.bytes_max || taken > half && !is_even)
+    fn must_evict(&self, bytes: usize) -> bool {
+        let (used, half) = (self.bytes(), self.0.bytes_max / 2);
+        let within_share = bytes <= half / self.0.logs.load(Ordering::Relaxed).max(1);
+        bytes > 0 && (used > self.0.bytes_max || used > half && !within_share)
     }
 }
 
-impl Default for TailBudget {
+impl Default for TailCacheBudget {
     /// An unlimited budget: only the per-log limits apply.
     fn default() -> Self {
         Self::new(usize::MAX)
@@ -81,34 +81,34 @@ pub(crate) struct TailCache {
     batches: VecDeque<StampedBatch>,
     bytes: usize,
     bytes_max: usize,
-    room: TailBudget,
+    budget: TailCacheBudget,
 }
 
 impl Drop for TailCache {
     fn drop(&mut self) {
-        self.room.0.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.room.0.logs.fetch_sub(1, Ordering::Relaxed);
+        self.budget.0.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.0.logs.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl TailCache {
-    pub(crate) fn new(bytes_max: usize, room: TailBudget) -> Self {
-        room.0.logs.fetch_add(1, Ordering::Relaxed);
-        Self { batches: VecDeque::new(), bytes: 0, bytes_max, room }
+    pub(crate) fn new(bytes_max: usize, budget: TailCacheBudget) -> Self {
+        budget.0.logs.fetch_add(1, Ordering::Relaxed);
+        Self { batches: VecDeque::new(), bytes: 0, bytes_max, budget }
     }
 
     pub(crate) fn push(&mut self, batch: StampedBatch) {
         if self.bytes_max == 0 {
             return;
         }
-        let bytes = match batch.len() < COPIED_BELOW {
+        let bytes = match batch.len() < COPY_THRESHOLD_BYTES {
             true => Bytes::copy_from_slice(&batch.batch),
             false => batch.batch,
         };
         let end = self.batches.back().map_or(batch.base, |last| last.next);
         assert_eq!(end, batch.base, "cached batches must be contiguous");
         self.bytes += bytes.len();
-        self.room.0.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        self.budget.0.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         self.batches.push_back(StampedBatch { batch: bytes, ..batch });
         self.shrink();
     }
@@ -119,9 +119,9 @@ impl TailCache {
     }
 
     /// Evicts the batches that end at or below `offset`.
-    pub(crate) fn drop_below(&mut self, offset: u64) {
+    pub(crate) fn evict_below(&mut self, offset: u64) {
         while self.batches.front().is_some_and(|first| first.next <= offset) {
-            self.drop_first();
+            self.evict_oldest();
         }
     }
 
@@ -131,20 +131,20 @@ impl TailCache {
     pub(crate) fn collect(
         &self,
         from: u64,
-        upto: u64,
-        room: usize,
-        first: bool,
+        end_offset: u64,
+        max_bytes: usize,
+        at_least_one: bool,
     ) -> Option<Vec<StampedBatch>> {
         if self.batches.front().is_none_or(|first| first.base > from) {
-            self.room.0.misses.fetch_add(1, Ordering::Relaxed);
+            self.budget.0.misses.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        self.room.0.hits.fetch_add(1, Ordering::Relaxed);
+        self.budget.0.hits.fetch_add(1, Ordering::Relaxed);
         let start = self.batches.partition_point(|cached| cached.next <= from);
         let (mut out, mut used) = (Vec::new(), 0);
         for cached in self.batches.range(start..) {
             used += cached.len();
-            if cached.next > upto || (used > room && !(first && out.is_empty())) {
+            if cached.next > end_offset || (used > max_bytes && !(at_least_one && out.is_empty())) {
                 break;
             }
             out.push(cached.clone());
@@ -153,15 +153,15 @@ impl TailCache {
     }
 
     fn shrink(&mut self) {
-        while self.bytes > self.bytes_max || self.room.is_too_much(self.bytes) {
-            self.drop_first();
+        while self.bytes > self.bytes_max || self.budget.must_evict(self.bytes) {
+            self.evict_oldest();
         }
     }
 
-    fn drop_first(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some(first) = self.batches.pop_front() {
             self.bytes -= first.len();
-            self.room.0.bytes.fetch_sub(first.len(), Ordering::Relaxed);
+            self.budget.0.bytes.fetch_sub(first.len(), Ordering::Relaxed);
         }
         assert!(self.bytes == 0 || !self.batches.is_empty(), "an empty cache must account for zero bytes");
     }
@@ -176,7 +176,7 @@ mod tests {
     /// Pushes five batches of two records and ten bytes, starting at offset 10, into a cache that holds
     /// three.
     fn example() -> TailCache {
-        let mut cache = TailCache::new(35, TailBudget::default());
+        let mut cache = TailCache::new(35, TailCacheBudget::default());
         for n in 0..5_u8 {
             let base = 10 + 2 * u64::from(n);
             let batch = Bytes::from(vec![n; 10]);
@@ -185,19 +185,19 @@ mod tests {
         cache
     }
 
-    fn collect(from: u64, upto: u64, room: usize) -> Option<Vec<u8>> {
-        let found = example().collect(from, upto, room, true)?;
+    fn collect(from: u64, end_offset: u64, max_bytes: usize) -> Option<Vec<u8>> {
+        let found = example().collect(from, end_offset, max_bytes, true)?;
         Some(found.iter().map(|cached| cached.batch[0]).collect())
     }
 
     #[test]
-    fn only_the_newest_bytes_stay() {
+    fn oldest_batches_are_evicted() {
         assert_eq!(collect(13, 20, 99), None);
         assert_eq!(collect(14, 20, 99), Some(vec![2, 3, 4]));
     }
 
     #[test]
-    fn reading_begins_within_a_batch_and_ends_before_the_bound() {
+    fn read_starts_at_containing_batch_and_stops_at_end_offset() {
         assert_eq!(collect(17, 20, 99), Some(vec![3, 4]));
         assert_eq!(collect(14, 19, 99), Some(vec![2, 3]));
         assert_eq!(collect(14, 15, 99), Some(vec![]));
@@ -205,18 +205,18 @@ mod tests {
     }
 
     #[test]
-    fn the_first_batch_is_given_even_if_it_is_too_large() {
+    fn first_batch_is_returned_even_if_too_large() {
         assert_eq!(collect(14, 20, 1), Some(vec![2]));
         assert_eq!(collect(14, 20, 20), Some(vec![2, 3]));
-        let behind_others = example().collect(14, 20, 1, false);
-        assert!(behind_others.is_some_and(|found| found.is_empty()));
+        let continued_read = example().collect(14, 20, 1, false);
+        assert!(continued_read.is_some_and(|found| found.is_empty()));
     }
 
     #[test]
-    fn short_batches_do_not_keep_the_buffer_that_they_came_in() {
+    fn short_batches_are_copied_out_of_their_buffer() {
         let buffer = Bytes::from(vec![7; 64 << 10]);
-        let mut cache = TailCache::new(1 << 20, TailBudget::default());
-        for (base, len) in [(0, COPIED_BELOW - 1), (1, COPIED_BELOW)] {
+        let mut cache = TailCache::new(1 << 20, TailCacheBudget::default());
+        for (base, len) in [(0, COPY_THRESHOLD_BYTES - 1), (1, COPY_THRESHOLD_BYTES)] {
             let (next, epoch) = (base + 1, LeaderEpoch(1));
             cache.push(StampedBatch { base, next, epoch, batch: buffer.slice(..len) });
         }
@@ -227,33 +227,33 @@ mod tests {
     /// The shared limit always holds, and busy logs get their share. A few logs fill their caches, many more
     /// are added, and then all are written again.
     #[test]
-    fn many_logs_stay_within_their_common_room() {
-        const ROOM: usize = 10_000;
-        let room = TailBudget::new(ROOM);
+    fn many_logs_stay_within_the_shared_budget() {
+        const BUDGET_BYTES: usize = 10_000;
+        let budget = TailCacheBudget::new(BUDGET_BYTES);
         let write = |cache: &mut TailCache| {
             let begin = cache.batches.back().map_or(0, |last| last.next);
             for base in begin..begin + 1_000 {
                 let batch = Bytes::from(vec![0; 10]);
                 cache.push(StampedBatch { base, next: base + 1, epoch: LeaderEpoch(1), batch });
-                assert!(room.bytes() <= ROOM, "{} bytes", room.bytes());
+                assert!(budget.bytes() <= BUDGET_BYTES, "{} bytes", budget.bytes());
             }
         };
         let mut caches: Vec<TailCache> = Vec::new();
         for _ in 0..50 {
-            let mut cache = TailCache::new(4_000, room.clone());
+            let mut cache = TailCache::new(4_000, budget.clone());
             write(&mut cache);
             caches.push(cache);
         }
         caches.iter_mut().for_each(write);
-        assert!(caches.iter().all(|cache| cache.bytes >= ROOM / 2 / 50));
+        assert!(caches.iter().all(|cache| cache.bytes >= BUDGET_BYTES / 2 / 50));
         drop(caches);
-        assert_eq!((room.bytes(), room.0.logs.load(Ordering::Relaxed)), (0, 0));
+        assert_eq!((budget.bytes(), budget.0.logs.load(Ordering::Relaxed)), (0, 0));
     }
 
     #[test]
-    fn dropping_below_an_offset_keeps_the_batch_that_holds_it() {
+    fn evict_below_keeps_the_batch_containing_the_offset() {
         let mut cache = example();
-        cache.drop_below(17);
+        cache.evict_below(17);
         assert_eq!(cache.batches.front().map(|first| first.base), Some(16));
         cache.set_bytes_max(0);
         assert_eq!((cache.batches.len(), cache.bytes), (0, 0));

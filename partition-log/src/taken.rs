@@ -24,7 +24,7 @@ use disk::frame::{FrameError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 
 use crate::LogError;
-use crate::paths::taken_file;
+use crate::paths::append_times_file;
 
 const MAGIC: [u8; 8] = *b"ALTRTAKN";
 const VERSION: u16 = 1;
@@ -32,19 +32,19 @@ const ENTRY_LEN: usize = 24;
 
 /// The margin added to the upper bound is the retention time divided by this number, and at most
 /// `MAX_MARGIN_MS`.
-const PARTS_OF_RETENTION: u64 = 64;
-const AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
+const MARGIN_DIVISOR: u64 = 64;
+const MAX_MARGIN_MS: u64 = 10 * 60 * 1000;
 
 /// The range of append times (Raft entry timestamps) of a run of records, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Taken {
+pub struct AppendTimes {
     /// The earliest known append time.
     pub first_ms: i64,
     /// An upper bound on the latest append time.
     pub last_ms: i64,
 }
 
-impl Taken {
+impl AppendTimes {
     /// Returns the range that contains only `time_ms`.
     #[must_use]
     pub fn at(time_ms: i64) -> Self {
@@ -53,52 +53,52 @@ impl Taken {
 
     /// Returns the range extended to include a later append at `time_ms`.
     #[must_use]
-    pub fn and(self, time_ms: i64) -> Self {
+    pub fn extended_to(self, time_ms: i64) -> Self {
         Self { last_ms: self.last_ms.max(time_ms), ..self }
     }
 }
 
 /// The append times of segments, keyed by base offset.
-pub type SegmentTimes = BTreeMap<u64, Taken>;
+pub type SegmentTimes = BTreeMap<u64, AppendTimes>;
 
 /// Returns the times to write so that the file covers `current`, or `None` if the persisted times already do.
-pub(crate) fn due(
-    recorded: &SegmentTimes,
-    now: &SegmentTimes,
+pub(crate) fn times_to_persist(
+    persisted: &SegmentTimes,
+    current: &SegmentTimes,
     retention_ms: Option<u64>,
 ) -> Option<SegmentTimes> {
-    let ahead = retention_ms.map_or(AHEAD_MAX_MS, |retention| retention / PARTS_OF_RETENTION);
-    let ahead = i64::try_from(ahead.min(AHEAD_MAX_MS)).unwrap_or(i64::MAX);
-    let is_covered = |(base, taken): (&u64, &Taken)| {
-        recorded.get(base).is_some_and(|old| {
-            let latest = taken.last_ms.saturating_add(ahead);
-            old.first_ms == taken.first_ms && (taken.last_ms..=latest).contains(&old.last_ms)
+    let margin_ms = retention_ms.map_or(MAX_MARGIN_MS, |retention| retention / MARGIN_DIVISOR);
+    let margin_ms = i64::try_from(margin_ms.min(MAX_MARGIN_MS)).unwrap_or(i64::MAX);
+    let is_covered = |(base, append_times): (&u64, &AppendTimes)| {
+        persisted.get(base).is_some_and(|old| {
+            let latest = append_times.last_ms.saturating_add(margin_ms);
+            old.first_ms == append_times.first_ms && (append_times.last_ms..=latest).contains(&old.last_ms)
         })
     };
-    if now.iter().all(is_covered) {
+    if current.iter().all(is_covered) {
         return None;
     }
-    let mut times = now.clone();
+    let mut times = current.clone();
     // Only the newest segment can still grow.
     if let Some(mut newest) = times.last_entry() {
         let last_ms = &mut newest.get_mut().last_ms;
-        *last_ms = last_ms.saturating_add(ahead);
+        *last_ms = last_ms.saturating_add(margin_ms);
     }
     Some(times)
 }
 
 /// Durably replaces the append times file.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, times: &SegmentTimes) -> Result<(), DiskError> {
-    write_framed(disk, &taken_file(dir), MAGIC, VERSION, &encode_times(times))
+    write_framed(disk, &append_times_file(dir), MAGIC, VERSION, &encode_times(times))
 }
 
 /// Reads the append times file. Returns no times if it is missing or corrupt.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError> {
-    match read_framed(disk, &taken_file(dir), MAGIC) {
+    match read_framed(disk, &append_times_file(dir), MAGIC) {
         Ok((_, payload)) => Ok(decode_times(&payload)),
         Err(FrameError::Missing { .. }) => Ok(SegmentTimes::new()),
-        Err(FrameError::Damaged { path, what }) => {
-            tracing::warn!(path = %path.display(), what, "segment append times file is corrupt; the times will be estimated");
+        Err(FrameError::Corrupt { path, reason }) => {
+            tracing::warn!(path = %path.display(), what = reason, "segment append times file is corrupt; the times will be estimated");
             Ok(SegmentTimes::new())
         }
         Err(FrameError::Disk(error)) => Err(error.into()),
@@ -108,7 +108,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError
 /// Deletes the file of a log that restarts empty. New segments may reuse the base offsets of old ones, and
 /// must not inherit their times.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, DiskError> {
-    match disk.remove(&taken_file(dir)) {
+    match disk.remove(&append_times_file(dir)) {
         Ok(()) => disk.sync_dir(dir)?,
         Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(error),
@@ -120,10 +120,10 @@ pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, DiskEr
 #[must_use]
 pub fn encode_times(times: &SegmentTimes) -> Vec<u8> {
     let mut payload = Vec::with_capacity(times.len() * ENTRY_LEN);
-    for (base, taken) in times {
+    for (base, append_times) in times {
         payload.extend_from_slice(&base.to_le_bytes());
-        payload.extend_from_slice(&taken.first_ms.to_le_bytes());
-        payload.extend_from_slice(&taken.last_ms.to_le_bytes());
+        payload.extend_from_slice(&append_times.first_ms.to_le_bytes());
+        payload.extend_from_slice(&append_times.last_ms.to_le_bytes());
     }
     payload
 }
@@ -134,8 +134,9 @@ pub fn decode_times(payload: &[u8]) -> SegmentTimes {
     let (fields, _) = payload.as_chunks::<8>();
     let (entries, _) = fields.as_chunks::<3>();
     let entry = |[base, first, last]: &[[u8; 8]; 3]| {
-        let taken = Taken { first_ms: i64::from_le_bytes(*first), last_ms: i64::from_le_bytes(*last) };
-        (u64::from_le_bytes(*base), taken)
+        let append_times =
+            AppendTimes { first_ms: i64::from_le_bytes(*first), last_ms: i64::from_le_bytes(*last) };
+        (u64::from_le_bytes(*base), append_times)
     };
     entries.iter().map(entry).collect()
 }
@@ -145,31 +146,32 @@ mod tests {
     use super::*;
 
     fn times(all: &[(u64, i64, i64)]) -> SegmentTimes {
-        all.iter().map(|&(base, first_ms, last_ms)| (base, Taken { first_ms, last_ms })).collect()
+        all.iter().map(|&(base, first_ms, last_ms)| (base, AppendTimes { first_ms, last_ms })).collect()
     }
 
     #[test]
     fn golden_bytes() {
         let example = times(&[(258, 1, -2)]);
-        let wanted = [&[2, 1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 254][..], &[255; 7]].concat();
-        assert_eq!(encode_times(&example), wanted);
-        assert_eq!(decode_times(&wanted), example);
+        let expected = [&[2, 1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 254][..], &[255; 7]].concat();
+        assert_eq!(encode_times(&example), expected);
+        assert_eq!(decode_times(&expected), example);
     }
 
     #[test]
-    fn file_is_written_once_in_a_while_and_never_lies_behind() {
+    fn file_is_rewritten_only_when_it_no_longer_covers_the_times() {
         let retention = Some(6_400);
-        let written = due(&SegmentTimes::new(), &times(&[(0, 10, 20), (5, 30, 40)]), retention).unwrap();
+        let written =
+            times_to_persist(&SegmentTimes::new(), &times(&[(0, 10, 20), (5, 30, 40)]), retention).unwrap();
         assert_eq!(written, times(&[(0, 10, 20), (5, 30, 140)]));
-        assert_eq!(due(&written, &times(&[(0, 10, 20), (5, 30, 140)]), retention), None);
-        assert!(due(&written, &times(&[(0, 10, 20), (5, 30, 141)]), retention).is_some());
-        assert!(due(&written, &times(&[(5, 30, 100), (9, 101, 101)]), retention).is_some());
+        assert_eq!(times_to_persist(&written, &times(&[(0, 10, 20), (5, 30, 140)]), retention), None);
+        assert!(times_to_persist(&written, &times(&[(0, 10, 20), (5, 30, 141)]), retention).is_some());
+        assert!(times_to_persist(&written, &times(&[(5, 30, 100), (9, 101, 101)]), retention).is_some());
         assert!(
-            due(&written, &times(&[(5, 30, 39)]), retention).is_some(),
+            times_to_persist(&written, &times(&[(5, 30, 39)]), retention).is_some(),
             "a time that moved backwards should be persisted"
         );
         assert_eq!(
-            due(&written, &SegmentTimes::new(), retention),
+            times_to_persist(&written, &SegmentTimes::new(), retention),
             None,
             "deleted segments should not cause a write"
         );

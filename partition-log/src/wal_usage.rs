@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use disk::locked;
 
-type Bytes = BTreeMap<u64, u64>;
+type BytesByFile = BTreeMap<u64, u64>;
 
 /// The number of bytes that segments reference in each WAL file, by file number. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct WalUsage {
-    bytes: Arc<Mutex<Bytes>>,
+    bytes: Arc<Mutex<BytesByFile>>,
 }
 
 impl WalUsage {
@@ -22,49 +22,49 @@ impl WalUsage {
 
     /// Returns the files numbered below `before` in which segments reference fewer than `min_bytes`.
     #[must_use]
-    pub fn sparse(&self, before: u64, least: u64) -> BTreeSet<u64> {
+    pub fn sparse_files(&self, before: u64, min_bytes: u64) -> BTreeSet<u64> {
         let bytes = locked(&self.bytes);
-        bytes.range(..before).filter(|(_, bytes)| **bytes < least).map(|(file, _)| *file).collect()
+        bytes.range(..before).filter(|(_, bytes)| **bytes < min_bytes).map(|(file, _)| *file).collect()
     }
 }
 
 /// The WAL bytes that one segment references. They are subtracted from the totals on drop.
 #[derive(Debug)]
-pub(crate) struct SegmentUsage {
-    all: WalUsage,
-    own: Mutex<Bytes>,
+pub(crate) struct SegmentWalUsage {
+    totals: WalUsage,
+    by_file: Mutex<BytesByFile>,
 }
 
-impl SegmentUsage {
-    pub(crate) fn new(all: WalUsage, own: Bytes) -> Self {
+impl SegmentWalUsage {
+    pub(crate) fn new(totals: WalUsage, by_file: BytesByFile) -> Self {
         {
-            let mut sums = locked(&all.bytes);
-            own.iter().for_each(|(file, bytes)| *sums.entry(*file).or_default() += bytes);
+            let mut sums = locked(&totals.bytes);
+            by_file.iter().for_each(|(file, bytes)| *sums.entry(*file).or_default() += bytes);
         }
-        Self { all, own: Mutex::new(own) }
+        Self { totals, by_file: Mutex::new(by_file) }
     }
 
     pub(crate) fn add(&self, file: u64, bytes: u64) {
         // Update both maps while holding the `by_file` lock, so that a concurrent `remove` finds the same
         // bytes in the totals.
-        let mut own = locked(&self.own);
-        *own.entry(file).or_default() += bytes;
-        *locked(&self.all.bytes).entry(file).or_default() += bytes;
+        let mut by_file = locked(&self.by_file);
+        *by_file.entry(file).or_default() += bytes;
+        *locked(&self.totals.bytes).entry(file).or_default() += bytes;
     }
 
     pub(crate) fn remove(&self, file: u64) {
-        let mut own = locked(&self.own);
-        let bytes = own.remove(&file).unwrap_or(0);
-        self.take_away(file, bytes);
+        let mut by_file = locked(&self.by_file);
+        let bytes = by_file.remove(&file).unwrap_or(0);
+        self.subtract_from_totals(file, bytes);
     }
 
     /// Returns true if the segment references this file.
-    pub(crate) fn has(&self, file: u64) -> bool {
-        locked(&self.own).contains_key(&file)
+    pub(crate) fn contains(&self, file: u64) -> bool {
+        locked(&self.by_file).contains_key(&file)
     }
 
-    fn take_away(&self, file: u64, bytes: u64) {
-        let mut sums = locked(&self.all.bytes);
+    fn subtract_from_totals(&self, file: u64, bytes: u64) {
+        let mut sums = locked(&self.totals.bytes);
         if let Some(sum) = sums.get_mut(&file) {
             assert!(bytes <= *sum, "the total must include every segment's bytes");
             *sum -= bytes;
@@ -75,10 +75,10 @@ impl SegmentUsage {
     }
 }
 
-impl Drop for SegmentUsage {
+impl Drop for SegmentWalUsage {
     fn drop(&mut self) {
-        let own = std::mem::take(&mut *locked(&self.own));
-        own.into_iter().for_each(|(file, bytes)| self.take_away(file, bytes));
+        let by_file = std::mem::take(&mut *locked(&self.by_file));
+        by_file.into_iter().for_each(|(file, bytes)| self.subtract_from_totals(file, bytes));
     }
 }
 
@@ -87,19 +87,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_sparse_once_those_who_filled_it_are_gone() {
+    fn file_becomes_sparse_when_its_segments_are_dropped() {
         let wal_usage = WalUsage::default();
         let (a, b) = (
-            SegmentUsage::new(wal_usage.clone(), [(7, 60)].into()),
-            SegmentUsage::new(wal_usage.clone(), Bytes::new()),
+            SegmentWalUsage::new(wal_usage.clone(), [(7, 60)].into()),
+            SegmentWalUsage::new(wal_usage.clone(), BytesByFile::new()),
         );
         b.add(7, 30);
         b.add(8, 10);
-        assert!(wal_usage.sparse(8, 90).is_empty());
+        assert!(wal_usage.sparse_files(8, 90).is_empty());
         drop(a);
-        assert_eq!(wal_usage.sparse(8, 90), [7].into(), "the newest file should be excluded");
-        assert!(b.has(7) && !b.has(9));
+        assert_eq!(wal_usage.sparse_files(8, 90), [7].into(), "the newest file should be excluded");
+        assert!(b.contains(7) && !b.contains(9));
         b.remove(7);
-        assert_eq!((wal_usage.total(), wal_usage.sparse(9, 90)), (10, [8].into()));
+        assert_eq!((wal_usage.total(), wal_usage.sparse_files(9, 90)), (10, [8].into()));
     }
 }

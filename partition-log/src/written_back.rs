@@ -8,13 +8,13 @@ use crate::LogError;
 
 /// A byte range of a segment whose write-back has been started. It does not keep the file open.
 #[derive(Debug, Clone)]
-pub struct WrittenBack {
+pub struct WritebackRange {
     pub(crate) file: Weak<dyn DiskFile>,
-    pub(crate) from: u64,
+    pub(crate) position: u64,
     pub(crate) len: u64,
 }
 
-impl WrittenBack {
+impl WritebackRange {
     /// Length in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -28,7 +28,7 @@ impl WrittenBack {
     /// [`LogError::Disk`].
     pub fn release(self) -> Result<(), LogError> {
         match self.file.upgrade() {
-            Some(file) => Ok(file.release_cache(self.from, self.len)?),
+            Some(file) => Ok(file.release_cache(self.position, self.len)?),
             None => Ok(()),
         }
     }

@@ -9,42 +9,42 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::{Host, Input, Model, append, read_all, small};
+use common::{BatchSpec, Model, TestHost, append, read_all, small_config};
 use disk::Disk;
-use disk::faulty::{FaultyDisk, OpKind, Verdict as Fate};
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::{
-    Installation, LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, SegmentInfo, SegmentWriter,
-    StateSnapshot, Verdict, discard_incoming, keep_collected,
+    IncomingSegmentWriter, LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, SegmentInfo,
+    SegmentInstaller, SequenceCheck, StateSnapshot, discard_incoming, prune_incoming,
 };
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
 
-fn host(seed: u64) -> Host {
-    let config = LogConfig { index_interval_bytes: 4096, ..small(0) };
-    let host = Host::new(FaultyDisk::new(seed), config);
+fn host(seed: u64) -> TestHost {
+    let config = LogConfig { index_interval_bytes: 4096, ..small_config(0) };
+    let host = TestHost::new(FaultyDisk::new(seed), config);
     host.prepare().unwrap();
     host
 }
 
-fn input(n: u32) -> Input {
-    Input { epoch: 1 + n / 10, timestamps: vec![i64::from(n)], value_len: 150 }
+fn input(n: u32) -> BatchSpec {
+    BatchSpec { epoch: 1 + n / 10, timestamps: vec![i64::from(n)], value_len: 150 }
 }
 
-fn stamp_of(n: u32) -> ProducerStamp {
+fn producer_stamp(n: u32) -> ProducerStamp {
     ProducerStamp { id: ProducerId(5), epoch: 0, first_sequence: n, last_sequence: n }
 }
 
 fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
     for n in numbers {
         let base = log.next_offset();
-        assert_eq!(log.producers().check(&stamp_of(n)), Verdict::Append);
+        assert_eq!(log.producers().check(&producer_stamp(n)), SequenceCheck::Append);
         append(log, &input(n)).unwrap();
-        log.producers_mut().record(&stamp_of(n), base, i64::from(n));
+        log.producers_mut().record(&producer_stamp(n), base, i64::from(n));
     }
 }
 
 /// Creates a leader with 40 records and log start offset 7.
-fn leader() -> (Host, PartitionLog, StateSnapshot) {
+fn leader() -> (TestHost, PartitionLog, StateSnapshot) {
     let host = host(1);
     let (mut log, _) = host.open().unwrap();
     write(&mut log, 0..40);
@@ -56,43 +56,51 @@ fn leader() -> (Host, PartitionLog, StateSnapshot) {
 }
 
 /// Downloads a segment in small chunks up to `end_position`, resuming any partial download.
-fn pull(from: &PartitionLog, to: &Host, info: &SegmentInfo, upto: u64) -> SegmentWriter {
-    let writer = SegmentWriter::open(Arc::new(to.disk.clone()), &to.dir, info.base).unwrap();
-    let mut at = writer.collected().unwrap();
-    while at < upto {
-        let piece = from.reader().read_segment_range((info.base, 0), at, 64).unwrap();
-        writer.write_at(at, &piece).unwrap();
-        at += piece.len() as u64;
+fn download(
+    from: &PartitionLog,
+    to: &TestHost,
+    info: &SegmentInfo,
+    end_position: u64,
+) -> IncomingSegmentWriter {
+    let writer = IncomingSegmentWriter::open(Arc::new(to.disk.clone()), &to.dir, info.base).unwrap();
+    let mut position = writer.downloaded_bytes().unwrap();
+    while position < end_position {
+        let chunk = from.reader().read_segment_range((info.base, 0), position, 64).unwrap();
+        writer.write_at(position, &chunk).unwrap();
+        position += chunk.len() as u64;
     }
     writer
 }
 
-fn installation(to: &Host, state: &StateSnapshot) -> Installation {
-    Installation::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
+fn installer(to: &TestHost, state: &StateSnapshot) -> SegmentInstaller {
+    SegmentInstaller::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
 }
 
-fn install(to: &Host, state: &StateSnapshot) -> Result<(PartitionLog, OpenReport), LogError> {
-    let installed = installation(to, state).run()?;
+fn install(to: &TestHost, state: &StateSnapshot) -> Result<(PartitionLog, OpenReport), LogError> {
+    let installed = installer(to, state).run()?;
     discard_incoming(&to.disk, &to.dir)?;
     Ok(installed)
 }
 
 #[test]
-fn a_new_replica_holds_what_its_peer_held() {
+fn new_replica_matches_its_peer_after_installation() {
     let (_, leader, state) = leader();
     let follower = host(2);
     drop(follower.open().unwrap());
     for info in &state.segments {
         // The process dies halfway, and the download is resumed.
-        drop(pull(&leader, &follower, info, info.len / 2));
+        drop(download(&leader, &follower, info, info.len / 2));
         follower.disk.kill();
-        pull(&leader, &follower, info, info.len).finish(info).unwrap();
+        download(&leader, &follower, info, info.len).finish(info).unwrap();
     }
     let (mut log, report) = install(&follower, &state).unwrap();
     assert_eq!(report.segments_rescanned, 0, "the indexes of downloaded segments should be valid");
     assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
     assert_eq!(log.state(), state);
-    assert_eq!(log.producers().check(&stamp_of(39)), Verdict::Duplicate { base_offset: Offset(39) });
+    assert_eq!(
+        log.producers().check(&producer_stamp(39)),
+        SequenceCheck::Duplicate { base_offset: Offset(39) }
+    );
     assert!(!follower.disk.exists(&follower.dir.join("incoming")));
     // The new log accepts appends and survives a power failure.
     follower.flush(&mut log).unwrap();
@@ -105,21 +113,21 @@ fn a_new_replica_holds_what_its_peer_held() {
 }
 
 #[test]
-fn segments_that_are_held_need_not_be_pulled() {
+fn local_segments_need_not_be_downloaded() {
     let (_, leader, state) = leader();
     let follower = host(2);
     let (mut log, _) = follower.open().unwrap();
     write(&mut log, 0..25);
     follower.flush(&mut log).unwrap();
     let reader = log.reader();
-    let (held, missing): (Vec<SegmentInfo>, Vec<SegmentInfo>) =
-        state.segments.iter().copied().partition(|info| reader.holds(info));
-    assert!(held.len() > 1 && missing.len() > 1);
+    let (local, missing): (Vec<SegmentInfo>, Vec<SegmentInfo>) =
+        state.segments.iter().copied().partition(|info| reader.has_segment(info));
+    assert!(local.len() > 1 && missing.len() > 1);
     drop((log, reader));
     // Nothing is changed while a segment is missing.
     assert!(matches!(install(&follower, &state), Err(LogError::Unrestorable { .. })));
     for info in &missing {
-        pull(&leader, &follower, info, info.len).finish(info).unwrap();
+        download(&leader, &follower, info, info.len).finish(info).unwrap();
     }
     let (log, _) = install(&follower, &state).unwrap();
     assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
@@ -128,13 +136,13 @@ fn segments_that_are_held_need_not_be_pulled() {
 // A local segment may exist only in the page cache. The checkpoint after the installation releases the Raft
 // entries, so a power failure could otherwise lose those records.
 #[test]
-fn held_segments_are_on_disk_once_they_are_installed() {
+fn local_segments_are_durable_after_installation() {
     let (_, leader, state) = leader();
     for seed in 2..12 {
         let follower = host(seed);
         let (mut log, _) = follower.open().unwrap();
         write(&mut log, 0..40);
-        assert!(state.segments.iter().all(|info| log.reader().holds(info)));
+        assert!(state.segments.iter().all(|info| log.reader().has_segment(info)));
         drop(log);
         drop(install(&follower, &state).unwrap());
         follower.disk.crash();
@@ -145,8 +153,8 @@ fn held_segments_are_on_disk_once_they_are_installed() {
 }
 
 /// Creates a host with a WAL, and a log that has extents in that WAL.
-fn with_extents(seed: u64, config: LogConfig) -> (Host, PartitionLog) {
-    let host = Host::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
+fn with_extents(seed: u64, config: LogConfig) -> (TestHost, PartitionLog) {
+    let host = TestHost::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
     host.prepare().unwrap();
     let (mut log, _) = host.open().unwrap();
     for n in 0..25 {
@@ -158,20 +166,21 @@ fn with_extents(seed: u64, config: LogConfig) -> (Host, PartitionLog) {
 }
 
 #[test]
-fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
+fn segments_with_extents_stay_readable_until_replaced() {
     let (mut leader, _) = host(1).open().unwrap();
     write(&mut leader, 0..40);
     let state = leader.state();
-    for cut in 1.. {
-        let (follower, log) = with_extents(cut, LogConfig { index_interval_bytes: 4096, ..small(0) });
+    for fail_at in 1.. {
+        let (follower, log) =
+            with_extents(fail_at, LogConfig { index_interval_bytes: 4096, ..small_config(0) });
         // Take the expected data from the leader, so that the follower's reader has no files open.
         let before = &read_all(&leader).unwrap()[..25];
         for info in &state.segments {
-            pull(&leader, &follower, info, info.len).finish(info).unwrap();
+            download(&leader, &follower, info, info.len).finish(info).unwrap();
         }
-        follower.disk.power_off_at(cut);
+        follower.disk.power_off_at(fail_at);
         if let Ok((installed, _)) = install(&follower, &state) {
-            assert!(cut > 10, "the installation has too few operations for a meaningful test");
+            assert!(fail_at > 10, "the installation has too few operations for a meaningful test");
             assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap());
             assert_eq!(
                 read_all(&log).unwrap(),
@@ -183,7 +192,7 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
         drop(log);
         follower.disk.crash();
         let (log, _) = follower.open().unwrap();
-        assert_eq!(read_all(&log).unwrap(), before, "power failure at operation {cut}");
+        assert_eq!(read_all(&log).unwrap(), before, "power failure at operation {fail_at}");
     }
 }
 
@@ -191,39 +200,45 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
 /// segments that have extents. The power fails at each operation in turn, and again while the installation is
 /// resumed.
 #[test]
-fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
+fn journaled_installation_is_atomic_under_power_failure() {
     let (_, mut leader, _) = leader();
     leader.set_log_start(Offset(15)).unwrap();
     let state = leader.state();
     let mut resumed = 0;
-    for cut in 1.. {
-        let (follower, log) = with_extents(cut, LogConfig { index_interval_bytes: 4096, ..small(0) });
+    for fail_at in 1.. {
+        let (follower, log) =
+            with_extents(fail_at, LogConfig { index_interval_bytes: 4096, ..small_config(0) });
         let before = read_all(&log).unwrap();
-        for info in state.segments.iter().filter(|info| !log.reader().holds(info)) {
-            pull(&leader, &follower, info, info.len).finish(info).unwrap();
+        for info in state.segments.iter().filter(|info| !log.reader().has_segment(info)) {
+            download(&leader, &follower, info, info.len).finish(info).unwrap();
         }
         drop(log);
-        follower.disk.power_off_at(cut);
-        let is_complete = installation(&follower, &state).with_journal(state.encode()).run().is_ok();
+        follower.disk.power_off_at(fail_at);
+        let is_complete = installer(&follower, &state).with_journal(state.encode()).run().is_ok();
         follower.disk.crash();
-        let Some(snapshot) = Installation::pending(&follower.disk, &follower.dir).unwrap() else {
+        let Some(snapshot) = SegmentInstaller::pending_snapshot(&follower.disk, &follower.dir).unwrap()
+        else {
             assert_eq!(
                 read_all(&follower.open().unwrap().0).unwrap(),
                 before,
-                "power failure at operation {cut}"
+                "power failure at operation {fail_at}"
             );
             continue;
         };
         // The broker's snapshot encoding does not include append times.
         let mut decoded = StateSnapshot::decode(&snapshot).unwrap();
-        decoded.segments.iter_mut().for_each(|info| info.taken = None);
-        let resume = || installation(&follower, &decoded).resume();
-        follower.disk.power_off_at(1 + cut % 7);
+        decoded.segments.iter_mut().for_each(|info| info.append_times = None);
+        let resume = || installer(&follower, &decoded).resume();
+        follower.disk.power_off_at(1 + fail_at % 7);
         drop(resume());
         follower.disk.crash();
         let (log, _) = resume().unwrap();
-        assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "power failure at operation {cut}");
-        assert_eq!(log.times(), leader.times(), "power failure at operation {cut}");
+        assert_eq!(
+            read_all(&log).unwrap(),
+            read_all(&leader).unwrap(),
+            "power failure at operation {fail_at}"
+        );
+        assert_eq!(log.segment_times(), leader.segment_times(), "power failure at operation {fail_at}");
         resumed += 1;
         if is_complete {
             assert!(resumed > 10, "too few power failures happened after the journal was written");
@@ -239,37 +254,37 @@ fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
 /// Each operation of an installation fails once with resource exhaustion. The previous segments have extents;
 /// any that were left behind would shadow the peer's bytes.
 #[test]
-fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
+fn installation_resumes_after_resource_exhaustion() {
     let (_, leader, state) = leader();
-    for shortage in [Fate::Full, Fate::TooManyOpen] {
-        for at in 1.. {
-            let (follower, log) = with_extents(at, small(0));
+    for fault in [FaultAction::Full, FaultAction::TooManyOpenFiles] {
+        for fail_at in 1.. {
+            let (follower, log) = with_extents(fail_at, small_config(0));
             drop(log);
             for info in &state.segments {
-                pull(&leader, &follower, info, info.len).finish(info).unwrap();
+                download(&leader, &follower, info, info.len).finish(info).unwrap();
             }
             let count = AtomicU64::new(0);
             follower.disk.set_hook(move |op| {
                 let opens = matches!(op.kind, OpKind::Open | OpKind::SyncDir);
-                let can_meet_it = match shortage {
-                    Fate::TooManyOpen => opens,
+                let can_fail = match fault {
+                    FaultAction::TooManyOpenFiles => opens,
                     _ => !opens && !matches!(op.kind, OpKind::Read | OpKind::Sync),
                 };
-                let is_it = can_meet_it && count.fetch_add(1, Ordering::SeqCst) + 1 == at;
-                if is_it { shortage } else { Fate::Proceed }
+                let should_fail = can_fail && count.fetch_add(1, Ordering::SeqCst) + 1 == fail_at;
+                if should_fail { fault } else { FaultAction::Proceed }
             });
-            let mut begun = installation(&follower, &state).with_journal(state.encode());
-            let (installed, _) = match begun.run() {
+            let mut attempt = installer(&follower, &state).with_journal(state.encode());
+            let (installed, _) = match attempt.run() {
                 Err(error) => {
-                    assert!(error.is_shortage(), "{error:?} at operation {at}");
-                    begun.run().unwrap()
+                    assert!(error.is_resource_exhausted(), "{error:?} at operation {fail_at}");
+                    attempt.run().unwrap()
                 }
                 Ok(_) => {
-                    assert!(at > 10, "the installation has too few operations for a meaningful test");
+                    assert!(fail_at > 10, "the installation has too few operations for a meaningful test");
                     break;
                 }
             };
-            assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap(), "{shortage:?} at {at}");
+            assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap(), "{fault:?} at {fail_at}");
             discard_incoming(&follower.disk, &follower.dir).unwrap();
             let names = follower.disk.list(&follower.dir).unwrap();
             assert!(!names.iter().any(|entry| entry.is_dir), "unexpected leftover directory: {names:?}");
@@ -278,60 +293,64 @@ fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
             let (disk, config) = (Arc::new(follower.disk.clone()), follower.config.clone());
             let (log, _) =
                 PartitionLog::open(disk, &follower.dir, config, Some(state.clone()), None).unwrap();
-            assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "{shortage:?} at {at}");
+            assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "{fault:?} at {fail_at}");
         }
     }
 }
 
 #[test]
-fn a_segment_that_is_not_what_the_peer_named_is_refused() {
+fn downloaded_segment_with_wrong_checksum_is_rejected() {
     let (_, leader, state) = leader();
     let follower = host(2);
     drop(follower.open().unwrap());
     let info = &state.segments[1];
-    let writer = pull(&leader, &follower, info, info.len);
+    let writer = download(&leader, &follower, info, info.len);
     writer.write_at(info.len / 2, b"?").unwrap();
     assert!(matches!(writer.finish(info), Err(LogError::Corrupt { .. })));
     // A segment whose checksum differs from the peer's is rejected too.
     let other = SegmentInfo { crc: info.crc ^ 1, ..*info };
-    assert!(matches!(pull(&leader, &follower, info, info.len).finish(&other), Err(LogError::Corrupt { .. })));
+    assert!(matches!(
+        download(&leader, &follower, info, info.len).finish(&other),
+        Err(LogError::Corrupt { .. })
+    ));
     // The rejected bytes were deleted, so the segment is downloaded from the start.
-    let writer = SegmentWriter::open(Arc::new(follower.disk.clone()), &follower.dir, info.base).unwrap();
-    assert_eq!(writer.collected().unwrap(), 0);
-    pull(&leader, &follower, info, info.len).finish(info).unwrap();
+    let writer =
+        IncomingSegmentWriter::open(Arc::new(follower.disk.clone()), &follower.dir, info.base).unwrap();
+    assert_eq!(writer.downloaded_bytes().unwrap(), 0);
+    download(&leader, &follower, info, info.len).finish(info).unwrap();
     discard_incoming(&follower.disk, &follower.dir).unwrap();
     assert!(!follower.disk.exists(&follower.dir.join("incoming")));
 }
 
 #[test]
-fn what_was_collected_of_removed_segments_gives_its_room_back() {
+fn downloads_of_deleted_segments_are_pruned() {
     let (_, leader, state) = leader();
     let follower = host(2);
     drop(follower.open().unwrap());
-    let [gone, stays] = [state.segments[0], state.segments[1]];
-    pull(&leader, &follower, &gone, gone.len).finish(&gone).unwrap();
-    drop(pull(&leader, &follower, &stays, stays.len / 2));
-    let kept = keep_collected(&follower.disk, &follower.dir, &state.segments[1..]).unwrap();
-    assert_eq!(kept, (stays.len / 2).next_multiple_of(64));
-    let left = follower.disk.list(&follower.dir.join("incoming")).unwrap();
-    assert_eq!(left.len(), 1, "{left:?}");
+    let [deleted, retained] = [state.segments[0], state.segments[1]];
+    download(&leader, &follower, &deleted, deleted.len).finish(&deleted).unwrap();
+    drop(download(&leader, &follower, &retained, retained.len / 2));
+    let kept = prune_incoming(&follower.disk, &follower.dir, &state.segments[1..]).unwrap();
+    assert_eq!(kept, (retained.len / 2).next_multiple_of(64));
+    let remaining = follower.disk.list(&follower.dir.join("incoming")).unwrap();
+    assert_eq!(remaining.len(), 1, "{remaining:?}");
 }
 
 #[test]
-fn a_range_of_a_segment_that_is_gone_is_not_there() {
+fn reading_a_deleted_segment_returns_no_such_range() {
     let (_, mut leader, state) = leader();
     let first = state.segments[0];
     let reader = leader.reader();
     assert_eq!(reader.read_segment_range((first.base, 0), first.len, 10).unwrap().len(), 0);
-    let past = reader.read_segment_range((first.base, 0), first.len + 1, 10);
-    assert!(matches!(past, Err(LogError::NoSuchRange { .. })));
+    let past_end = reader.read_segment_range((first.base, 0), first.len + 1, 10);
+    assert!(matches!(past_end, Err(LogError::NoSuchRange { .. })));
     leader.set_log_start(Offset(20)).unwrap();
-    let gone = reader.read_segment_range((first.base, 0), 0, 10);
-    assert!(matches!(gone, Err(LogError::NoSuchRange { .. })));
+    let deleted = reader.read_segment_range((first.base, 0), 0, 10);
+    assert!(matches!(deleted, Err(LogError::NoSuchRange { .. })));
 }
 
 #[test]
-fn files_below_the_log_start_go_at_a_flush_and_stay_gone() {
+fn flush_durably_deletes_segments_below_log_start() {
     let (host, mut log, state) = leader();
     let first = host.dir.join(format!("{:020}.log", state.segments[0].base.0));
     let used = log.size_bytes();
@@ -341,7 +360,7 @@ fn files_below_the_log_start_go_at_a_flush_and_stay_gone() {
     assert!(!host.disk.exists(&first) && log.size_bytes() < used);
     // The previous state still references the deleted segments, but can be restored anyway.
     host.disk.crash();
-    host.fall_back().unwrap();
+    host.revert_to_previous_state().unwrap();
     let (log, _) = host.open().unwrap();
     assert_eq!(log.next_offset(), Offset(40));
     assert!(read_all(&log).is_ok());
@@ -369,7 +388,7 @@ fn removing_an_older_segment_last_does_not_lower_the_floor() {
 }
 
 #[test]
-fn a_log_trimmed_to_its_end_is_empty_and_goes_on() {
+fn fully_deleted_log_is_empty_and_accepts_appends() {
     let (host, mut log, _) = leader();
     log.set_log_start(Offset(999)).unwrap();
     assert_eq!((log.log_start(), log.segment_count(), log.size_bytes()), (Offset(40), 0, 0));
@@ -382,14 +401,14 @@ fn a_log_trimmed_to_its_end_is_empty_and_goes_on() {
 }
 
 #[test]
-fn retention_names_whole_old_segments_and_slow_trickles_are_rolled() {
+fn slow_log_is_rolled_and_retention_deletes_entire_segments() {
     let host = host(1);
-    let config = LogConfig { retention_ms: Some(800), segment_bytes: 1 << 30, ..small(0) };
+    let config = LogConfig { retention_ms: Some(800), segment_bytes: 1 << 30, ..small_config(0) };
     let mut log =
         PartitionLog::open(Arc::new(host.disk.clone()), Path::new("/data/x"), config, None, None).unwrap().0;
     for n in 0..20 {
         // One record every 50 ms gives a new segment every 100 ms, an eighth of the retention.
-        append(&mut log, &Input { epoch: 1, timestamps: vec![50 * n], value_len: 10 }).unwrap();
+        append(&mut log, &BatchSpec { epoch: 1, timestamps: vec![50 * n], value_len: 10 }).unwrap();
     }
     assert_eq!(log.segment_count(), 10);
     assert_eq!(log.retention_target(Some(800)), None);
@@ -402,38 +421,38 @@ fn retention_names_whole_old_segments_and_slow_trickles_are_rolled() {
 /// The records have arbitrary timestamps: the first is from 1969 and the second from the far future. Their
 /// append times are 1000 and 2000.
 #[test]
-fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_restart() {
-    let host = Host { config: LogConfig { retention_ms: Some(640), ..small(0) }, ..host(1) };
+fn retention_uses_append_time_on_every_replica_and_after_restart() {
+    let host = TestHost { config: LogConfig { retention_ms: Some(640), ..small_config(0) }, ..host(1) };
     let (mut log, _) = host.open().unwrap();
     for (time_ms, timestamp) in [(1000, -1), (2000, i64::MAX)] {
-        let record = Input { epoch: 1, timestamps: vec![timestamp], value_len: 1500 };
+        let record = BatchSpec { epoch: 1, timestamps: vec![timestamp], value_len: 1500 };
         log.append(record.batch(), LeaderEpoch(1), time_ms).unwrap();
     }
-    let goes_at =
+    let retention_targets =
         |log: &PartitionLog| [1640, 1641, 2640, 2641, 2700].map(|now| log.retention_target(Some(now)));
     let on_time = [None, Some(1), Some(1), Some(2), Some(2)].map(|offset| offset.map(Offset));
-    assert_eq!(goes_at(&log), on_time);
+    assert_eq!(retention_targets(&log), on_time);
 
     let state = log.state();
-    let follower = Host { config: host.config.clone(), ..self::host(2) };
+    let follower = TestHost { config: host.config.clone(), ..self::host(2) };
     drop(follower.open().unwrap());
-    state.segments.iter().for_each(|info| pull(&log, &follower, info, info.len).finish(info).unwrap());
+    state.segments.iter().for_each(|info| download(&log, &follower, info, info.len).finish(info).unwrap());
     drop(install(&follower, &state).unwrap());
     follower.disk.crash();
     let (disk, encoded) = (Arc::new(follower.disk.clone()), StateSnapshot::decode(&state.encode()).unwrap());
     let config = follower.config.clone();
-    let (pulled, _) = PartitionLog::open(disk, &follower.dir, config, Some(encoded), None).unwrap();
-    assert_eq!(goes_at(&pulled), on_time);
+    let (installed, _) = PartitionLog::open(disk, &follower.dir, config, Some(encoded), None).unwrap();
+    assert_eq!(retention_targets(&installed), on_time);
 
     host.flush(&mut log).unwrap();
     host.disk.crash();
     // Expiry is slightly later, because the persisted times include a margin of part of the retention time.
     let (mut log, _) = host.open().unwrap();
     let later = [None, Some(1), Some(1), Some(1), Some(2)].map(|offset| offset.map(Offset));
-    assert_eq!(goes_at(&log), later);
-    assert!(!log.estimate_times(2700, None));
+    assert_eq!(retention_targets(&log), later);
+    assert!(!log.estimate_append_times(2700, None));
     // The broker's clock was corrected after the second record.
-    assert!(log.estimate_times(9000, Some(1900..=2100)));
+    assert!(log.estimate_append_times(9000, Some(1900..=2100)));
     assert_eq!([9640, 9641].map(|now| log.retention_target(Some(now)).map(|to| to.0)), [Some(1), Some(2)]);
 
     // An older version does not write this file. Nothing may be deleted immediately, and nothing may be
@@ -441,7 +460,7 @@ fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_rest
     host.disk.remove(&host.dir.join("segments.taken")).unwrap();
     let (mut log, _) = host.open().unwrap();
     assert_eq!(log.retention_target(Some(i64::MAX)), None);
-    assert!(log.estimate_times(9000, None));
+    assert!(log.estimate_append_times(9000, None));
     assert_eq!(
         [9000, 9080, 9081, 9641].map(|now| log.retention_target(Some(now)).map(|to| to.0)),
         [None, None, Some(1), Some(2)]
@@ -449,24 +468,24 @@ fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_rest
 }
 
 #[test]
-fn readers_live_through_appends_seals_and_retention() {
+fn reads_stay_correct_during_appends_seals_and_retention() {
     // A reader thread reads the log repeatedly while the writer appends, flushes and advances the log start.
     let host = host(3);
     let (mut log, _) = host.open().unwrap();
     let mut model = Model::default();
     (0..400).for_each(|n| model.push(&input(n)));
     let (reader, done) = (log.reader(), Arc::new(AtomicBool::new(false)));
-    let (model_of_reader, done_of_reader) = (model.clone(), done.clone());
+    let (reader_model, reader_done) = (model.clone(), done.clone());
     let (first_read, has_read) = std::sync::mpsc::channel();
-    let walk = std::thread::spawn(move || {
+    let reader_thread = std::thread::spawn(move || {
         let mut batches = 0_usize;
-        while !done_of_reader.load(Ordering::Acquire) {
-            let mut at = reader.log_start();
-            while let Ok(ReadOutcome::Data(found)) = reader.read(at, reader.next_offset(), 700, false) {
+        while !reader_done.load(Ordering::Acquire) {
+            let mut offset = reader.log_start();
+            while let Ok(ReadOutcome::Data(found)) = reader.read(offset, reader.next_offset(), 700, false) {
                 for batch in &found {
-                    let stored = &model_of_reader.batches[usize::try_from(at.0).unwrap()];
+                    let stored = &reader_model.batches[usize::try_from(offset.0).unwrap()];
                     assert_eq!(*batch, stored.bytes);
-                    at = Offset(stored.next);
+                    offset = Offset(stored.next);
                     batches += 1;
                     if batches == 1 {
                         // If the writer failed, the receiver has been dropped, and the writer reports the
@@ -478,7 +497,7 @@ fn readers_live_through_appends_seals_and_retention() {
                     break;
                 }
             }
-            match reader.read(at, reader.next_offset(), 1, false) {
+            match reader.read(offset, reader.next_offset(), 1, false) {
                 Ok(_) | Err(LogError::OffsetOutOfRange { .. }) => {}
                 Err(error) => panic!("{error:?}"),
             }
@@ -498,7 +517,7 @@ fn readers_live_through_appends_seals_and_retention() {
         }
     }
     done.store(true, Ordering::Release);
-    assert!(walk.join().unwrap() > 0, "the reader read nothing");
+    assert!(reader_thread.join().unwrap() > 0, "the reader read nothing");
     host.flush(&mut log).unwrap();
     let files =
         host.disk.list(&host.dir).unwrap().iter().filter(|entry| entry.name.ends_with(".log")).count();

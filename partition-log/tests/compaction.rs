@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
-use partition_log::{Bounds, LogConfig, PartitionLog, ReadOutcome, StateSnapshot, Step};
+use partition_log::{CompactionBounds, CompactionStep, LogConfig, PartitionLog, ReadOutcome, StateSnapshot};
 use proptest::prelude::*;
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{Compression, RecordBatchBuilder, decode_records, marker};
 
 /// The key and value of a record. Both are optional.
-type Pair = (Option<u8>, Option<u16>);
-type Left = BTreeMap<u64, Pair>;
+type KeyValue = (Option<u8>, Option<u16>);
+type RecordsByOffset = BTreeMap<u64, KeyValue>;
 
 fn config(segment_bytes: u64) -> LogConfig {
     LogConfig { segment_bytes, tail_cache_bytes: 0, ..LogConfig::default() }
@@ -29,7 +29,7 @@ fn open(disk: &FaultyDisk, segment_bytes: u64, state: Option<StateSnapshot>) -> 
         .0
 }
 
-fn batch(records: &[Pair], compression: Compression) -> Bytes {
+fn batch(records: &[KeyValue], compression: Compression) -> Bytes {
     let mut builder = RecordBatchBuilder::new(compression);
     for (n, (key, value)) in (0_i64..).zip(records) {
         let value = value.map(|value| [&value.to_le_bytes()[..], &[7; 60]].concat());
@@ -38,7 +38,7 @@ fn batch(records: &[Pair], compression: Compression) -> Bytes {
     builder.build().unwrap()
 }
 
-fn append(log: &mut PartitionLog, records: &[Pair], all: &mut Left) {
+fn append(log: &mut PartitionLog, records: &[KeyValue], all: &mut RecordsByOffset) {
     let compression = if records.len().is_multiple_of(2) { Compression::Lz4 } else { Compression::None };
     let epoch = LeaderEpoch(u32::try_from(all.len() / 40).unwrap());
     let appended = log.append(batch(records, compression), epoch, 5).unwrap();
@@ -46,59 +46,62 @@ fn append(log: &mut PartitionLog, records: &[Pair], all: &mut Left) {
 }
 
 /// Reads the entire log like a consumer, continuing from the end of each response.
-fn read(log: &PartitionLog) -> Left {
+fn read(log: &PartitionLog) -> RecordsByOffset {
     let (reader, end) = (log.reader(), log.next_offset());
-    let (mut at, mut left) = (log.log_start(), Left::new());
-    while at < end {
-        let ReadOutcome::Data(batches) = reader.read(at, end, 500, false).unwrap() else {
+    let (mut position, mut remaining) = (log.log_start(), RecordsByOffset::new());
+    while position < end {
+        let ReadOutcome::Data(batches) = reader.read(position, end, 500, false).unwrap() else {
             panic!("a blocking read never returns WouldBlock")
         };
         let mut last = None;
         for record in batches.iter().flat_map(|batch| decode_records(batch, INFLATED_BYTES_MAX).unwrap()) {
             last = Some(record.offset);
             let value = record.value.map(|value| u16::from_le_bytes([value[0], value[1]]));
-            if record.offset >= at {
-                left.insert(record.offset.0, (record.key.map(|key| key[0]), value));
+            if record.offset >= position {
+                remaining.insert(record.offset.0, (record.key.map(|key| key[0]), value));
             }
         }
-        assert!(last.is_some_and(|last| last >= at), "a read at offset {at} should make progress");
-        at = Offset(last.unwrap().0 + 1);
+        assert!(
+            last.is_some_and(|last| last >= position),
+            "a read at offset {position} should make progress"
+        );
+        position = Offset(last.unwrap().0 + 1);
     }
-    left
+    remaining
 }
 
-fn compact(log: &mut PartitionLog, bounds: Bounds) -> u64 {
-    let mut round = log.compaction(bounds, []).unwrap();
+fn compact(log: &mut PartitionLog, bounds: CompactionBounds) -> u64 {
+    let mut round = log.start_compaction(bounds, []).unwrap();
     loop {
-        if let Step::Done { removed, .. } = round.step().unwrap() {
+        if let CompactionStep::Done { removed, .. } = round.step().unwrap() {
             return removed;
         }
     }
 }
 
 /// The model: applies the compaction rules to all records that were ever appended.
-fn wanted(all: &Left, bounds: Bounds) -> Left {
-    let below = || all.iter().filter(|(offset, _)| **offset < bounds.upto.0);
+fn expected_records(all: &RecordsByOffset, bounds: CompactionBounds) -> RecordsByOffset {
+    let below = || all.iter().filter(|(offset, _)| **offset < bounds.end.0);
     let newest: BTreeMap<u8, u64> =
         below().filter_map(|(offset, (key, _))| Some(((*key)?, *offset))).collect();
     let last = below().next_back().map(|(offset, _)| *offset);
-    let stays = |offset: u64, (key, value): Pair| {
+    let is_retained = |offset: u64, (key, value): KeyValue| {
         let is_newest = key.is_none_or(|key| newest.get(&key) == Some(&offset));
-        let is_deleted = key.is_some() && value.is_none() && offset < bounds.tombstones.0;
-        offset >= bounds.upto.0 || Some(offset) == last || is_newest && !is_deleted
+        let is_deleted = key.is_some() && value.is_none() && offset < bounds.tombstone_end.0;
+        offset >= bounds.end.0 || Some(offset) == last || is_newest && !is_deleted
     };
     all.iter()
-        .filter(|(offset, pair)| stays(**offset, **pair))
+        .filter(|(offset, pair)| is_retained(**offset, **pair))
         .map(|(offset, pair)| (*offset, *pair))
         .collect()
 }
 
 /// What a broker has persisted for a log: its last state, and that state's end offset.
-type Saved = (StateSnapshot, u64);
+type SavedState = (StateSnapshot, u64);
 
 /// Flushes the log and deletes the replaced segments that no state references any more.
-fn save(log: &mut PartitionLog) -> Saved {
-    let (replacements, state) = (log.replacements(), log.state());
+fn save(log: &mut PartitionLog) -> SavedState {
+    let (replacements, state) = (log.replacement_count(), log.state());
     log.flush().unwrap();
     log.reader().remove_replaced(replacements + 1).unwrap();
     let state = StateSnapshot::decode(&state.encode()).unwrap();
@@ -112,7 +115,7 @@ proptest! {
     /// Mixes compaction rounds with increasing bounds (some interrupted), appends and power failures. The
     /// remaining records must match the last bounds.
     #[test]
-    fn after_any_rounds_and_power_cuts_the_newest_of_each_key_is_left(
+    fn newest_record_per_key_survives_compaction_and_power_failures(
         steps in proptest::collection::vec((records(), 0_u8..12), 10..60),
         segment_bytes in 300_u64..3000,
         seed in any::<u64>(),
@@ -120,68 +123,68 @@ proptest! {
         let disk = FaultyDisk::new(seed);
         let mut log = open(&disk, segment_bytes, None);
         let mut saved = save(&mut log);
-        let (mut all, mut bounds) = (Left::new(), Bounds::default());
-        let mut since = Vec::new();
-        for (records, then) in steps {
+        let (mut all, mut bounds) = (RecordsByOffset::new(), CompactionBounds::default());
+        let mut unflushed = Vec::new();
+        for (records, action) in steps {
             append(&mut log, &records, &mut all);
-            since.push(records);
-            match then {
+            unflushed.push(records);
+            match action {
                 0..=2 => {
-                    bounds = Bounds { upto: log.next_offset(), tombstones: bounds.upto };
+                    bounds = CompactionBounds { end: log.next_offset(), tombstone_end: bounds.end };
                     compact(&mut log, bounds);
-                    prop_assert_eq!(read(&log), wanted(&all, bounds));
+                    prop_assert_eq!(read(&log), expected_records(&all, bounds));
                 }
                 3 => {
-                    bounds.upto = log.next_offset();
-                    let mut round = log.compaction(bounds, []).unwrap();
+                    bounds.end = log.next_offset();
+                    let mut round = log.start_compaction(bounds, []).unwrap();
                     (0..seed % 7).for_each(|_| _ = round.step().unwrap());
                 }
-                4 | 5 => (saved, since) = (save(&mut log), Vec::new()),
+                4 | 5 => (saved, unflushed) = (save(&mut log), Vec::new()),
                 6 => {
                     disk.crash();
                     log = open(&disk, segment_bytes, Some(saved.0.clone()));
                     // Replay the rest, as the WAL would.
-                    let mut again = all.range(..saved.1).map(|(offset, pair)| (*offset, *pair)).collect();
-                    since.iter().for_each(|records| append(&mut log, records, &mut again));
-                    prop_assert_eq!(&again, &all);
+                    let mut replayed = all.range(..saved.1).map(|(offset, pair)| (*offset, *pair)).collect();
+                    unflushed.iter().for_each(|records| append(&mut log, records, &mut replayed));
+                    prop_assert_eq!(&replayed, &all);
                     compact(&mut log, bounds);
-                    prop_assert_eq!(read(&log), wanted(&all, bounds));
+                    prop_assert_eq!(read(&log), expected_records(&all, bounds));
                 }
                 _ => {}
             }
         }
-        bounds = Bounds { upto: log.next_offset(), tombstones: log.next_offset() };
+        bounds = CompactionBounds { end: log.next_offset(), tombstone_end: log.next_offset() };
         compact(&mut log, bounds);
-        prop_assert_eq!(read(&log), wanted(&all, bounds));
+        prop_assert_eq!(read(&log), expected_records(&all, bounds));
     }
 }
 
-fn records() -> impl Strategy<Value = Vec<Pair>> {
+fn records() -> impl Strategy<Value = Vec<KeyValue>> {
     let (key, value) =
         (proptest::option::weighted(0.9, 0_u8..12), proptest::option::weighted(0.8, any::<u16>()));
     proptest::collection::vec((key, value), 1..9)
 }
 
 #[test]
-fn a_log_of_few_keys_takes_little_room_once_no_state_names_the_rest() {
+fn replaced_segments_are_deleted_once_unreferenced() {
     let disk = FaultyDisk::new(1);
     let mut log = open(&disk, 64 << 10, None);
-    let mut all = Left::new();
+    let mut all = RecordsByOffset::new();
     (0..2000_u16).for_each(|n| append(&mut log, &[(Some(3), Some(n)), (Some(4), Some(n))], &mut all));
-    let upto = log.next_offset();
+    let end = log.next_offset();
     let segments = || {
         let names = disk.list(Path::new("/log")).unwrap().into_iter().map(|entry| entry.name);
         names.filter(|name| name.ends_with(".log") || name.starts_with("compacted")).collect::<Vec<_>>()
     };
     let before = segments().len();
-    assert_eq!(compact(&mut log, Bounds { upto, ..Bounds::default() }), 3998);
+    assert_eq!(compact(&mut log, CompactionBounds { end, ..CompactionBounds::default() }), 3998);
     assert_eq!(
         (read(&log).len(), log.segment_count()),
         (2, 2),
         "expected one compacted segment and one active segment"
     );
     assert!(log.size_bytes() < 500, "{}", log.size_bytes());
-    log.reader().remove_replaced(log.replacements()).unwrap();
+    log.reader().remove_replaced(log.replacement_count()).unwrap();
     assert_eq!(
         segments().len(),
         before + 2,
@@ -201,8 +204,8 @@ fn records_expire_on_time_however_often_their_segments_are_rewritten() {
         let now_ms = i64::from(step) * 250;
         let records = [(Some(step), Some(1)), (Some(255), Some(1))];
         log.append(batch(&records, Compression::None), LeaderEpoch(0), now_ms).unwrap();
-        let upto = log.next_offset();
-        compact(&mut log, Bounds { upto, ..Bounds::default() });
+        let end = log.next_offset();
+        compact(&mut log, CompactionBounds { end, ..CompactionBounds::default() });
         if let Some(target) = log.retention_target(Some(now_ms)) {
             log.set_log_start(target).unwrap();
         }
@@ -217,15 +220,15 @@ fn records_expire_on_time_however_often_their_segments_are_rewritten() {
 }
 
 #[test]
-fn an_abort_marker_is_removed_with_the_tombstones_around_it() {
+fn abort_marker_is_removed_below_the_tombstone_bound() {
     let mut log = open(&FaultyDisk::new(1), 1 << 20, None);
     for _ in 0..2 {
         log.append(marker(ProducerId(1), 0, false, 5).unwrap(), LeaderEpoch(0), 5).unwrap();
     }
     log.append(batch(&[(Some(1), Some(1))], Compression::None), LeaderEpoch(0), 5).unwrap();
-    let upto = log.next_offset();
-    for (tombstones, left) in [(0, &[0, 1, 2][..]), (1, &[1, 2]), (3, &[2])] {
-        compact(&mut log, Bounds { upto, tombstones: Offset(tombstones) });
-        assert_eq!(read(&log).into_keys().collect::<Vec<_>>(), left);
+    let end = log.next_offset();
+    for (tombstones, remaining) in [(0, &[0, 1, 2][..]), (1, &[1, 2]), (3, &[2])] {
+        compact(&mut log, CompactionBounds { end, tombstone_end: Offset(tombstones) });
+        assert_eq!(read(&log).into_keys().collect::<Vec<_>>(), remaining);
     }
 }

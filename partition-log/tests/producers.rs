@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use partition_log::{BATCHES_REMEMBERED, ProducerState, StateSnapshot, Verdict};
+use partition_log::{MAX_TRACKED_BATCHES, ProducerState, SequenceCheck, StateSnapshot};
 use proptest::prelude::*;
 use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
 
 /// All batches that a producer wrote in its latest epoch, as (first sequence, last sequence, base offset).
 #[derive(Debug, Default)]
-struct Known {
+struct ProducerHistory {
     epoch: u16,
     batches: Vec<(u32, u32, u64)>,
     last_ms: i64,
@@ -20,48 +20,52 @@ struct Known {
 
 /// The reference model, which keeps every batch of each producer.
 #[derive(Debug, Default)]
-struct Table(BTreeMap<u64, Known>);
+struct ReferenceModel(BTreeMap<u64, ProducerHistory>);
 
-impl Table {
-    fn verdict(&self, stamp: &ProducerStamp) -> Verdict {
-        let begins = stamp.first_sequence == 0;
-        let Some(known) = self.0.get(&stamp.id.0) else {
-            return if begins { Verdict::Append } else { Verdict::Unknown };
+impl ReferenceModel {
+    fn check(&self, stamp: &ProducerStamp) -> SequenceCheck {
+        let is_first = stamp.first_sequence == 0;
+        let Some(history) = self.0.get(&stamp.id.0) else {
+            return if is_first { SequenceCheck::Append } else { SequenceCheck::UnknownProducer };
         };
-        if stamp.epoch < known.epoch {
-            return Verdict::Fenced { current: known.epoch };
+        if stamp.epoch < history.epoch {
+            return SequenceCheck::Fenced { current: history.epoch };
         }
-        if stamp.epoch > known.epoch {
-            return if begins { Verdict::Append } else { Verdict::OutOfOrder { expected: 0 } };
+        if stamp.epoch > history.epoch {
+            return if is_first { SequenceCheck::Append } else { SequenceCheck::OutOfOrder { expected: 0 } };
         }
-        let of_last = known.batches.iter().rev().take(BATCHES_REMEMBERED);
+        let recent = history.batches.iter().rev().take(MAX_TRACKED_BATCHES);
         let same =
             |batch: &&(u32, u32, u64)| (batch.0, batch.1) == (stamp.first_sequence, stamp.last_sequence);
-        if let Some(batch) = of_last.clone().find(same) {
-            return Verdict::Duplicate { base_offset: Offset(batch.2) };
+        if let Some(batch) = recent.clone().find(same) {
+            return SequenceCheck::Duplicate { base_offset: Offset(batch.2) };
         }
-        let expected = known.batches.last().unwrap().1 + 1;
-        if stamp.first_sequence == expected { Verdict::Append } else { Verdict::OutOfOrder { expected } }
+        let expected = history.batches.last().unwrap().1 + 1;
+        if stamp.first_sequence == expected {
+            SequenceCheck::Append
+        } else {
+            SequenceCheck::OutOfOrder { expected }
+        }
     }
 
     fn record(&mut self, stamp: &ProducerStamp, offset: u64, now_ms: i64) {
-        let known = self.0.entry(stamp.id.0).or_default();
-        if known.epoch != stamp.epoch {
-            *known = Known { epoch: stamp.epoch, ..Known::default() };
+        let history = self.0.entry(stamp.id.0).or_default();
+        if history.epoch != stamp.epoch {
+            *history = ProducerHistory { epoch: stamp.epoch, ..ProducerHistory::default() };
         }
-        known.batches.push((stamp.first_sequence, stamp.last_sequence, offset));
-        known.last_ms = now_ms;
+        history.batches.push((stamp.first_sequence, stamp.last_sequence, offset));
+        history.last_ms = now_ms;
     }
 }
 
 #[derive(Debug, Clone)]
 enum Step {
     /// A batch from some producer, at or near its current epoch and next sequence number.
-    Batch { id: u64, epoch: i32, at: i64, len: u32 },
+    Batch { id: u64, epoch: i32, sequence_delta: i64, len: u32 },
     /// A retry of one of the producer's latest batches.
-    Again { id: u64, back: usize },
+    Retry { id: u64, back: usize },
     /// Expires the producers that have been idle for this long.
-    Expire { silence_ms: i64 },
+    Expire { idle_ms: i64 },
     /// The state round-trips through a snapshot, as in a restart or an installation on another replica.
     Snapshot,
 }
@@ -69,30 +73,32 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (0..4_u64, prop_oneof![10 => Just(0), 1 => Just(-1), 1 => Just(1)], prop_oneof![6 => Just(0_i64), 1 => -12..12_i64], 1..4_u32)
-            .prop_map(|(id, epoch, at, len)| Step::Batch { id, epoch, at, len }),
-        4 => (0..4_u64, 0..8_usize).prop_map(|(id, back)| Step::Again { id, back }),
-        1 => (0..2_000_i64).prop_map(|silence_ms| Step::Expire { silence_ms }),
+            .prop_map(|(id, epoch, sequence_delta, len)| Step::Batch { id, epoch, sequence_delta, len }),
+        4 => (0..4_u64, 0..8_usize).prop_map(|(id, back)| Step::Retry { id, back }),
+        1 => (0..2_000_i64).prop_map(|idle_ms| Step::Expire { idle_ms }),
         1 => Just(Step::Snapshot),
     ]
 }
 
-fn stamp_of(table: &Table, step: &Step) -> Option<ProducerStamp> {
+fn stamp_for_step(model: &ReferenceModel, step: &Step) -> Option<ProducerStamp> {
     match step {
-        Step::Batch { id, epoch, at, len } => {
-            let known = table.0.get(id);
-            let epoch = i32::from(known.map_or(3, |known| known.epoch)) + epoch;
-            let is_same = known.is_some_and(|known| i32::from(known.epoch) == epoch);
-            let next =
-                known.filter(|_| is_same).and_then(|known| known.batches.last()).map_or(0, |last| last.1 + 1);
-            let first_sequence = u32::try_from(i64::from(next) + at).ok()?;
+        Step::Batch { id, epoch, sequence_delta, len } => {
+            let history = model.0.get(id);
+            let epoch = i32::from(history.map_or(3, |history| history.epoch)) + epoch;
+            let is_same = history.is_some_and(|history| i32::from(history.epoch) == epoch);
+            let next = history
+                .filter(|_| is_same)
+                .and_then(|history| history.batches.last())
+                .map_or(0, |last| last.1 + 1);
+            let first_sequence = u32::try_from(i64::from(next) + sequence_delta).ok()?;
             let epoch = u16::try_from(epoch).ok()?;
             let last_sequence = first_sequence + len - 1;
             Some(ProducerStamp { id: ProducerId(*id), epoch, first_sequence, last_sequence })
         }
-        Step::Again { id, back } => {
-            let known = table.0.get(id)?;
-            let (first_sequence, last_sequence, _) = *known.batches.iter().rev().nth(*back)?;
-            Some(ProducerStamp { id: ProducerId(*id), epoch: known.epoch, first_sequence, last_sequence })
+        Step::Retry { id, back } => {
+            let history = model.0.get(id)?;
+            let (first_sequence, last_sequence, _) = *history.batches.iter().rev().nth(*back)?;
+            Some(ProducerStamp { id: ProducerId(*id), epoch: history.epoch, first_sequence, last_sequence })
         }
         Step::Expire { .. } | Step::Snapshot => None,
     }
@@ -100,7 +106,7 @@ fn stamp_of(table: &Table, step: &Step) -> Option<ProducerStamp> {
 
 /// Round-trips the producers through a snapshot with an empty log, since retention may have deleted all of
 /// their records.
-fn through_a_snapshot(producers: ProducerState, next: u64) -> ProducerState {
+fn snapshot_round_trip(producers: ProducerState, next: u64) -> ProducerState {
     let empty = StateSnapshot {
         log_start: Offset(next),
         next_offset: Offset(next),
@@ -114,75 +120,75 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn verdicts_are_those_of_a_table_that_forgets_nothing(steps in prop::collection::vec(step(), 1..120)) {
-        let (mut state, mut table) = (ProducerState::default(), Table::default());
+    fn sequence_checks_match_the_reference_model(steps in prop::collection::vec(step(), 1..120)) {
+        let (mut state, mut model) = (ProducerState::default(), ReferenceModel::default());
         let (mut next, mut now_ms) = (0_u64, 0_i64);
         for step in steps {
             now_ms += 100;
             match &step {
-                Step::Expire { silence_ms } => {
-                    let before = now_ms - silence_ms;
+                Step::Expire { idle_ms } => {
+                    let before = now_ms - idle_ms;
                     state.expire(before);
-                    table.0.retain(|_, known| known.last_ms >= before);
+                    model.0.retain(|_, history| history.last_ms >= before);
                 }
-                Step::Snapshot => state = through_a_snapshot(state, next),
-                Step::Batch { .. } | Step::Again { .. } => {
-                    let Some(stamp) = stamp_of(&table, &step) else { continue };
-                    let verdict = state.check(&stamp);
-                    prop_assert_eq!(verdict, table.verdict(&stamp), "{:?}", stamp);
-                    if verdict == Verdict::Append {
+                Step::Snapshot => state = snapshot_round_trip(state, next),
+                Step::Batch { .. } | Step::Retry { .. } => {
+                    let Some(stamp) = stamp_for_step(&model, &step) else { continue };
+                    let result = state.check(&stamp);
+                    prop_assert_eq!(result, model.check(&stamp), "{:?}", stamp);
+                    if result == SequenceCheck::Append {
                         state.record(&stamp, Offset(next), now_ms);
-                        table.record(&stamp, next, now_ms);
+                        model.record(&stamp, next, now_ms);
                         next += u64::from(stamp.last_sequence - stamp.first_sequence) + 1;
                     }
                 }
             }
-            prop_assert_eq!(state.len(), table.0.len());
+            prop_assert_eq!(state.len(), model.0.len());
         }
     }
 
     /// A producer has up to sixteen batches in flight and retries each with the same sequence number until it
     /// is acknowledged. The network delivers copies in any order, some long after they were acknowledged.
     #[test]
-    fn held_packets_neither_duplicate_nor_reorder_nor_leave_a_hole(
+    fn delayed_packets_cause_no_duplicates_reordering_or_gaps(
         choices in prop::collection::vec((0..6_u8, any::<prop::sample::Index>()), 50..400),
     ) {
         let mut state = ProducerState::default();
         let mut log: Vec<u32> = Vec::new();
         let mut window: VecDeque<u32> = VecDeque::new();
-        let mut held: Vec<u32> = Vec::new();
+        let mut in_network: Vec<u32> = Vec::new();
         let mut sent = 0;
         for (choice, index) in choices {
             match choice {
                 // Send a new batch if the window allows it.
-                0 | 1 if window.len() < BATCHES_REMEMBERED => {
+                0 | 1 if window.len() < MAX_TRACKED_BATCHES => {
                     window.push_back(sent);
-                    held.push(sent);
+                    in_network.push(sent);
                     sent += 1;
                 }
                 // Retry an unacknowledged batch.
-                2 if !window.is_empty() => held.push(window[index.index(window.len())]),
+                2 if !window.is_empty() => in_network.push(window[index.index(window.len())]),
                 // One copy arrives; another may still be in the network.
-                3..=5 if !held.is_empty() => {
-                    let at = index.index(held.len());
-                    let number = if choice == 5 { held[at] } else { held.swap_remove(at) };
+                3..=5 if !in_network.is_empty() => {
+                    let held_index = index.index(in_network.len());
+                    let number = if choice == 5 { in_network[held_index] } else { in_network.swap_remove(held_index) };
                     let sequence = number * 2;
                     let stamp = ProducerStamp {
                         id: ProducerId(7), epoch: 0, first_sequence: sequence, last_sequence: sequence + 1,
                     };
                     match state.check(&stamp) {
-                        Verdict::Append => {
+                        SequenceCheck::Append => {
                             state.record(&stamp, Offset(u64::from(number) * 2), 0);
                             log.push(number);
                             window.retain(|waiting| *waiting != number);
                         }
-                        Verdict::Duplicate { base_offset } => {
+                        SequenceCheck::Duplicate { base_offset } => {
                             prop_assert_eq!(base_offset, Offset(u64::from(number) * 2));
                             window.retain(|waiting| *waiting != number);
                         }
                         // The batch arrived too early, or so late that it was acknowledged long ago.
-                        Verdict::OutOfOrder { .. } | Verdict::Unknown => {}
-                        Verdict::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
+                        SequenceCheck::OutOfOrder { .. } | SequenceCheck::UnknownProducer => {}
+                        SequenceCheck::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
                     }
                 }
                 _ => {}

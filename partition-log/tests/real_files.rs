@@ -6,28 +6,28 @@ mod common;
 
 use std::sync::Arc;
 
-use common::{Input, append, read_all, small};
+use common::{BatchSpec, append, read_all, small_config};
 use disk::{Disk, OsDisk};
 use partition_log::PartitionLog;
 use wire::ids::Offset;
 
 #[test]
-fn a_log_on_real_files_is_reopened_and_trimmed() {
-    let place = tempfile::tempdir().unwrap();
-    let (disk, dir) = (Arc::new(OsDisk::new()), place.path().join("groups/00/7-1"));
-    let (mut log, _) = PartitionLog::open(disk.clone(), &dir, small(0), None, None).unwrap();
+fn log_on_real_files_can_be_reopened_and_trimmed() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (disk, dir) = (Arc::new(OsDisk::new()), temp_dir.path().join("groups/00/7-1"));
+    let (mut log, _) = PartitionLog::open(disk.clone(), &dir, small_config(0), None, None).unwrap();
     for n in 0..60 {
-        append(&mut log, &Input { epoch: 1, timestamps: vec![n], value_len: 200 }).unwrap();
+        append(&mut log, &BatchSpec { epoch: 1, timestamps: vec![n], value_len: 200 }).unwrap();
         log.start_writeback().unwrap();
     }
-    let (state, mark) = (log.state(), log.flush().unwrap());
+    let (state, recovery_point) = (log.state(), log.flush().unwrap());
     let all = read_all(&log).unwrap();
     // The state does not reference this record, so recovery truncates it.
-    append(&mut log, &Input { epoch: 1, timestamps: vec![60], value_len: 2000 }).unwrap();
+    append(&mut log, &BatchSpec { epoch: 1, timestamps: vec![60], value_len: 2000 }).unwrap();
     drop(log);
     let (mut log, report) =
-        PartitionLog::open(disk.clone(), &dir, small(0), Some(state), Some(mark)).unwrap();
-    assert!(report.bytes_cut > 2000 && report.segments_rescanned == 0, "{report:?}");
+        PartitionLog::open(disk.clone(), &dir, small_config(0), Some(state), Some(recovery_point)).unwrap();
+    assert!(report.bytes_truncated > 2000 && report.segments_rescanned == 0, "{report:?}");
     assert_eq!(read_all(&log).unwrap(), all);
     log.set_log_start(Offset(50)).unwrap();
     log.flush().unwrap();

@@ -8,55 +8,57 @@ mod common;
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{Input, append, read_all, small};
+use common::{BatchSpec, append, read_all, small_config};
 use disk::Disk;
-use disk::faulty::{FaultyDisk, OpKind, Verdict};
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::PartitionLog;
 use wire::ids::Offset;
 
 /// Each operation is first tried with `fault` injected, and then retried without it.
 #[test]
-fn what_a_shortage_refused_is_done_later_and_nothing_is_there_twice() {
-    for verdict in [Verdict::Full, Verdict::TooManyOpen] {
+fn retry_after_resource_exhaustion_succeeds_without_duplicates() {
+    for fault in [FaultAction::Full, FaultAction::TooManyOpenFiles] {
         let simulated = FaultyDisk::new(1);
         let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(simulated.clone()), Path::new("/log"));
-        let (mut log, _) = PartitionLog::open(disk.clone(), dir, small(0), None, None).unwrap();
-        let mut refused = 0;
+        let (mut log, _) = PartitionLog::open(disk.clone(), dir, small_config(0), None, None).unwrap();
+        let mut rejected = 0;
         for n in 0..60 {
-            let input = Input { epoch: 1, timestamps: vec![n], value_len: 200 };
+            let input = BatchSpec { epoch: 1, timestamps: vec![n], value_len: 200 };
             // The fault starts one operation later on each attempt, until the append succeeds.
-            for passed in 0.. {
-                let counted = std::sync::atomic::AtomicU64::new(0);
+            for allowed_ops in 0.. {
+                let op_count = std::sync::atomic::AtomicU64::new(0);
                 simulated.set_hook(move |op| match op.kind {
-                    OpKind::Remove | OpKind::Rename | OpKind::Read | OpKind::Sync => Verdict::Proceed,
-                    _ if counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst) < passed => {
-                        Verdict::Proceed
+                    OpKind::Remove | OpKind::Rename | OpKind::Read | OpKind::Sync => FaultAction::Proceed,
+                    _ if op_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) < allowed_ops => {
+                        FaultAction::Proceed
                     }
-                    _ => verdict,
+                    _ => fault,
                 });
                 match append(&mut log, &input) {
                     Ok(_) => break,
-                    Err(error) => assert!(error.is_shortage(), "{error}"),
+                    Err(error) => assert!(error.is_resource_exhausted(), "{error}"),
                 }
-                refused += 1;
+                rejected += 1;
             }
             if n == 40 {
                 log.set_log_start(Offset(20)).unwrap();
             }
             let flushed = log.flush();
             assert!(
-                flushed.as_ref().is_ok_and(|_| verdict == Verdict::TooManyOpen)
-                    || flushed.unwrap_err().is_shortage()
+                flushed.as_ref().is_ok_and(|_| fault == FaultAction::TooManyOpenFiles)
+                    || flushed.unwrap_err().is_resource_exhausted()
             );
             simulated.clear_hook();
         }
-        assert!(refused > 0);
-        let (state, mark) = (log.state(), log.flush().unwrap());
+        assert!(rejected > 0);
+        let (state, recovery_point) = (log.state(), log.flush().unwrap());
         assert_eq!((log.next_offset(), log.log_start()), (Offset(60), Offset(20)));
         let all = read_all(&log).unwrap();
         drop(log);
         simulated.crash();
-        let (log, _) = PartitionLog::open(disk.clone(), dir, small(0), Some(state), Some(mark)).unwrap();
+        let (log, _) =
+            PartitionLog::open(disk.clone(), dir, small_config(0), Some(state), Some(recovery_point))
+                .unwrap();
         assert_eq!(read_all(&log).unwrap(), all);
         let files = disk.list(dir).unwrap().iter().filter(|entry| entry.name.ends_with(".log")).count();
         assert_eq!(files, log.segment_count(), "the files of deleted segments should be gone");

@@ -2,21 +2,21 @@
 
 /// A line and column in a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct TextPosition {
     line: u64,
     column: u64,
     /// True if the previous character was `\r`, so that a following `\n` is part of the same line ending.
-    after_return: bool,
+    after_carriage_return: bool,
 }
 
-impl Default for Place {
+impl Default for TextPosition {
     /// Returns the position of the first character.
     fn default() -> Self {
-        Self { line: 1, column: 1, after_return: false }
+        Self { line: 1, column: 1, after_carriage_return: false }
     }
 }
 
-impl Place {
+impl TextPosition {
     /// Returns the line number, starting at 1.
     pub fn line(self) -> u64 {
         self.line
@@ -28,10 +28,10 @@ impl Place {
     }
 
     /// Advances the position past a character. Lines end with `\n`, `\r\n` or `\r`.
-    pub fn pass(&mut self, c: char) {
-        let is_second = c == '\n' && self.after_return;
-        self.after_return = c == '\r';
-        if is_second {
+    pub fn advance(&mut self, c: char) {
+        let completes_crlf = c == '\n' && self.after_carriage_return;
+        self.after_carriage_return = c == '\r';
+        if completes_crlf {
             return;
         }
         if matches!(c, '\n' | '\r') {

@@ -8,29 +8,29 @@ mod common;
 
 use std::sync::Arc;
 
-use common::{append, entry, spec};
+use common::{append, entry, group_spec};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use disk::{Io, OsDisk};
 use raft_store::{Wal, WalConfig, drive_in_thread};
 
-const SIZES: [usize; 3] = [1 << 10, 64 << 10, 1 << 20];
+const ENTRY_SIZES: [usize; 3] = [1 << 10, 64 << 10, 1 << 20];
 
 fn wal(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let parent = std::env::var_os("ALTAIR_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let root = tempfile::tempdir_in(parent).unwrap();
     // The benchmark never purges, so the limit must be large enough for everything it writes.
-    let config = WalConfig { outstanding_max: 64 << 30, ..WalConfig::default() };
+    let config = WalConfig { max_outstanding_bytes: 64 << 30, ..WalConfig::default() };
     let (wal, writer, _) =
-        Wal::open(Arc::new(OsDisk::new()), Io::inline(), root.path(), config, common::salts(1)).unwrap();
+        Wal::open(Arc::new(OsDisk::new()), Io::inline(), root.path(), config, common::seeded_rng(1)).unwrap();
     let _thread = drive_in_thread(writer).unwrap();
     let mut log = runtime.block_on(async {
-        wal.create_group(spec(1)).await.unwrap();
-        wal.log(1, spec(1).replica).unwrap()
+        wal.create_group(group_spec(1)).await.unwrap();
+        wal.log(1, group_spec(1).replica).unwrap()
     });
     let mut index = 0;
     let mut group = criterion.benchmark_group("durable append, one in flight");
-    for size in SIZES {
+    for size in ENTRY_SIZES {
         let body = vec![7; size];
         group.throughput(Throughput::Bytes(size as u64));
         group.bench_function(BenchmarkId::from_parameter(size), |bench| {

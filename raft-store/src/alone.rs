@@ -16,7 +16,7 @@ use crate::wal::{Wal, WalError};
 
 /// Amount added to the highest known term. The lost replicas may have held elections that no surviving
 /// replica observed.
-const TERMS_AHEAD: u64 = 1_000;
+const TERM_INCREMENT: u64 = 1_000;
 
 impl Wal {
     /// Durably makes a replica the only member of its group and returns the position of the new membership
@@ -30,15 +30,15 @@ impl Wal {
     /// # Errors
     /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or
     /// [`WalError::Failed`] if the WAL has failed.
-    pub async fn go_on_alone(
+    pub async fn force_single_voter(
         &self,
-        of: GroupReplica,
+        target: GroupReplica,
         broker: BrokerRef,
         known: LogPosition,
-        then: Option<EntryData>,
+        next_entry: Option<EntryData>,
     ) -> Result<LogPosition, WalError> {
-        let log: GroupLog<()> = self.any_log(of.group, of.replica)?;
-        let (vote, mut last) = log.end();
+        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        let (vote, mut last) = log.vote_and_last_position();
         if last.map_or(0, |last| last.index) < known.index {
             // A snapshot was installed, but the entries it replaces have not been purged yet.
             log.purge_upto(known)?;
@@ -46,17 +46,18 @@ impl Wal {
         }
         let terms =
             [vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.term), known.term];
-        let term = terms.into_iter().max().unwrap_or(0) + TERMS_AHEAD;
+        let term = terms.into_iter().max().unwrap_or(0) + TERM_INCREMENT;
         let position = LogPosition { term, index: last.map_or(0, |last| last.index + 1) };
-        let nodes = BTreeMap::from([(of.replica, broker)]);
-        let alone = Membership::new(vec![BTreeSet::from([of.replica])], nodes);
-        let alone = alone.map_err(|error| WalError::Failed { reason: error.to_string() })?;
+        let nodes = BTreeMap::from([(target.replica, broker)]);
+        let membership = Membership::new(vec![BTreeSet::from([target.replica])], nodes);
+        let membership = membership.map_err(|error| WalError::Failed { reason: error.to_string() })?;
         // Persist the vote first, as in any election (I2).
-        log.set_vote(Vote::new(term, of.replica)).await?;
-        let after = LogPosition { index: position.index + 1, ..position };
-        let entry = Entry { log_id: position.log_id(), payload: Payload::Membership(alone) };
-        let then = then.map(|data| Entry { log_id: after.log_id(), payload: Payload::Normal(data) });
-        append(&log, [entry].into_iter().chain(then)).await?;
+        log.set_vote(Vote::new(term, target.replica)).await?;
+        let next_position = LogPosition { index: position.index + 1, ..position };
+        let entry = Entry { log_id: position.log_id(), payload: Payload::Membership(membership) };
+        let next_entry =
+            next_entry.map(|data| Entry { log_id: next_position.log_id(), payload: Payload::Normal(data) });
+        append_and_wait(&log, [entry].into_iter().chain(next_entry)).await?;
         Ok(position)
     }
 
@@ -66,13 +67,13 @@ impl Wal {
     ///
     /// # Errors
     /// Same as [`Wal::force_single_voter`]. Returns [`WalError::Failed`] if the log already has entries.
-    pub async fn begin_group(
+    pub async fn initialize_group(
         &self,
-        of: GroupReplica,
+        target: GroupReplica,
         members: BTreeMap<u64, BrokerRef>,
     ) -> Result<(), WalError> {
-        let log: GroupLog<()> = self.any_log(of.group, of.replica)?;
-        if let (_, Some(last)) = log.end() {
+        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        if let (_, Some(last)) = log.vote_and_last_position() {
             return Err(WalError::Failed {
                 reason: format!("the group is already initialized: its log ends at {last:?}"),
             });
@@ -80,15 +81,18 @@ impl Wal {
         let members = Membership::new(vec![members.keys().copied().collect()], members);
         let members = members.map_err(|error| WalError::Failed { reason: error.to_string() })?;
         let first = LogPosition { term: 0, index: 0 };
-        append(&log, [Entry { log_id: first.log_id(), payload: Payload::Membership(members) }]).await
+        append_and_wait(&log, [Entry { log_id: first.log_id(), payload: Payload::Membership(members) }]).await
     }
 }
 
-async fn append(log: &GroupLog<()>, entries: impl IntoIterator<Item = Entry>) -> Result<(), WalError> {
-    let (done, written) = oneshot::channel();
-    let callback = Box::new(move |outcome| drop(done.send(outcome)));
+async fn append_and_wait(
+    log: &GroupLog<()>,
+    entries: impl IntoIterator<Item = Entry>,
+) -> Result<(), WalError> {
+    let (sender, receiver) = oneshot::channel();
+    let callback = Box::new(move |outcome| drop(sender.send(outcome)));
     log.append_entries(entries, (false, callback))?;
-    match written.await {
+    match receiver.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(WalError::Failed { reason: error.to_string() }),
         Err(_) => Err(WalError::Closed),

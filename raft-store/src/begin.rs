@@ -4,8 +4,8 @@ use std::path::Path;
 
 use disk::Disk;
 
-use crate::node_identity::{FORMAT, IdentityError, NodeIdentity};
-use crate::set_aside::set_aside;
+use crate::node_identity::{DATA_DIR_FORMAT, IdentityError, NodeIdentity};
+use crate::set_aside::quarantine_data_dir;
 
 impl NodeIdentity {
     /// Durably records a new broker start in the data directory whose stored identity is `existing`. Must be
@@ -15,18 +15,19 @@ impl NodeIdentity {
     ///
     /// # Errors
     /// [`IdentityError::Disk`].
-    pub fn begin(
-        found: Option<Self>,
+    pub fn record_start(
+        existing: Option<Self>,
         (disk, root): (&dyn Disk, &Path),
         broker_id: u32,
         mut random: impl FnMut() -> u64,
     ) -> Result<Self, IdentityError> {
-        let on_disk = found.clone().filter(|found| !found.outdated && found.format == FORMAT);
-        let mut identity = match found {
+        let on_disk =
+            existing.clone().filter(|existing| !existing.outdated && existing.format == DATA_DIR_FORMAT);
+        let mut identity = match existing {
             Some(old) if old.outdated => {
-                let aside = set_aside(disk, root, &old)?;
+                let quarantine_path = quarantine_data_dir(disk, root, &old)?;
                 tracing::warn!(
-                    aside = %aside.display(),
+                    aside = %quarantine_path.display(),
                     "quarantined an outdated copy of the data directory; remove it once this broker \
                          has recovered its replicas"
                 );
@@ -34,16 +35,16 @@ impl NodeIdentity {
             }
             // Upgrade the format now: after the first write by this version, an older version would destroy
             // the data.
-            Some(found) => Self { format: FORMAT, ..found },
+            Some(existing) => Self { format: DATA_DIR_FORMAT, ..existing },
             None => Self::create(broker_id, &mut random),
         };
-        identity.starts.begin(random());
+        identity.starts.record(random());
         match (identity.save(disk, root), on_disk) {
             // The broker must be able to start in order to free disk space. The next recorded start will
             // still detect copies that were made before this one.
-            (Err(IdentityError::Disk(error)), Some(known)) if error.is_shortage() => {
+            (Err(IdentityError::Disk(error)), Some(previous)) if error.is_resource_exhausted() => {
                 tracing::warn!(%error, "failed to record this start in meta.properties");
-                Ok(known)
+                Ok(previous)
             }
             (saved, _) => saved.map(|()| identity),
         }
@@ -55,26 +56,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_start_counts_and_an_old_copy_makes_a_new_broker() {
-        let (disk, root) = (disk::faulty::FaultyDisk::quiet(), Path::new("/data"));
+    fn each_start_is_recorded_and_outdated_copy_gets_new_identity() {
+        let (disk, root) = (disk::faulty::FaultyDisk::without_crashes(), Path::new("/data"));
         disk.create_dir_all(root).unwrap();
         let numbers = std::cell::Cell::new(100);
-        let begin = |found| {
+        let start = |existing| {
             let random = || numbers.replace(numbers.get() + 1);
-            NodeIdentity::begin(found, (&disk, root), 3, random).unwrap()
+            NodeIdentity::record_start(existing, (&disk, root), 3, random).unwrap()
         };
-        let first = begin(None);
-        let second = begin(NodeIdentity::load(&disk, root).unwrap());
+        let first = start(None);
+        let second = start(NodeIdentity::load(&disk, root).unwrap());
         assert_eq!((second.incarnation, second.starts.newest().unwrap().number), (first.incarnation, 2));
-        assert!(first.starts.lack(second.starts.newest().unwrap()));
-        let anew = begin(Some(NodeIdentity { outdated: true, ..second.clone() }));
-        assert!(anew.incarnation != second.incarnation && anew.metadata_replica != second.metadata_replica);
-        assert_eq!((anew.cluster_id, anew.starts.newest().unwrap().number, anew.outdated), (None, 1, false));
-        assert_eq!(NodeIdentity::load(&disk, root).unwrap().as_ref(), Some(&anew));
-        disk.set_hook(|op| match op.kind.changes() {
-            true => disk::faulty::Verdict::Full,
-            false => disk::faulty::Verdict::Proceed,
+        assert!(first.starts.is_missing(second.starts.newest().unwrap()));
+        let replacement = start(Some(NodeIdentity { outdated: true, ..second.clone() }));
+        assert!(
+            replacement.incarnation != second.incarnation
+                && replacement.metadata_replica != second.metadata_replica
+        );
+        assert_eq!(
+            (replacement.cluster_id, replacement.starts.newest().unwrap().number, replacement.outdated),
+            (None, 1, false)
+        );
+        assert_eq!(NodeIdentity::load(&disk, root).unwrap().as_ref(), Some(&replacement));
+        disk.set_hook(|op| match op.kind.is_mutating() {
+            true => disk::faulty::FaultAction::Full,
+            false => disk::faulty::FaultAction::Proceed,
         });
-        assert_eq!(begin(Some(anew.clone())), anew, "a full disk must not prevent the broker from starting");
+        assert_eq!(
+            start(Some(replacement.clone())),
+            replacement,
+            "a full disk must not prevent the broker from starting"
+        );
     }
 }

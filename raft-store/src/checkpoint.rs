@@ -41,7 +41,7 @@ use uuid::Uuid;
 
 use crate::entry;
 use crate::layout;
-use crate::observe::{CheckpointMark, GroupReplica, WalEvent};
+use crate::observe::{CheckpointedReplica, GroupReplica, WalEvent};
 use crate::types::{LogPosition, Vote};
 
 /// Magic bytes of a checkpoint file.
@@ -49,12 +49,12 @@ pub(crate) const MAGIC: [u8; 8] = *b"ALTRCKPT";
 /// Format version of the checkpoint payload.
 pub(crate) const VERSION: u16 = 1;
 
-const GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + entry::VOTE_LEN + 16 + 16 + 48;
+const ENCODED_GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + entry::VOTE_LEN + 16 + 16 + 48;
 
 /// Records how far a replica's segment and state files have been flushed to disk. After a restart, the
 /// replica resumes from this point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct GroupMark {
+pub struct FlushMark {
     /// The Raft group ID.
     pub group: u64,
     /// The replica ID.
@@ -82,8 +82,8 @@ pub(crate) struct CheckpointGroup {
     pub(crate) vote: Option<Vote>,
     pub(crate) purged: Option<LogPosition>,
     pub(crate) committed: Option<LogPosition>,
-    pub(crate) mark: Option<GroupMark>,
-    pub(crate) damaged: bool,
+    pub(crate) flush_mark: Option<FlushMark>,
+    pub(crate) corrupt: bool,
 }
 
 /// The state of all Raft groups in the WAL at one LSN.
@@ -91,15 +91,15 @@ pub(crate) struct CheckpointGroup {
 pub(crate) struct Checkpoint {
     pub(crate) id: u64,
     pub(crate) lsn: u64,
-    pub(crate) floor_file: u64,
-    pub(crate) floor_lsn: u64,
+    pub(crate) oldest_needed_file: u64,
+    pub(crate) oldest_needed_lsn: u64,
     pub(crate) groups: BTreeMap<u64, CheckpointGroup>,
 }
 
 impl Checkpoint {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(36 + self.groups.len() * GROUP_LEN);
-        for field in [self.id, self.lsn, self.floor_file, self.floor_lsn] {
+        let mut out = Vec::with_capacity(36 + self.groups.len() * ENCODED_GROUP_LEN);
+        for field in [self.id, self.lsn, self.oldest_needed_file, self.oldest_needed_lsn] {
             out.put_u64_le(field);
         }
         // The count always fits in a `u32`, because that many groups would not fit in memory.
@@ -109,7 +109,7 @@ impl Checkpoint {
         }
         assert_eq!(
             out.len(),
-            36 + self.groups.len() * GROUP_LEN,
+            36 + self.groups.len() * ENCODED_GROUP_LEN,
             "each group must encode to exactly ENCODED_GROUP_LEN bytes"
         );
         out
@@ -119,10 +119,10 @@ impl Checkpoint {
         let rest = &mut bytes;
         let id = rest.try_get_u64_le().ok()?;
         let lsn = rest.try_get_u64_le().ok()?;
-        let floor_file = rest.try_get_u64_le().ok()?;
-        let floor_lsn = rest.try_get_u64_le().ok()?;
+        let oldest_needed_file = rest.try_get_u64_le().ok()?;
+        let oldest_needed_lsn = rest.try_get_u64_le().ok()?;
         let count = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
-        if rest.len() != count.checked_mul(GROUP_LEN)? {
+        if rest.len() != count.checked_mul(ENCODED_GROUP_LEN)? {
             return None;
         }
         let mut groups = BTreeMap::new();
@@ -130,18 +130,18 @@ impl Checkpoint {
             let group = CheckpointGroup::decode(rest)?;
             groups.insert(group.group, group);
         }
-        Some(Self { id, lsn, floor_file, floor_lsn, groups })
+        Some(Self { id, lsn, oldest_needed_file, oldest_needed_lsn, groups })
     }
 
     /// Converts the checkpoint into an event for the WAL observer.
-    pub(crate) fn event(&self) -> WalEvent {
-        let mark = |group: &CheckpointGroup| CheckpointMark {
-            of: GroupReplica { group: group.group, replica: group.replica },
+    pub(crate) fn to_event(&self) -> WalEvent {
+        let to_replica = |group: &CheckpointGroup| CheckpointedReplica {
+            owner: GroupReplica { group: group.group, replica: group.replica },
             vote: group.vote,
             purged: group.purged,
-            applied: group.mark.map(|mark| mark.applied),
+            applied: group.flush_mark.map(|mark| mark.applied),
         };
-        WalEvent::Checkpoint { id: self.id, marks: self.groups.values().map(mark).collect() }
+        WalEvent::Checkpoint { id: self.id, replicas: self.groups.values().map(to_replica).collect() }
     }
 
     /// Writes the checkpoint file and syncs it to disk.
@@ -155,7 +155,7 @@ impl Checkpoint {
     /// Fails only on resource exhaustion, which does not imply that the checkpoint is corrupt.
     pub(crate) fn load(disk: &dyn Disk, root: &Path, id: u64) -> Result<Option<Self>, DiskError> {
         match frame::read_framed(disk, &layout::checkpoint_file(root, id), MAGIC) {
-            Err(FrameError::Disk(error)) if error.is_shortage() => Err(error),
+            Err(FrameError::Disk(error)) if error.is_resource_exhausted() => Err(error),
             Ok((VERSION, payload)) => Ok(Self::decode(&payload).filter(|checkpoint| checkpoint.id == id)),
             Ok(_) | Err(_) => Ok(None),
         }
@@ -173,8 +173,8 @@ impl CheckpointGroup {
             self.vote.is_some(),
             self.purged.is_some(),
             self.committed.is_some(),
-            self.mark.is_some(),
-            self.damaged,
+            self.flush_mark.is_some(),
+            self.corrupt,
         ];
         out.put_u8(flags.iter().enumerate().fold(0, |byte, (bit, set)| byte | u8::from(*set) << bit));
         match &self.vote {
@@ -184,7 +184,7 @@ impl CheckpointGroup {
         for position in [self.purged, self.committed] {
             put_position(position.unwrap_or_default(), out);
         }
-        let mark = self.mark.unwrap_or_default();
+        let mark = self.flush_mark.unwrap_or_default();
         put_position(mark.applied, out);
         for field in [mark.next_offset, mark.segment_base, mark.synced_len, mark.state_index] {
             out.put_u64_le(field);
@@ -199,11 +199,11 @@ impl CheckpointGroup {
         let partition = rest.try_get_u32_le().ok()?;
         let created_lsn = rest.try_get_u64_le().ok()?;
         let flags = rest.try_get_u8().ok()?;
-        let has = |bit: u8| flags & (1 << bit) != 0;
+        let has_flag = |bit: u8| flags & (1 << bit) != 0;
         let vote = entry::decode_vote(rest).ok()?;
         let purged = get_position(rest)?;
         let committed = get_position(rest)?;
-        let mark = GroupMark {
+        let mark = FlushMark {
             group,
             replica,
             applied: get_position(rest)?,
@@ -218,11 +218,11 @@ impl CheckpointGroup {
             topic: Uuid::from_bytes(topic),
             partition,
             created_lsn,
-            vote: has(0).then_some(vote),
-            purged: has(1).then_some(purged),
-            committed: has(2).then_some(committed),
-            mark: has(3).then_some(mark),
-            damaged: has(4),
+            vote: has_flag(0).then_some(vote),
+            purged: has_flag(1).then_some(purged),
+            committed: has_flag(2).then_some(committed),
+            flush_mark: has_flag(3).then_some(mark),
+            corrupt: has_flag(4),
         })
     }
 }
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sample() -> Checkpoint {
+    fn sample_checkpoint() -> Checkpoint {
         let full = CheckpointGroup {
             group: 7,
             replica: 8,
@@ -251,7 +251,7 @@ mod tests {
             vote: Some(Vote::new_committed(3, 8)),
             purged: Some(LogPosition { term: 2, index: 50 }),
             committed: Some(LogPosition { term: 3, index: 60 }),
-            mark: Some(GroupMark {
+            flush_mark: Some(FlushMark {
                 group: 7,
                 replica: 8,
                 applied: LogPosition { term: 3, index: 55 },
@@ -260,7 +260,7 @@ mod tests {
                 synced_len: 4096,
                 state_index: 55,
             }),
-            damaged: false,
+            corrupt: false,
         };
         let empty = CheckpointGroup {
             group: 12,
@@ -268,24 +268,24 @@ mod tests {
             vote: None,
             purged: None,
             committed: None,
-            mark: None,
-            damaged: true,
+            flush_mark: None,
+            corrupt: true,
             ..full.clone()
         };
         let groups = BTreeMap::from([(7, full), (12, empty)]);
-        Checkpoint { id: 1, lsn: 2, floor_file: 3, floor_lsn: 4, groups }
+        Checkpoint { id: 1, lsn: 2, oldest_needed_file: 3, oldest_needed_lsn: 4, groups }
     }
 
     #[test]
-    fn a_checkpoint_round_trips_and_has_the_documented_length() {
-        let bytes = sample().encode();
-        assert_eq!(bytes.len(), 36 + 2 * GROUP_LEN);
-        assert_eq!(Checkpoint::decode(&bytes), Some(sample()));
+    fn checkpoint_round_trips_and_has_documented_length() {
+        let bytes = sample_checkpoint().encode();
+        assert_eq!(bytes.len(), 36 + 2 * ENCODED_GROUP_LEN);
+        assert_eq!(Checkpoint::decode(&bytes), Some(sample_checkpoint()));
     }
 
     #[test]
-    fn golden_bytes() {
-        let bytes = sample().encode();
+    fn checkpoint_encoding_matches_golden_bytes() {
+        let bytes = sample_checkpoint().encode();
         assert_eq!(
             crc32c::crc32c(&bytes),
             0x34a1_578f,
@@ -297,15 +297,15 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_is_not_there_is_refused() {
-        let mut bytes = sample().encode();
+    fn group_count_exceeding_payload_is_rejected() {
+        let mut bytes = sample_checkpoint().encode();
         bytes[32..36].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(Checkpoint::decode(&bytes), None);
     }
 
     proptest! {
         #[test]
-        fn garbage_never_panics(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = Checkpoint::decode(&bytes);
         }
     }

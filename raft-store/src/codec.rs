@@ -17,18 +17,18 @@ use serde::de::DeserializeOwned;
 pub const PAYLOAD_MAX: usize = 16 << 20;
 
 const MAGIC: [u8; 2] = *b"AC";
-const HEADER: usize = 12;
+const HEADER_LEN: usize = 12;
 
 /// An error while encoding or decoding an envelope.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// The input is shorter or longer than the length that the envelope declares.
-    #[error("envelope length mismatch: declared {declared} bytes, got {there}")]
+    #[error("envelope length mismatch: declared {declared} bytes, got {actual}")]
     Length {
         /// The length declared by the envelope in bytes, including its header.
         declared: usize,
         /// The actual length of the input in bytes.
-        there: usize,
+        actual: usize,
     },
     /// The input does not start with the envelope's magic bytes.
     #[error("invalid envelope magic bytes")]
@@ -37,20 +37,20 @@ pub enum CodecError {
     #[error("envelope checksum mismatch")]
     Checksum,
     /// The envelope contains a different kind of payload than expected.
-    #[error("unexpected envelope kind {found}, expected {wanted}")]
+    #[error("unexpected envelope kind {found}, expected {expected}")]
     Kind {
         /// The kind stored in the envelope.
         found: u8,
         /// The kind that the caller expected.
-        wanted: u8,
+        expected: u8,
     },
     /// The payload version is not supported by this build.
-    #[error("unsupported envelope payload version {found}, expected {known}")]
+    #[error("unsupported envelope payload version {found}, expected {supported}")]
     Version {
         /// The version stored in the envelope.
         found: u8,
         /// The version that this build supports.
-        known: u8,
+        supported: u8,
     },
     /// The payload is longer than [`PAYLOAD_MAX`].
     #[error("payload exceeds the maximum size of 16 MiB")]
@@ -63,7 +63,7 @@ pub enum CodecError {
     Decode(#[source] bincode::error::DecodeError),
 }
 
-fn config() -> impl bincode::config::Config {
+fn bincode_config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<PAYLOAD_MAX>()
 }
 
@@ -73,9 +73,9 @@ fn config() -> impl bincode::config::Config {
 /// [`CodecError::TooLong`], or [`CodecError::Encode`] if serde cannot serialize the value (for example, a
 /// sequence of unknown length).
 pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut out = vec![0; HEADER];
-    bincode::serde::encode_into_std_write(value, &mut out, config()).map_err(CodecError::Encode)?;
-    let length = out.len() - HEADER;
+    let mut out = vec![0; HEADER_LEN];
+    bincode::serde::encode_into_std_write(value, &mut out, bincode_config()).map_err(CodecError::Encode)?;
+    let length = out.len() - HEADER_LEN;
     if length > PAYLOAD_MAX {
         return Err(CodecError::TooLong);
     }
@@ -114,21 +114,28 @@ impl Envelope<'_> {
     ///
     /// # Errors
     /// [`CodecError::Version`].
-    pub fn of_version(self, known: u8) -> Result<Self, CodecError> {
-        if self.version == known { Ok(self) } else { Err(CodecError::Version { found: self.version, known }) }
+    pub fn require_version(self, supported: u8) -> Result<Self, CodecError> {
+        if self.version == supported {
+            Ok(self)
+        } else {
+            Err(CodecError::Version { found: self.version, supported })
+        }
     }
 
-    /// Decodes the payload as a `T`.
+    /// Decodes the payload as a `BASE_MS`.
     ///
     /// # Errors
     /// [`CodecError::Decode`], including when bytes are left over.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
-        let (value, used) =
-            bincode::serde::decode_from_slice(self.payload, config()).map_err(CodecError::Decode)?;
-        if used == self.payload.len() {
+        let (value, consumed) =
+            bincode::serde::decode_from_slice(self.payload, bincode_config()).map_err(CodecError::Decode)?;
+        if consumed == self.payload.len() {
             Ok(value)
         } else {
-            Err(CodecError::Length { declared: HEADER + used, there: HEADER + self.payload.len() })
+            Err(CodecError::Length {
+                declared: HEADER_LEN + consumed,
+                actual: HEADER_LEN + self.payload.len(),
+            })
         }
     }
 }
@@ -139,19 +146,19 @@ impl Envelope<'_> {
 /// # Errors
 /// [`CodecError::Length`] or [`CodecError::TooLong`].
 pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
-    let Some((header, payload)) = bytes.split_first_chunk::<HEADER>() else {
-        return Err(CodecError::Length { declared: HEADER, there: bytes.len() });
+    let Some((header, payload)) = bytes.split_first_chunk::<HEADER_LEN>() else {
+        return Err(CodecError::Length { declared: HEADER_LEN, actual: bytes.len() });
     };
-    let length = declared(header)?;
-    let (declared, there) = (HEADER + length, bytes.len());
+    let length = declared_len(header)?;
+    let (declared, actual) = (HEADER_LEN + length, bytes.len());
     if length > payload.len() {
-        return Err(CodecError::Length { declared, there });
+        return Err(CodecError::Length { declared, actual });
     }
     Ok(bytes.split_at(declared))
 }
 
 /// Returns the payload length that a header declares.
-fn declared(header: &[u8; HEADER]) -> Result<usize, CodecError> {
+fn declared_len(header: &[u8; HEADER_LEN]) -> Result<usize, CodecError> {
     let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
     usize::try_from(length).ok().filter(|length| *length <= PAYLOAD_MAX).ok_or(CodecError::TooLong)
 }
@@ -161,21 +168,21 @@ fn declared(header: &[u8; HEADER]) -> Result<usize, CodecError> {
 /// # Errors
 /// Any [`CodecError`] except `Encode` and `Decode`.
 pub fn open(bytes: &[u8], kind: u8) -> Result<Envelope<'_>, CodecError> {
-    let Some((header, payload)) = bytes.split_first_chunk::<HEADER>() else {
-        return Err(CodecError::Length { declared: HEADER, there: bytes.len() });
+    let Some((header, payload)) = bytes.split_first_chunk::<HEADER_LEN>() else {
+        return Err(CodecError::Length { declared: HEADER_LEN, actual: bytes.len() });
     };
     if header[..2] != MAGIC {
         return Err(CodecError::Magic);
     }
-    let length = declared(header)?;
+    let length = declared_len(header)?;
     if length != payload.len() {
-        return Err(CodecError::Length { declared: HEADER + length, there: bytes.len() });
+        return Err(CodecError::Length { declared: HEADER_LEN + length, actual: bytes.len() });
     }
     if u32::from_le_bytes([header[8], header[9], header[10], header[11]]) != checksum(bytes) {
         return Err(CodecError::Checksum);
     }
     if header[3] != kind {
-        return Err(CodecError::Kind { found: header[3], wanted: kind });
+        return Err(CodecError::Kind { found: header[3], expected: kind });
     }
     Ok(Envelope { version: header[2], payload })
 }
@@ -183,7 +190,7 @@ pub fn open(bytes: &[u8], kind: u8) -> Result<Envelope<'_>, CodecError> {
 /// Computes the checksum over all bytes of an envelope except the checksum field. The envelope must be at
 /// least [`HEADER_LEN`] bytes long.
 fn checksum(envelope: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&envelope[..8]), &envelope[HEADER..])
+    crc32c::crc32c_append(crc32c::crc32c(&envelope[..8]), &envelope[HEADER_LEN..])
 }
 
 #[cfg(test)]
@@ -203,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes() {
+    fn envelope_encoding_matches_golden_bytes() {
         let bytes = encode(7, 2, &sample()).unwrap();
         assert_eq!(&bytes[..8], &[b'A', b'C', 2, 7, 13, 0, 0, 0]);
         assert_eq!(&bytes[12..], &[1, 6, b'o', b'r', b'd', b'e', b'r', b's', 2, 1, 251, 44, 1]);
@@ -211,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_declared_length_is_refused_before_it_is_allocated() {
+    fn huge_declared_length_is_rejected_without_allocating() {
         // The payload is only a few bytes long but declares a vector of 2^62 numbers.
         let mut payload = vec![1, 0, 253];
         payload.extend_from_slice(&(1_u64 << 62).to_le_bytes());
@@ -223,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_seen() {
+    fn any_single_bit_flip_is_detected() {
         let good = encode(7, 2, &sample()).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
@@ -233,31 +240,32 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_is_refused() {
+    fn unexpected_kind_is_rejected() {
         let bytes = encode(7, 2, &sample()).unwrap();
-        assert!(matches!(decode::<Sample>(&bytes, 8), Err(CodecError::Kind { found: 7, wanted: 8 })));
+        assert!(matches!(decode::<Sample>(&bytes, 8), Err(CodecError::Kind { found: 7, expected: 8 })));
     }
 
     #[test]
-    fn envelopes_in_a_row_are_told_apart() {
-        let (one, two) = (encode(7, 1, &sample()).unwrap(), encode(8, 1, &Sample::Unit).unwrap());
-        let row = [one.clone(), two.clone()].concat();
-        let (first, rest) = split_first(&row).unwrap();
-        assert_eq!((first, rest), (one.as_slice(), two.as_slice()));
-        assert_eq!(split_first(rest).unwrap(), (two.as_slice(), &[][..]));
-        assert!(split_first(&one[..one.len() - 1]).is_err());
+    fn concatenated_envelopes_are_split() {
+        let (envelope_a, envelope_b) =
+            (encode(7, 1, &sample()).unwrap(), encode(8, 1, &Sample::Unit).unwrap());
+        let concatenated = [envelope_a.clone(), envelope_b.clone()].concat();
+        let (first, rest) = split_first(&concatenated).unwrap();
+        assert_eq!((first, rest), (envelope_a.as_slice(), envelope_b.as_slice()));
+        assert_eq!(split_first(rest).unwrap(), (envelope_b.as_slice(), &[][..]));
+        assert!(split_first(&envelope_a[..envelope_a.len() - 1]).is_err());
         assert!(split_first(&[]).is_err());
     }
 
     proptest! {
         #[test]
-        fn garbage_never_panics(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = decode::<Sample>(&bytes, 7);
             let _ = split_first(&bytes);
         }
 
         #[test]
-        fn garbage_payloads_never_panic(payload: Vec<u8>) {
+        fn decoding_arbitrary_payloads_never_panics(payload: Vec<u8>) {
             let mut bytes = vec![b'A', b'C', 1, 7];
             bytes.extend_from_slice(&u32::try_from(payload.len()).unwrap().to_le_bytes());
             bytes.extend_from_slice(&[0; 4]);

@@ -37,35 +37,35 @@ const MEMBERSHIP_VERSION: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// The input ends before the value is complete.
-    #[error("{what} is truncated")]
-    Short {
+    #[error("{type_name} is truncated")]
+    Truncated {
         /// The name of the type being decoded.
-        what: &'static str,
+        type_name: &'static str,
     },
     /// The input has extra bytes after the value.
-    #[error("{left} trailing bytes after {what}")]
-    Trailing {
+    #[error("{remaining} trailing bytes after {type_name}")]
+    TrailingBytes {
         /// The name of the type being decoded.
-        what: &'static str,
+        type_name: &'static str,
         /// The number of extra bytes.
-        left: usize,
+        remaining: usize,
     },
     /// The payload kind is not supported by this build.
     #[error("unknown payload kind {0}")]
     UnknownKind(u8),
     /// The encoding version is not supported by this build.
-    #[error("unsupported {what} version {version}")]
+    #[error("unsupported {type_name} version {version}")]
     UnknownVersion {
         /// The name of the type being decoded.
-        what: &'static str,
+        type_name: &'static str,
         /// The version byte that was read.
         version: u8,
     },
     /// A flag byte is neither 0 nor 1, or the fields of the value are inconsistent.
-    #[error("invalid {what}: its fields are inconsistent")]
+    #[error("invalid {type_name}: its fields are inconsistent")]
     Invalid {
         /// The name of the type being decoded.
-        what: &'static str,
+        type_name: &'static str,
     },
 }
 
@@ -98,7 +98,7 @@ pub const fn digest(kind: u8, body_crc: u32) -> u32 {
 pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
     match kind {
         KIND_BLANK if body.is_empty() => Ok(Payload::Blank),
-        KIND_BLANK => Err(EntryError::Trailing { what: "blank payload", left: body.len() }),
+        KIND_BLANK => Err(EntryError::TrailingBytes { type_name: "blank payload", remaining: body.len() }),
         KIND_NORMAL => Ok(Payload::Normal(EntryData::new(body))),
         KIND_MEMBERSHIP => {
             let mut rest = &body[..];
@@ -106,7 +106,7 @@ pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
             if rest.is_empty() {
                 Ok(Payload::Membership(membership))
             } else {
-                Err(EntryError::Trailing { what: "membership", left: rest.len() })
+                Err(EntryError::TrailingBytes { type_name: "membership", remaining: rest.len() })
             }
         }
         other => Err(EntryError::UnknownKind(other)),
@@ -122,10 +122,10 @@ pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
     let configs = membership.get_joint_config();
     let nodes: Vec<_> = membership.nodes().collect();
     out.put_u8(MEMBERSHIP_VERSION);
-    out.put_u16_le(u16::try_from(configs.len()).unwrap_or_else(|_| unreachable_size("configs")));
-    out.put_u32_le(u32::try_from(nodes.len()).unwrap_or_else(|_| unreachable_size("nodes")));
+    out.put_u16_le(u16::try_from(configs.len()).unwrap_or_else(|_| panic_count_overflow("configs")));
+    out.put_u32_le(u32::try_from(nodes.len()).unwrap_or_else(|_| panic_count_overflow("nodes")));
     for config in configs {
-        out.put_u32_le(u32::try_from(config.len()).unwrap_or_else(|_| unreachable_size("voters")));
+        out.put_u32_le(u32::try_from(config.len()).unwrap_or_else(|_| panic_count_overflow("voters")));
         for voter in config {
             out.put_u64_le(*voter);
         }
@@ -138,8 +138,8 @@ pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
 
 /// Panics on a count that is too large to encode. Such a count means that in-memory state is corrupt, so
 /// stopping is safer than persisting or replicating it.
-fn unreachable_size<T>(what: &str) -> T {
-    panic!("cannot encode membership: too many {what}")
+fn panic_count_overflow<T>(item_name: &str) -> T {
+    panic!("cannot encode membership: too many {item_name}")
 }
 
 /// Decodes a membership from the start of `bytes` and advances the slice.
@@ -148,42 +148,42 @@ fn unreachable_size<T>(what: &str) -> T {
 /// [`EntryError`] if the input is not a valid membership. No memory is allocated for counts that exceed the
 /// input.
 pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
-    let what = "membership";
-    let short = |_| EntryError::Short { what };
-    let version = bytes.try_get_u8().map_err(short)?;
+    let type_name = "membership";
+    let truncated = |_| EntryError::Truncated { type_name };
+    let version = bytes.try_get_u8().map_err(truncated)?;
     if version != MEMBERSHIP_VERSION {
-        return Err(EntryError::UnknownVersion { what, version });
+        return Err(EntryError::UnknownVersion { type_name, version });
     }
-    let config_count = bytes.try_get_u16_le().map_err(short)?;
-    let node_count = bytes.try_get_u32_le().map_err(short)?;
+    let config_count = bytes.try_get_u16_le().map_err(truncated)?;
+    let node_count = bytes.try_get_u32_le().map_err(truncated)?;
     let mut configs = Vec::new();
     for _ in 0..config_count {
-        let voters = bytes.try_get_u32_le().map_err(short)?;
+        let voters = bytes.try_get_u32_le().map_err(truncated)?;
         let mut config = BTreeSet::new();
         for _ in 0..voters {
-            if !config.insert(bytes.try_get_u64_le().map_err(short)?) {
-                return Err(EntryError::Invalid { what });
+            if !config.insert(bytes.try_get_u64_le().map_err(truncated)?) {
+                return Err(EntryError::Invalid { type_name });
             }
         }
         configs.push(config);
     }
     let mut nodes = BTreeMap::new();
     for _ in 0..node_count {
-        let id = bytes.try_get_u64_le().map_err(short)?;
-        let broker = bytes.try_get_u32_le().map_err(short)?;
+        let id = bytes.try_get_u64_le().map_err(truncated)?;
+        let broker = bytes.try_get_u32_le().map_err(truncated)?;
         if nodes.insert(id, BrokerRef { broker }).is_some() {
-            return Err(EntryError::Invalid { what });
+            return Err(EntryError::Invalid { type_name });
         }
     }
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|_| EntryError::Invalid { what })
+    Membership::new(configs, nodes).map_err(|_| EntryError::Invalid { type_name })
 }
 
 /// Encodes a log ID and appends it to `out`.
 pub fn encode_log_id(log_id: &LogId, out: &mut impl BufMut) {
-    let position = LogPosition::of(log_id);
+    let position = LogPosition::from_log_id(log_id);
     out.put_u64_le(position.term);
     out.put_u64_le(position.index);
 }
@@ -193,15 +193,15 @@ pub fn encode_log_id(log_id: &LogId, out: &mut impl BufMut) {
 /// # Errors
 /// [`EntryError::Truncated`].
 pub fn decode_log_id(bytes: &mut &[u8]) -> Result<LogId, EntryError> {
-    let short = |_| EntryError::Short { what: "log id" };
-    let term = bytes.try_get_u64_le().map_err(short)?;
-    let index = bytes.try_get_u64_le().map_err(short)?;
+    let truncated = |_| EntryError::Truncated { type_name: "log id" };
+    let term = bytes.try_get_u64_le().map_err(truncated)?;
+    let index = bytes.try_get_u64_le().map_err(truncated)?;
     Ok(LogPosition { term, index }.log_id())
 }
 
 /// Encodes an optional log ID and appends it to `out`.
 pub fn encode_optional_log_id(log_id: Option<&LogId>, out: &mut impl BufMut) {
-    let position = log_id.map(LogPosition::of);
+    let position = log_id.map(LogPosition::from_log_id);
     out.put_u8(u8::from(position.is_some()));
     let position = position.unwrap_or_default();
     out.put_u64_le(position.term);
@@ -213,13 +213,13 @@ pub fn encode_optional_log_id(log_id: Option<&LogId>, out: &mut impl BufMut) {
 /// # Errors
 /// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the presence byte is neither 0 nor 1.
 pub fn decode_optional_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, EntryError> {
-    let what = "optional log id";
-    let present = flag(bytes, what)?;
+    let type_name = "optional log id";
+    let present = decode_bool(bytes, type_name)?;
     let log_id = decode_log_id(bytes)?;
-    match (present, LogPosition::of(&log_id) == LogPosition::default()) {
+    match (present, LogPosition::from_log_id(&log_id) == LogPosition::default()) {
         (true, _) => Ok(Some(log_id)),
         (false, true) => Ok(None),
-        (false, false) => Err(EntryError::Invalid { what }),
+        (false, false) => Err(EntryError::Invalid { type_name }),
     }
 }
 
@@ -235,18 +235,18 @@ pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
 /// # Errors
 /// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the committed byte is neither 0 nor 1.
 pub fn decode_vote(bytes: &mut &[u8]) -> Result<Vote, EntryError> {
-    let short = |_| EntryError::Short { what: "vote" };
-    let term = bytes.try_get_u64_le().map_err(short)?;
-    let voted_for = bytes.try_get_u64_le().map_err(short)?;
-    let committed = flag(bytes, "vote")?;
+    let truncated = |_| EntryError::Truncated { type_name: "vote" };
+    let term = bytes.try_get_u64_le().map_err(truncated)?;
+    let voted_for = bytes.try_get_u64_le().map_err(truncated)?;
+    let committed = decode_bool(bytes, "vote")?;
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
 }
 
-fn flag(bytes: &mut &[u8], what: &'static str) -> Result<bool, EntryError> {
-    match bytes.try_get_u8().map_err(|_| EntryError::Short { what })? {
+fn decode_bool(bytes: &mut &[u8], type_name: &'static str) -> Result<bool, EntryError> {
+    match bytes.try_get_u8().map_err(|_| EntryError::Truncated { type_name })? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(EntryError::Invalid { what }),
+        _ => Err(EntryError::Invalid { type_name }),
     }
 }
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_membership() {
+    fn membership_encoding_matches_golden_bytes() {
         let (kind, body) = encode_payload(&Payload::Membership(membership()));
         assert_eq!(kind, KIND_MEMBERSHIP);
         let golden: Vec<u8> = [
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_votes_and_log_ids() {
+    fn vote_and_log_id_encodings_match_golden_bytes() {
         let mut out = Vec::new();
         encode_vote(&Vote::new_committed(0x0102, 0x0304), &mut out);
         assert_eq!(out, [2, 1, 0, 0, 0, 0, 0, 0, 4, 3, 0, 0, 0, 0, 0, 0, 1]);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_normal_body_is_shared_and_not_copied() {
+    fn normal_payload_body_is_not_copied() {
         let body = Bytes::from(vec![7; 100]);
         let (kind, encoded) = encode_payload(&Payload::Normal(EntryData::new(body.clone())));
         assert_eq!(encoded.as_ptr(), body.as_ptr());
@@ -305,17 +305,17 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_are_not_there_are_refused() {
+    fn counts_exceeding_input_are_rejected() {
         const BYTES: [u8; 11] = [1, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255];
         assert_eq!(
             decode_payload(KIND_MEMBERSHIP, Bytes::from_static(&BYTES)),
-            Err(EntryError::Short { what: "membership" })
+            Err(EntryError::Truncated { type_name: "membership" })
         );
     }
 
     proptest! {
         #[test]
-        fn garbage_never_panics(kind: u8, bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(kind: u8, bytes: Vec<u8>) {
             let _ = decode_payload(kind, Bytes::from(bytes.clone()));
             let _ = decode_vote(&mut &bytes[..]);
             let _ = decode_optional_log_id(&mut &bytes[..]);

@@ -10,14 +10,14 @@ use std::str::FromStr;
 /// The recovery epoch of a cluster. The default value is the initial epoch. If two epochs differ, the greater
 /// one wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Era {
+pub struct RecoveryEpoch {
     /// Incremented by each unclean recovery.
     pub number: u64,
     /// A random tie-breaker, because two halves of a cluster may each have been recovered independently.
     pub token: u64,
 }
 
-impl Era {
+impl RecoveryEpoch {
     /// Returns the epoch that follows this one.
     #[must_use]
     pub fn next(self, token: u64) -> Self {
@@ -25,13 +25,13 @@ impl Era {
     }
 }
 
-impl fmt::Display for Era {
+impl fmt::Display for RecoveryEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{:016x}", self.number, self.token)
     }
 }
 
-impl FromStr for Era {
+impl FromStr for RecoveryEpoch {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -46,12 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn eras_read_back_and_the_later_one_is_greater() {
-        let era = Era::default().next(0xabc);
-        assert_eq!(era.to_string().parse(), Ok(era));
-        assert!(Era::default() < era && era < era.next(1) && Era { token: 0xabb, ..era } < era);
-        for wrong in ["", "1", "x:1", "1:g"] {
-            assert_eq!(wrong.parse::<Era>(), Err(()));
+    fn epoch_round_trips_and_later_epoch_is_greater() {
+        let epoch = RecoveryEpoch::default().next(0xabc);
+        assert_eq!(epoch.to_string().parse(), Ok(epoch));
+        assert!(
+            RecoveryEpoch::default() < epoch
+                && epoch < epoch.next(1)
+                && RecoveryEpoch { token: 0xabb, ..epoch } < epoch
+        );
+        for invalid in ["", "1", "x:1", "1:g"] {
+            assert_eq!(invalid.parse::<RecoveryEpoch>(), Err(()));
         }
     }
 }

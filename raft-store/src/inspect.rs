@@ -7,13 +7,13 @@ use std::path::Path;
 
 use disk::{Disk, OpenOptions};
 
-use crate::checkpoint::{Checkpoint, GroupMark};
+use crate::checkpoint::{Checkpoint, FlushMark};
 use crate::entry;
 use crate::layout;
 use crate::types::{LogPosition, Vote};
 use crate::wal::WalError;
-use crate::wal::frame::{BLOCK, FileHeader, FrameHeader, FrameKind, GroupStart};
-use crate::wal::scan::{Candidate, FileImage};
+use crate::wal::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStart};
+use crate::wal::scan::{FileScanner, ScannedFrame};
 
 /// Summary of one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct FrameView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FrameContent {
     /// Marks the start of a write.
-    GroupStart {
+    WriteStart {
         /// All frames up to this LSN were durable before this write started.
         durable_lsn: u64,
     },
@@ -92,9 +92,9 @@ pub struct CheckpointView {
     /// The last LSN that the checkpoint covers, or `None` if the checkpoint is corrupt.
     pub lsn: Option<u64>,
     /// The sequence number of the oldest WAL file that the checkpoint needs.
-    pub floor_file: u64,
+    pub oldest_needed_file: u64,
     /// The group ID, replica ID and flush mark of every group.
-    pub groups: Vec<(u64, u64, Option<GroupMark>)>,
+    pub groups: Vec<(u64, u64, Option<FlushMark>)>,
 }
 
 /// Lists the WAL files of a data directory, ordered by sequence number.
@@ -103,13 +103,13 @@ pub struct CheckpointView {
 /// [`WalError::Disk`].
 pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileView>, WalError> {
     let mut files = Vec::new();
-    for item in disk.list(&layout::wal_dir(root))? {
-        let Some(seq) = layout::parse_wal_name(&item.name) else { continue };
+    for dir_entry in disk.list(&layout::wal_dir(root))? {
+        let Some(seq) = layout::parse_wal_name(&dir_entry.name) else { continue };
         let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
-        let header = header_of(&mut FileImage::new(file, Vec::new())?, seq)?;
+        let header = read_file_header(&mut FileScanner::new(file, Vec::new())?, seq)?;
         files.push(WalFileView {
             seq,
-            len: item.len,
+            len: dir_entry.len,
             first_lsn: header.map(|header| header.first_lsn),
             direct: header.is_some_and(|header| header.direct),
         });
@@ -122,14 +122,19 @@ pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileView>, WalEr
 /// # Errors
 /// [`WalError::Disk`].
 pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointView>, WalError> {
-    let items = disk.list(&layout::checkpoint_dir(root))?;
-    let ids = items.iter().filter_map(|item| layout::parse_checkpoint_name(&item.name));
+    let dir_entries = disk.list(&layout::checkpoint_dir(root))?;
+    let ids = dir_entries.iter().filter_map(|dir_entry| layout::parse_checkpoint_name(&dir_entry.name));
     ids.map(|id| {
         let checkpoint = Checkpoint::load(disk, root, id)?;
         let lsn = checkpoint.as_ref().map(|checkpoint| checkpoint.lsn);
         let checkpoint = checkpoint.unwrap_or_default();
-        let groups = checkpoint.groups.values().map(|group| (group.group, group.replica, group.mark));
-        Ok(CheckpointView { id, lsn, floor_file: checkpoint.floor_file, groups: groups.collect() })
+        let groups = checkpoint.groups.values().map(|group| (group.group, group.replica, group.flush_mark));
+        Ok(CheckpointView {
+            id,
+            lsn,
+            oldest_needed_file: checkpoint.oldest_needed_file,
+            groups: groups.collect(),
+        })
     })
     .collect()
 }
@@ -139,21 +144,21 @@ pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointView>, 
 ///
 /// # Errors
 /// [`WalError::Disk`].
-pub fn frames(
+pub fn visit_frames(
     disk: &dyn Disk,
     root: &Path,
     seq: u64,
     mut visit: impl FnMut(FrameView) -> bool,
 ) -> Result<u64, WalError> {
     let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
-    let mut image = FileImage::new(file, Vec::new())?;
-    let Some(header) = header_of(&mut image, seq)? else { return Ok(0) };
-    let (mut position, mut lsn) = (BLOCK, header.first_lsn);
-    while let Candidate::Good(frame) = image.frame(position, header.salt)? {
+    let mut scanner = FileScanner::new(file, Vec::new())?;
+    let Some(header) = read_file_header(&mut scanner, seq)? else { return Ok(0) };
+    let (mut position, mut lsn) = (BLOCK_SIZE, header.first_lsn);
+    while let ScannedFrame::Valid(frame) = scanner.read_frame(position, header.salt)? {
         if frame.lsn != lsn {
             break;
         }
-        let content = content_of(&frame, image.body(position, &frame)?);
+        let content = decode_frame_content(&frame, scanner.read_body(position, &frame)?);
         let len = frame.total_len();
         let view = FrameView { offset: position as u64, lsn, group: frame.group, len: len as u64, content };
         position += len;
@@ -165,16 +170,16 @@ pub fn frames(
     Ok(position as u64)
 }
 
-fn header_of(image: &mut FileImage, seq: u64) -> Result<Option<FileHeader>, WalError> {
-    let header = FileHeader::decode(image.bytes(0, BLOCK)?);
+fn read_file_header(scanner: &mut FileScanner, seq: u64) -> Result<Option<FileHeader>, WalError> {
+    let header = FileHeader::decode(scanner.read_bytes(0, BLOCK_SIZE)?);
     Ok(header.filter(|header| header.seq == seq))
 }
 
-fn content_of(frame: &FrameHeader, body: &[u8]) -> FrameContent {
+fn decode_frame_content(frame: &FrameHeader, body: &[u8]) -> FrameContent {
     let position = LogPosition { term: frame.term, index: frame.index };
     match frame.kind {
-        FrameKind::GroupStart => {
-            FrameContent::GroupStart { durable_lsn: GroupStart::decode(body).unwrap_or_default().durable_lsn }
+        FrameKind::WriteStart => {
+            FrameContent::WriteStart { durable_lsn: WriteStart::decode(body).unwrap_or_default().durable_lsn }
         }
         FrameKind::Entry => FrameContent::Entry {
             position,
@@ -185,7 +190,7 @@ fn content_of(frame: &FrameHeader, body: &[u8]) -> FrameContent {
                 _ => "unknown",
             },
             body: body.to_vec(),
-            relocated: frame.relocated(),
+            relocated: frame.is_relocated(),
         },
         FrameKind::Vote => {
             let mut rest = body;

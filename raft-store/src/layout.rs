@@ -89,20 +89,20 @@ pub fn group_dir(root: &Path, group: u64, replica: u64) -> PathBuf {
 #[must_use]
 pub fn parse_group_name(name: &str) -> Option<(u64, u64)> {
     let (group, replica) = name.split_once('-')?;
-    let hex = |text: &str| {
-        let plain =
+    let parse_hex = |text: &str| {
+        let is_canonical =
             text.len() == 16 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
-        if plain { u64::from_str_radix(text, 16).ok() } else { None }
+        if is_canonical { u64::from_str_radix(text, 16).ok() } else { None }
     };
-    Some((hex(group)?, hex(replica)?))
+    Some((parse_hex(group)?, parse_hex(replica)?))
 }
 
 /// Returns the path of the marker file that records that a replica is retired and must never run again.
 #[must_use]
-pub fn retired_note(root: &Path, group: u64, replica: u64, topic: Uuid) -> PathBuf {
-    let mut note = group_dir(root, group, replica).into_os_string();
-    note.push(format!(".{}.retired", topic.simple()));
-    note.into()
+pub fn retired_marker(root: &Path, group: u64, replica: u64, topic: Uuid) -> PathBuf {
+    let mut path = group_dir(root, group, replica).into_os_string();
+    path.push(format!(".{}.retired", topic.simple()));
+    path.into()
 }
 
 /// Parses the group ID, replica ID and topic ID from the name of a retired marker. Returns `None` for any
@@ -122,7 +122,7 @@ pub fn metadata_dir(root: &Path) -> PathBuf {
 
 /// Returns the legacy directory in which earlier versions stored a second copy of the metadata.
 #[must_use]
-pub fn keyed_dir(root: &Path) -> PathBuf {
+pub fn legacy_metadata_dir(root: &Path) -> PathBuf {
     root.join("keyed")
 }
 
@@ -140,7 +140,7 @@ pub fn meta_properties(root: &Path) -> PathBuf {
 
 /// Returns the path of the file that stores this broker's promises during cluster bootstrap.
 #[must_use]
-pub fn founding_file(root: &Path) -> PathBuf {
+pub fn bootstrap_file(root: &Path) -> PathBuf {
     root.join("founding")
 }
 
@@ -152,7 +152,7 @@ pub fn last_time_file(root: &Path) -> PathBuf {
 
 /// Returns the path of the file that holds unwritten audit log entries until the next start writes them.
 #[must_use]
-pub fn audit_trail_file(root: &Path) -> PathBuf {
+pub fn audit_spool_file(root: &Path) -> PathBuf {
     root.join("audit-trail")
 }
 
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_read_back_what_was_written() {
+    fn file_names_round_trip() {
         let root = Path::new("/d");
         let name = |path: PathBuf| path.file_name().unwrap().to_str().unwrap().to_owned();
         assert_eq!(parse_wal_name(&name(wal_file(root, 17))), Some(17));
@@ -175,13 +175,16 @@ mod tests {
         assert_eq!(parse_checkpoint_name(&name(checkpoint_file(root, 42))), Some(42));
         assert_eq!(parse_group_name(&name(group_dir(root, 0x1234, 9))), Some((0x1234, 9)));
         let topic = Uuid::from_u128(0x70);
-        assert_eq!(parse_retired_name(&name(retired_note(root, 0x1234, 9, topic))), Some((0x1234, 9, topic)));
-        assert_eq!(retired_note(root, 0x1234, 9, topic).parent(), group_dir(root, 0x1234, 9).parent());
+        assert_eq!(
+            parse_retired_name(&name(retired_marker(root, 0x1234, 9, topic))),
+            Some((0x1234, 9, topic))
+        );
+        assert_eq!(retired_marker(root, 0x1234, 9, topic).parent(), group_dir(root, 0x1234, 9).parent());
         assert_eq!(group_dir(root, 0x1234, 9), Path::new("/d/groups/34/0000000000001234-0000000000000009"));
     }
 
     #[test]
-    fn other_names_are_nobody() {
+    fn unrelated_file_names_do_not_parse() {
         for name in
             ["", ".wal", "17.wal", "0000000000000000017x.wal", "recycle-.wal", "recycle-1.tmp", "x.ckpt", "é"]
         {

@@ -18,21 +18,21 @@ mod starts;
 mod types;
 mod wal;
 
-pub use checkpoint::GroupMark;
-pub use era::Era;
-pub use last_minute::{LastMinute, Sums};
+pub use checkpoint::FlushMark;
+pub use era::RecoveryEpoch;
+pub use last_minute::{RollingMinute, WindowSums};
 pub use log_store::GroupLog;
 pub use metrics::WalMetrics;
-pub use node_identity::{FORMAT, IdentityError, NodeIdentity};
-pub use observe::{CheckpointMark, GroupReplica, Observer, RecoveredEntry, WalEvent};
-pub use set_aside::{set_aside, set_metadata_aside};
-pub use starts::{Start, Starts};
+pub use node_identity::{DATA_DIR_FORMAT, IdentityError, NodeIdentity};
+pub use observe::{CheckpointedReplica, GroupReplica, Observer, RecoveredEntry, WalEvent};
+pub use set_aside::{quarantine_data_dir, quarantine_metadata};
+pub use starts::{BrokerStart, StartHistory};
 pub use types::{
     BrokerRef, CommittedLeaderId, DurableToken, Entry, EntryData, LeaderId, LogId, LogPosition, Membership,
     Payload, ReplicaId, StoreConfig, StoredMembership, Vote,
 };
 pub use wal::{
-    BudgetPermit, ByteBudget, CheckpointReport, DirectMode, EntryPlace, GroupSpec, RecoveredGroup, Recovery,
-    RecoveryReport, Step, Wait, Wal, WalConfig, WalError, WalPressure, WalThread, WalWriter, drive_in_task,
-    drive_in_thread,
+    BudgetPermit, ByteBudget, CheckpointReport, DirectIoMode, EntryLocation, GroupSpec, RecoveredGroup,
+    Recovery, RecoveryReport, StepOutcome, WaitMode, Wal, WalConfig, WalError, WalPressure, WalThread,
+    WalWriter, drive_in_task, drive_in_thread,
 };

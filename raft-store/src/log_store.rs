@@ -20,19 +20,19 @@ use openraft::{OptionalSend, RaftLogReader};
 use crate::entry;
 use crate::observe::{GroupReplica, WalEvent};
 use crate::types::{DurableToken, Entry, LogId, LogPosition, Payload, StoreConfig, Vote};
-use crate::wal::group::{Group, Slot, body_of};
-use crate::wal::queue::{Callback, Done, Op, Request};
-use crate::wal::{Shared, WalError};
+use crate::wal::group::{EntrySlot, WalGroup, encode_body};
+use crate::wal::queue::{Callback, Completion, WalOp, WalRequest};
+use crate::wal::{WalError, WalShared};
 
 /// Approximate maximum number of bytes that one read for replication or apply returns.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The log of one Raft group. Implements openraft's log storage and log reader traits.
 pub struct GroupLog<C> {
-    shared: Arc<Shared>,
-    group: Arc<Group>,
+    shared: Arc<WalShared>,
+    group: Arc<WalGroup>,
     /// If `true`, the stored commit index is hidden from openraft.
-    forgets_committed: bool,
+    hides_committed: bool,
     config: PhantomData<fn() -> C>,
 }
 
@@ -41,7 +41,7 @@ impl<C> Clone for GroupLog<C> {
         Self {
             shared: Arc::clone(&self.shared),
             group: Arc::clone(&self.group),
-            forgets_committed: self.forgets_committed,
+            hides_committed: self.hides_committed,
             config: PhantomData,
         }
     }
@@ -54,31 +54,31 @@ impl<C> Debug for GroupLog<C> {
 }
 
 /// An entry that has been encoded and checksummed and is ready to be appended.
-struct Incoming {
+struct PreparedEntry {
     position: LogPosition,
     payload: Payload,
     kind: u8,
     body: Bytes,
     crc: u32,
-    ticket: u64,
-    is_own: bool,
+    append_id: u64,
+    proposed_locally: bool,
 }
 
-impl Incoming {
+impl PreparedEntry {
     /// Builds the observer's `Appended` event for this entry.
-    fn appended(&self, of: GroupReplica) -> WalEvent {
+    fn appended_event(&self, owner: GroupReplica) -> WalEvent {
         let voters = match &self.payload {
             Payload::Membership(membership) => Some(membership.get_joint_config().clone()),
             Payload::Blank | Payload::Normal(_) => None,
         };
         let digest = entry::digest(self.kind, self.crc);
-        WalEvent::Appended { of, position: self.position, digest, voters }
+        WalEvent::Appended { owner, position: self.position, digest, voters }
     }
 }
 
 impl<C> GroupLog<C> {
-    pub(crate) fn new(shared: Arc<Shared>, group: Arc<Group>) -> Self {
-        Self { shared, group, forgets_committed: false, config: PhantomData }
+    pub(crate) fn new(shared: Arc<WalShared>, group: Arc<WalGroup>) -> Self {
+        Self { shared, group, hides_committed: false, config: PhantomData }
     }
 
     /// Returns the same log with its stored commit index hidden, for a startup that cannot apply the
@@ -86,7 +86,7 @@ impl<C> GroupLog<C> {
     /// remaining entries once a leader reports the commit index.
     #[must_use]
     pub fn without_committed(self) -> Self {
-        Self { forgets_committed: true, ..self }
+        Self { hides_committed: true, ..self }
     }
 
     /// Returns the ID of the Raft group that this log belongs to.
@@ -103,7 +103,7 @@ impl<C> GroupLog<C> {
 
     /// Returns the latest vote and the position of the last entry, or of the last purged entry if the log is
     /// empty.
-    pub(crate) fn end(&self) -> (Option<Vote>, Option<LogPosition>) {
+    pub(crate) fn vote_and_last_position(&self) -> (Option<Vote>, Option<LogPosition>) {
         let state = self.group.lock();
         (state.vote, state.last())
     }
@@ -113,40 +113,44 @@ impl<C> GroupLog<C> {
     pub(crate) fn append_entries(
         &self,
         entries: impl IntoIterator<Item = Entry>,
-        done: (bool, Callback),
+        completion: (bool, Callback),
     ) -> Result<(), WalError> {
-        let (coalesce, callback) = done;
+        let (coalesce, callback) = completion;
         let mut tokens = Vec::new();
-        let prepared = self.prepare(entries, &mut tokens).and_then(|incoming| {
-            self.push_slots(&incoming)?;
-            Ok(incoming)
+        let prepared = self.prepare(entries, &mut tokens).and_then(|encoded| {
+            self.push_slots(&encoded)?;
+            Ok(encoded)
         });
-        let incoming = match prepared {
-            Ok(incoming) => incoming,
+        let encoded = match prepared {
+            Ok(encoded) => encoded,
             Err(error) => {
                 callback(Err(io::Error::other(error.to_string())));
                 return Err(error);
             }
         };
-        if incoming.is_empty() {
+        if encoded.is_empty() {
             callback(Ok(()));
             return Ok(());
         }
-        let last = incoming.len() - 1;
-        let mut done = Some(Done::Append { group: self.group.group, coalesce, callback, tokens });
-        let requests = incoming.into_iter().enumerate().map(|(at, entry)| Request {
-            op: Op::Entry {
+        let last = encoded.len() - 1;
+        let mut completion = Some(Completion::Append { group: self.group.group, coalesce, callback, tokens });
+        let requests = encoded.into_iter().enumerate().map(|(position, entry)| WalRequest {
+            op: WalOp::Entry {
                 group: Arc::clone(&self.group),
                 index: entry.position.index,
                 term: entry.position.term,
                 kind: entry.kind,
-                ticket: entry.ticket,
+                append_id: entry.append_id,
                 body: entry.body,
                 crc: entry.crc,
                 relocated: false,
-                is_own: entry.is_own,
+                proposed_locally: entry.proposed_locally,
             },
-            done: if at == last { done.take().unwrap_or(Done::Nobody) } else { Done::Nobody },
+            completion: if position == last {
+                completion.take().unwrap_or(Completion::Ignore)
+            } else {
+                Completion::Ignore
+            },
         });
         self.shared.queue.push(requests)
     }
@@ -157,37 +161,37 @@ impl<C> GroupLog<C> {
         &self,
         entries: impl IntoIterator<Item = Entry>,
         tokens: &mut Vec<(LogPosition, Arc<DurableToken>)>,
-    ) -> Result<Vec<Incoming>, WalError> {
-        let max = self.shared.config.body_max();
-        let mut incoming = Vec::new();
+    ) -> Result<Vec<PreparedEntry>, WalError> {
+        let max = self.shared.config.max_body_bytes();
+        let mut encoded = Vec::new();
         for entry in entries {
-            let position = LogPosition::of(&entry.log_id);
+            let position = LogPosition::from_log_id(&entry.log_id);
             let mut payload = entry.payload;
-            let (mut known, mut is_own) = (None, false);
+            let (mut known_crc, mut proposed_locally) = (None, false);
             if let Payload::Normal(data) = &mut payload {
-                (known, is_own) = (data.crc, data.durable.is_some());
+                (known_crc, proposed_locally) = (data.crc, data.durable_token.is_some());
                 // The token is not part of the entry, so readers of the log must not see it.
-                tokens.extend(data.durable.take().map(|token| (position, token)));
+                tokens.extend(data.durable_token.take().map(|token| (position, token)));
             }
-            let (kind, body) = body_of(&payload);
+            let (kind, body) = encode_body(&payload);
             if body.len() as u64 > max {
                 return Err(WalError::EntryTooLarge { bytes: body.len() as u64, max });
             }
-            let crc = known.unwrap_or_else(|| crc32c::crc32c(&body));
-            incoming.push(Incoming {
+            let crc = known_crc.unwrap_or_else(|| crc32c::crc32c(&body));
+            encoded.push(PreparedEntry {
                 position,
                 payload,
                 kind,
                 body,
                 crc,
-                ticket: self.shared.ticket(),
-                is_own,
+                append_id: self.shared.next_append_id(),
+                proposed_locally,
             });
         }
-        Ok(incoming)
+        Ok(encoded)
     }
 
-    fn push_slots(&self, incoming: &[Incoming]) -> Result<(), WalError> {
+    fn push_slots(&self, encoded: &[PreparedEntry]) -> Result<(), WalError> {
         let group = self.group.group;
         let mut cached = 0;
         let mut state = self.group.lock();
@@ -195,56 +199,56 @@ impl<C> GroupLog<C> {
             return Err(WalError::UnknownGroup { group });
         }
         let mut expected = state.next_index();
-        for entry in incoming {
+        for entry in encoded {
             let index = entry.position.index;
             if let Some(next) = expected.filter(|next| *next != index) {
-                return Err(WalError::Gap { group, index, next });
+                return Err(WalError::NonContiguousAppend { group, index, expected: next });
             }
             expected = Some(index.saturating_add(1));
         }
-        for entry in incoming {
+        for entry in encoded {
             assert!(
-                entry.body.len() as u64 <= self.shared.config.body_max(),
+                entry.body.len() as u64 <= self.shared.config.max_body_bytes(),
                 "each entry must fit into a single write"
             );
-            let slot = Slot {
+            let slot = EntrySlot {
                 term: entry.position.term,
-                ticket: entry.ticket,
-                place: None,
+                append_id: entry.append_id,
+                location: None,
                 payload: Some(entry.payload.clone()),
                 kind: entry.kind,
                 body_len: u32::try_from(entry.body.len()).unwrap_or(u32::MAX),
                 body_crc: entry.crc,
             };
-            cached += slot.cost();
+            cached += slot.memory_size();
             state.push(entry.position.index, slot);
         }
         drop(state);
-        for entry in incoming {
-            self.shared.note(|| entry.appended(self.group.of()));
+        for entry in encoded {
+            self.shared.emit(|| entry.appended_event(self.group.owner()));
         }
-        let total = self.shared.cached.fetch_add(cached, Ordering::Relaxed) + cached;
+        let total = self.shared.cached_bytes.fetch_add(cached, Ordering::Relaxed) + cached;
         self.shared.metrics.cached_bytes.set(total);
         Ok(())
     }
 
-    fn submit(&self, op: Op) -> Result<(), WalError> {
-        self.shared.queue.push([Request { op, done: Done::Nobody }])
+    fn submit(&self, op: WalOp) -> Result<(), WalError> {
+        self.shared.queue.push([WalRequest { op, completion: Completion::Ignore }])
     }
 
     async fn read_range(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let entries = self.shared.read(&self.group, start, end, max_bytes).await?;
-        let follows = |a: &Entry, b: &Entry| a.log_id.index + 1 == b.log_id.index;
-        assert!(entries.is_sorted_by(follows), "openraft requires entries with consecutive indexes");
+        let is_consecutive = |a: &Entry, b: &Entry| a.log_id.index + 1 == b.log_id.index;
+        assert!(entries.is_sorted_by(is_consecutive), "openraft requires entries with consecutive indexes");
         Ok(entries)
     }
 
     /// Fails unless the log ends before index `next`. openraft interprets the end of a stream as the end of
     /// the entries to apply, so a stream must not end early.
-    fn check_end(&self, next: u64) -> io::Result<()> {
+    fn ensure_ends_before(&self, next: u64) -> io::Result<()> {
         match self.group.lock().last() {
             Some(last) if next <= last.index => {
-                Err(WalError::Missing { group: self.group.group, index: next }.into())
+                Err(WalError::MissingEntry { group: self.group.group, index: next }.into())
             }
             _ => Ok(()),
         }
@@ -258,27 +262,27 @@ impl<C> GroupLog<C> {
             }
             state.vote = Some(vote);
         }
-        self.shared.note(|| WalEvent::Vote { of: self.group.of(), vote });
-        self.shared.submit_and_wait(Op::Vote { group: Arc::clone(&self.group), vote }).await
+        self.shared.emit(|| WalEvent::Vote { owner: self.group.owner(), vote });
+        self.shared.submit_and_wait(WalOp::Vote { group: Arc::clone(&self.group), vote }).await
     }
 
     fn truncate_from(&self, from: u64) -> Result<(), WalError> {
         let freed = self.group.lock().truncate(from);
-        self.shared.uncache(freed);
-        self.shared.note(|| WalEvent::Truncated { of: self.group.of(), from });
-        self.submit(Op::Truncate { group: Arc::clone(&self.group), from })
+        self.shared.release_cache_bytes(freed);
+        self.shared.emit(|| WalEvent::Truncated { owner: self.group.owner(), from });
+        self.submit(WalOp::Truncate { group: Arc::clone(&self.group), from })
     }
 
     pub(crate) fn purge_upto(&self, mut upto: LogPosition) -> Result<(), WalError> {
-        if mutant::on(Mutant::PurgeOneTooFar)
+        if mutant::is_active(Mutant::PurgeOneTooFar)
             && let Some(slot) = self.group.lock().slot(upto.index + 1)
         {
             upto = LogPosition { term: slot.term, index: upto.index + 1 };
         }
         let freed = self.group.lock().purge(upto);
-        self.shared.uncache(freed);
-        self.shared.note(|| WalEvent::Purged { of: self.group.of(), upto });
-        self.submit(Op::Purge { group: Arc::clone(&self.group), upto })
+        self.shared.release_cache_bytes(freed);
+        self.shared.emit(|| WalEvent::Purged { owner: self.group.owner(), upto });
+        self.submit(WalOp::Purge { group: Arc::clone(&self.group), upto })
     }
 
     /// Returns the last log ID of each term in the range.
@@ -290,7 +294,7 @@ impl<C> GroupLog<C> {
         let mut keys = Vec::new();
         let mut previous: Option<LogPosition> = None;
         for index in first..=last {
-            let missing = WalError::Missing { group: self.group.group, index };
+            let missing = WalError::MissingEntry { group: self.group.group, index };
             let term = state.slot(index).ok_or(missing)?.term;
             keys.extend(previous.filter(|previous| previous.term != term).map(LogPosition::log_id));
             previous = Some(LogPosition { term, index });
@@ -300,7 +304,7 @@ impl<C> GroupLog<C> {
     }
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),
@@ -319,7 +323,7 @@ impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (start, end) = bounds(&range);
+        let (start, end) = half_open_bounds(&range);
         Ok(self.read_range(start, end, u64::MAX).await?)
     }
 
@@ -344,23 +348,23 @@ impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
+        let (start, end) = half_open_bounds(&range);
         // Read in chunks, because the entries to apply after a restart may not fit in memory.
-        let pieces = futures::stream::try_unfold((self.clone(), start), move |(log, next)| async move {
+        let chunks = futures::stream::try_unfold((self.clone(), start), move |(log, next)| async move {
             if next >= end {
                 return Ok::<_, io::Error>(None);
             }
             let entries = log.read_range(next, end, READ_BYTES_MAX).await?;
             let first = entries.first().map(|first| first.log_id.index);
-            let Some(after) = entries.last().map(|last| last.log_id.index.saturating_add(1)) else {
-                return log.check_end(next).map(|()| None);
+            let Some(next_start) = entries.last().map(|last| last.log_id.index.saturating_add(1)) else {
+                return log.ensure_ends_before(next).map(|()| None);
             };
             if first != Some(next) {
-                return Err(WalError::Missing { group: log.group(), index: next }.into());
+                return Err(WalError::MissingEntry { group: log.group(), index: next }.into());
             }
-            Ok(Some((futures::stream::iter(entries.into_iter().map(Ok)), (log, after))))
+            Ok(Some((futures::stream::iter(entries.into_iter().map(Ok)), (log, next_start))))
         });
-        Box::pin(futures::TryStreamExt::try_flatten(pieces))
+        Box::pin(futures::TryStreamExt::try_flatten(chunks))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -392,20 +396,20 @@ impl<C: StoreConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let Some(mut committed) = committed.as_ref().map(LogPosition::of) else { return Ok(()) };
+        let Some(mut committed) = committed.as_ref().map(LogPosition::from_log_id) else { return Ok(()) };
         let mut state = self.group.lock();
-        if mutant::on(Mutant::CommittedTooFar) {
+        if mutant::is_active(Mutant::CommittedTooFar) {
             committed = state.last().unwrap_or(committed);
         }
-        state.hint_owed = state.committed != Some(committed);
+        state.committed_dirty = state.committed != Some(committed);
         state.committed = Some(committed);
         drop(state);
-        self.shared.note(|| WalEvent::Committed { of: self.group.of(), upto: committed });
+        self.shared.emit(|| WalEvent::Committed { owner: self.group.owner(), upto: committed });
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let committed = self.group.lock().committed.filter(|_| !self.forgets_committed);
+        let committed = self.group.lock().committed.filter(|_| !self.hides_committed);
         Ok(committed.map(LogPosition::log_id))
     }
 
@@ -427,6 +431,6 @@ impl<C: StoreConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        Ok(self.purge_upto(LogPosition::of(&log_id))?)
+        Ok(self.purge_upto(LogPosition::from_log_id(&log_id))?)
     }
 }

@@ -8,10 +8,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::last_minute::LastMinute;
+use crate::last_minute::RollingMinute;
 
 /// A gauge that counts bytes or files.
-type Level = Gauge<u64, AtomicU64>;
+type U64Gauge = Gauge<u64, AtomicU64>;
 
 /// Metrics of the WAL. Cheap to clone; all clones update the same values.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub struct WalMetrics {
     /// Duration of each `fdatasync` call, in seconds.
     pub sync_seconds: Histogram,
     /// Number and total duration (in microseconds) of the `fdatasync` calls in the last minute.
-    pub syncs: Arc<LastMinute<2>>,
+    pub recent_syncs: Arc<RollingMinute<2>>,
     /// Number of Raft group frames per write. Shows how effective group commit is.
     pub frames_per_write: Histogram,
     /// Number of writes. Each write has one `fdatasync`.
@@ -31,13 +31,13 @@ pub struct WalMetrics {
     /// Number of entries that were rewritten so that an old file could be released.
     pub relocated: Counter,
     /// Total bytes in WAL files that have not been released yet.
-    pub outstanding_bytes: Level,
+    pub outstanding_bytes: U64Gauge,
     /// Number of WAL files that have not been released yet.
-    pub files: Level,
+    pub files: U64Gauge,
     /// Number of spare files that are ready for use.
-    pub pool_files: Level,
+    pub pool_files: U64Gauge,
     /// Total bytes of entries cached in memory.
-    pub cached_bytes: Level,
+    pub cached_bytes: U64Gauge,
     /// Number of checkpoints written.
     pub checkpoints: Counter,
 }
@@ -46,16 +46,16 @@ impl Default for WalMetrics {
     fn default() -> Self {
         Self {
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
-            syncs: Arc::default(),
+            recent_syncs: Arc::default(),
             frames_per_write: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
             writes: Counter::default(),
             entries: Counter::default(),
             written_bytes: Counter::default(),
             relocated: Counter::default(),
-            outstanding_bytes: Level::default(),
-            files: Level::default(),
-            pool_files: Level::default(),
-            cached_bytes: Level::default(),
+            outstanding_bytes: U64Gauge::default(),
+            files: U64Gauge::default(),
+            pool_files: U64Gauge::default(),
+            cached_bytes: U64Gauge::default(),
             checkpoints: Counter::default(),
         }
     }

@@ -27,16 +27,16 @@ use std::path::Path;
 use disk::{Disk, DiskError, OpenOptions};
 use uuid::Uuid;
 
-use crate::era::Era;
+use crate::era::RecoveryEpoch;
 use crate::layout;
-use crate::starts::Starts;
+use crate::starts::StartHistory;
 
 /// The data directory format version that this build writes. From format 2 on, segments may keep batches in
 /// WAL files. An older build would overwrite those files, so it must refuse to open the directory.
-pub const FORMAT: u16 = 2;
+pub const DATA_DIR_FORMAT: u16 = 2;
 
 /// Maximum size of `meta.properties` in bytes.
-const LENGTH_MAX: u64 = 64 << 10;
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The identity of the broker that owns a data directory, as stored in `meta.properties`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,14 +53,14 @@ pub struct NodeIdentity {
     /// The format version of the directory.
     pub format: u16,
     /// The broker starts recorded in this directory.
-    pub starts: Starts,
+    pub starts: StartHistory,
     /// Whether the directory was found to be an outdated copy. If so, none of its contents may be used.
     pub outdated: bool,
     /// The recovery epoch that the metadata in this directory belongs to.
-    pub era: Era,
+    pub recovery_epoch: RecoveryEpoch,
     /// Whether this broker started the recovery epoch and has yet to become the only voter of the metadata
     /// group.
-    pub alone: bool,
+    pub recovery_pending: bool,
 }
 
 /// An error while reading or writing `meta.properties`.
@@ -68,16 +68,16 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     /// The file exists but its contents are invalid. The directory must not be used.
     #[error("meta.properties is corrupt: {reason}")]
-    Damaged {
+    Corrupt {
         /// A description of the corruption.
         reason: &'static str,
     },
     /// The directory was written by a newer version.
     #[error(
-        "the data directory has format {found}, but this version only supports formats up to {FORMAT}; \
-             run the version that wrote it, or a newer one"
+        "the data directory has format {found}, but this version only supports formats up to \
+             {DATA_DIR_FORMAT}; run the version that wrote it, or a newer one"
     )]
-    Format {
+    UnsupportedFormat {
         /// The format version of the directory.
         found: u16,
     },
@@ -103,11 +103,11 @@ impl NodeIdentity {
             cluster_id: None,
             incarnation: incarnation.into_uuid(),
             metadata_replica,
-            format: FORMAT,
-            starts: Starts::default(),
+            format: DATA_DIR_FORMAT,
+            starts: StartHistory::default(),
             outdated: false,
-            era: Era::default(),
-            alone: false,
+            recovery_epoch: RecoveryEpoch::default(),
+            recovery_pending: false,
         }
     }
 
@@ -123,8 +123,8 @@ impl NodeIdentity {
             Err(error) => return Err(error.into()),
         };
         let length = file.len()?;
-        if length > LENGTH_MAX {
-            return Err(IdentityError::Damaged { reason: "the file is too large" });
+        if length > MAX_FILE_BYTES {
+            return Err(IdentityError::Corrupt { reason: "the file is too large" });
         }
         let mut text = vec![0; usize::try_from(length).unwrap_or(0)];
         file.read_exact_at(&mut text, 0)?;
@@ -137,23 +137,23 @@ impl NodeIdentity {
     /// [`IdentityError::Disk`].
     pub fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), IdentityError> {
         let path = layout::meta_properties(root);
-        let temporary = path.with_extension("properties.tmp");
+        let temp_path = path.with_extension("properties.tmp");
         let text = self.to_text();
         assert!(
             Self::parse(text.as_bytes()).is_ok_and(|read| read == *self),
             "the serialized identity must parse back to the same value"
         );
         assert!(
-            text.len() as u64 <= LENGTH_MAX,
+            text.len() as u64 <= MAX_FILE_BYTES,
             "the identity file must not exceed the size limit for reading"
         );
         let file =
-            disk.open(&temporary, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
+            disk.open(&temp_path, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
         file.set_len(0)?;
         file.write_at(text.as_bytes(), 0)?;
         file.sync_data()?;
         drop(file);
-        disk.rename(&temporary, &path)?;
+        disk.rename(&temp_path, &path)?;
         disk.sync_dir(root)?;
         Ok(())
     }
@@ -172,10 +172,10 @@ impl NodeIdentity {
         if self.outdated {
             text.push_str("outdated=true\n");
         }
-        if self.era > Era::default() {
-            let _ = writeln!(text, "era={}", self.era);
+        if self.recovery_epoch > RecoveryEpoch::default() {
+            let _ = writeln!(text, "era={}", self.recovery_epoch);
         }
-        if self.alone {
+        if self.recovery_pending {
             text.push_str("alone=true\n");
         }
         let crc = crc32c::crc32c(text.as_bytes());
@@ -184,39 +184,39 @@ impl NodeIdentity {
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, IdentityError> {
-        let damaged = |reason| IdentityError::Damaged { reason };
-        let text = std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
-        let (body, crc) = text.split_once("crc32c=").ok_or(damaged("the checksum is missing"))?;
-        let crc = crc.strip_suffix('\n').ok_or(damaged("the checksum line is truncated"))?;
+        let corrupt = |reason| IdentityError::Corrupt { reason };
+        let text = std::str::from_utf8(bytes).map_err(|_| corrupt("the file is not valid UTF-8"))?;
+        let (body, crc) = text.split_once("crc32c=").ok_or(corrupt("the checksum is missing"))?;
+        let crc = crc.strip_suffix('\n').ok_or(corrupt("the checksum line is truncated"))?;
         if crc.len() != 8 || u32::from_str_radix(crc, 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("checksum mismatch"));
+            return Err(corrupt("checksum mismatch"));
         }
-        let keys: BTreeMap<&str, &str> = body.lines().filter_map(|line| line.split_once('=')).collect();
-        let key = |name| keys.get(name).copied().ok_or(damaged("a required key is missing"));
-        let format = key("format")?.parse().map_err(|_| damaged("format is not a number"))?;
-        if format > FORMAT {
-            return Err(IdentityError::Format { found: format });
+        let properties: BTreeMap<&str, &str> = body.lines().filter_map(|line| line.split_once('=')).collect();
+        let required = |name| properties.get(name).copied().ok_or(corrupt("a required key is missing"));
+        let format = required("format")?.parse().map_err(|_| corrupt("format is not a number"))?;
+        if format > DATA_DIR_FORMAT {
+            return Err(IdentityError::UnsupportedFormat { found: format });
         }
-        let uuid = |text: &str| {
-            Uuid::parse_str(text).map_err(|_| damaged("cluster.id or incarnation is not a valid UUID"))
+        let parse_uuid = |text: &str| {
+            Uuid::parse_str(text).map_err(|_| corrupt("cluster.id or incarnation is not a valid UUID"))
         };
-        let metadata_replica = u64::from_str_radix(key("metadata.replica")?, 16)
-            .map_err(|_| damaged("metadata.replica is not a number"))?;
+        let metadata_replica = u64::from_str_radix(required("metadata.replica")?, 16)
+            .map_err(|_| corrupt("metadata.replica is not a number"))?;
         if metadata_replica == 0 {
-            return Err(damaged("metadata.replica must not be 0"));
+            return Err(corrupt("metadata.replica must not be 0"));
         }
-        let starts = keys.get("starts").map_or(Ok(Starts::default()), |text| text.parse());
-        let era = keys.get("era").map_or(Ok(Era::default()), |text| text.parse());
+        let starts = properties.get("starts").map_or(Ok(StartHistory::default()), |text| text.parse());
+        let recovery_epoch = properties.get("era").map_or(Ok(RecoveryEpoch::default()), |text| text.parse());
         Ok(Self {
-            broker_id: key("broker.id")?.parse().map_err(|_| damaged("broker.id is not a number"))?,
-            cluster_id: keys.get("cluster.id").map(|text| uuid(text)).transpose()?,
-            incarnation: uuid(key("incarnation")?)?,
+            broker_id: required("broker.id")?.parse().map_err(|_| corrupt("broker.id is not a number"))?,
+            cluster_id: properties.get("cluster.id").map(|text| parse_uuid(text)).transpose()?,
+            incarnation: parse_uuid(required("incarnation")?)?,
             metadata_replica,
             format,
-            starts: starts.map_err(|()| damaged("the value of starts is invalid"))?,
-            outdated: keys.get("outdated") == Some(&"true"),
-            era: era.map_err(|()| damaged("the value of era is invalid"))?,
-            alone: keys.get("alone") == Some(&"true"),
+            starts: starts.map_err(|()| corrupt("the value of starts is invalid"))?,
+            outdated: properties.get("outdated") == Some(&"true"),
+            recovery_epoch: recovery_epoch.map_err(|()| corrupt("the value of era is invalid"))?,
+            recovery_pending: properties.get("alone") == Some(&"true"),
         })
     }
 }
@@ -232,16 +232,16 @@ mod tests {
             cluster_id: Some(Uuid::from_u128(0xabcd)),
             incarnation: Uuid::from_u128(0x1234),
             metadata_replica: 0x9f00_0000_0000_0001,
-            format: FORMAT,
-            starts: Starts::default(),
+            format: DATA_DIR_FORMAT,
+            starts: StartHistory::default(),
             outdated: false,
-            era: Era::default(),
-            alone: false,
+            recovery_epoch: RecoveryEpoch::default(),
+            recovery_pending: false,
         }
     }
 
     #[test]
-    fn golden_text() {
+    fn identity_file_matches_golden_text() {
         assert_eq!(
             identity().to_text(),
             "format=2\nbroker.id=2\nincarnation=00000000-0000-0000-0000-000000001234\n\
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn text_round_trips() {
+    fn identity_round_trips_through_text() {
         for cluster_id in [None, Some(Uuid::from_u128(7))] {
             let identity = NodeIdentity { cluster_id, ..identity() };
             assert_eq!(NodeIdentity::parse(identity.to_text().as_bytes()).unwrap(), identity);
@@ -258,11 +258,12 @@ mod tests {
     }
 
     #[test]
-    fn what_came_later_stands_in_lines_of_its_own() {
-        let starts = Starts::new(7, [0xa, 0xb]).unwrap();
-        let era = Era { number: 2, token: 0xc };
-        let counted = NodeIdentity { starts, outdated: true, era, alone: true, ..identity() };
-        let text = counted.to_text();
+    fn optional_keys_are_appended_as_separate_lines() {
+        let starts = StartHistory::new(7, [0xa, 0xb]).unwrap();
+        let recovery_epoch = RecoveryEpoch { number: 2, token: 0xc };
+        let extended =
+            NodeIdentity { starts, outdated: true, recovery_epoch, recovery_pending: true, ..identity() };
+        let text = extended.to_text();
         let (_, added) = text.split_once("abcd\n").unwrap();
         assert!(
             added.starts_with(
@@ -270,17 +271,20 @@ mod tests {
             ),
             "{text}"
         );
-        assert_eq!(NodeIdentity::parse(text.as_bytes()).unwrap(), counted);
+        assert_eq!(NodeIdentity::parse(text.as_bytes()).unwrap(), extended);
     }
 
     #[test]
-    fn a_newer_format_is_refused() {
-        let text = NodeIdentity { format: FORMAT + 1, ..identity() }.to_text();
-        assert!(matches!(NodeIdentity::parse(text.as_bytes()), Err(IdentityError::Format { found: 3 })));
+    fn newer_format_is_rejected() {
+        let text = NodeIdentity { format: DATA_DIR_FORMAT + 1, ..identity() }.to_text();
+        assert!(matches!(
+            NodeIdentity::parse(text.as_bytes()),
+            Err(IdentityError::UnsupportedFormat { found: 3 })
+        ));
     }
 
     #[test]
-    fn every_flipped_bit_is_seen() {
+    fn any_single_bit_flip_is_detected() {
         let good = identity().to_text().into_bytes();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
@@ -292,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fresh_identity_has_no_cluster_and_a_replica() {
+    fn new_identity_has_no_cluster_id_and_nonzero_replica_id() {
         let mut numbers = [1_u64, 2, 0, 5].into_iter();
         let identity = NodeIdentity::create(3, move || numbers.next().unwrap());
         assert_eq!(identity.metadata_replica, 5);
@@ -301,7 +305,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_never_panics(bytes: Vec<u8>) {
+        fn parsing_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = NodeIdentity::parse(&bytes);
         }
     }

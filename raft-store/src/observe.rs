@@ -30,7 +30,7 @@ impl fmt::Display for GroupReplica {
 pub struct RecoveredEntry {
     /// The term and index of the entry.
     pub position: LogPosition,
-    /// The entry's digest, as computed by [`crate::entry::digest`].
+    /// The entry's digest, as computed by [`crate::apply_entry::digest`].
     pub digest: u32,
     /// The sequence number of the WAL file that contains the entry.
     pub file: u64,
@@ -38,9 +38,9 @@ pub struct RecoveredEntry {
 
 /// The state of one replica as recorded in a durable checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CheckpointMark {
+pub struct CheckpointedReplica {
     /// The replica that owns the log.
-    pub of: GroupReplica,
+    pub owner: GroupReplica,
     /// The replica's latest vote.
     pub vote: Option<Vote>,
     /// The last purged entry.
@@ -55,7 +55,7 @@ pub enum WalEvent {
     /// A replica's log was recovered while opening the WAL.
     Recovered {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The replica's latest vote.
         vote: Option<Vote>,
         /// The last purged entry.
@@ -65,7 +65,7 @@ pub enum WalEvent {
         /// The last entry that has been flushed to the replica's own files.
         applied: Option<LogPosition>,
         /// Whether the log lost durable frames. If so, the replica must not rejoin its group.
-        damaged: bool,
+        corrupt: bool,
         /// The recovered entries, in order and without gaps.
         entries: Vec<RecoveredEntry>,
     },
@@ -74,39 +74,39 @@ pub enum WalEvent {
     /// The creation of a log is durable.
     Created {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
     },
     /// A log is about to be deleted. If the write fails, the log may or may not exist afterwards.
     Deleting {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
     },
     /// The deletion of a log is durable.
     Deleted {
         /// The replica that owned the log.
-        of: GroupReplica,
+        owner: GroupReplica,
     },
     /// A vote is about to be persisted.
     Vote {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The vote being persisted.
         vote: Vote,
     },
     /// A vote is durable.
     VoteDurable {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The persisted vote.
         vote: Vote,
     },
     /// An entry was appended and is readable, but is not durable yet.
     Appended {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The term and index of the entry.
         position: LogPosition,
-        /// The entry's digest, as computed by [`crate::entry::digest`].
+        /// The entry's digest, as computed by [`crate::apply_entry::digest`].
         digest: u32,
         /// The voters, if the entry is a membership change: one set, or two sets during joint consensus.
         voters: Option<Vec<BTreeSet<ReplicaId>>>,
@@ -114,10 +114,10 @@ pub enum WalEvent {
     /// An entry is durable.
     EntryDurable {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The term and index of the entry.
         position: LogPosition,
-        /// The entry's digest, as computed by [`crate::entry::digest`].
+        /// The entry's digest, as computed by [`crate::apply_entry::digest`].
         digest: u32,
         /// The sequence number of the WAL file that contains the entry.
         file: u64,
@@ -127,35 +127,35 @@ pub enum WalEvent {
     /// The log was truncated: all entries at or after `from` were removed.
     Truncated {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The index of the first removed entry.
         from: u64,
     },
     /// A truncation is durable.
     TruncateDurable {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The index of the first removed entry.
         from: u64,
     },
     /// The entries up to and including `upto` were purged because they are no longer needed.
     Purged {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The last purged entry.
         upto: LogPosition,
     },
     /// Raft reported that the log is committed up to this entry.
     Committed {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The last committed entry.
         upto: LogPosition,
     },
     /// The recorded committed position is durable.
     CommittedDurable {
         /// The replica that owns the log.
-        of: GroupReplica,
+        owner: GroupReplica,
         /// The last committed entry.
         upto: LogPosition,
     },
@@ -164,7 +164,7 @@ pub enum WalEvent {
         /// The checkpoint ID. The two newest checkpoints are kept.
         id: u64,
         /// The state that the checkpoint records for each replica.
-        marks: Vec<CheckpointMark>,
+        replicas: Vec<CheckpointedReplica>,
     },
     /// A WAL file was released, so its entries can no longer be read.
     FileReleased {
@@ -190,12 +190,12 @@ impl Observer {
 
     /// Returns `true` if a listener is installed.
     #[must_use]
-    pub fn listens(&self) -> bool {
+    pub fn has_listener(&self) -> bool {
         self.0.is_some()
     }
 
     /// Emits an event. The event is only constructed if a listener is installed.
-    pub(crate) fn note(&self, event: impl FnOnce() -> WalEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> WalEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());
         }
@@ -204,6 +204,6 @@ impl Observer {
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.listens() { "Observer(listening)" } else { "Observer(none)" })
+        f.write_str(if self.has_listener() { "Observer(listening)" } else { "Observer(none)" })
     }
 }

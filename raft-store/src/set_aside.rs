@@ -16,29 +16,33 @@ use crate::node_identity::NodeIdentity;
 ///
 /// # Errors
 /// [`DiskError`] if a disk operation fails.
-pub fn set_aside(disk: &dyn Disk, root: &Path, identity: &NodeIdentity) -> Result<PathBuf, DiskError> {
-    let start = identity.starts.newest().map_or(0, |start| start.token);
-    let quarantine = layout::quarantine_dir(root);
-    let aside = quarantine.join(format!("old-copy-{}-{start:016x}", identity.incarnation));
-    disk::create_dir_durably(disk, &aside, 2)?;
-    let moved = [
+pub fn quarantine_data_dir(
+    disk: &dyn Disk,
+    root: &Path,
+    identity: &NodeIdentity,
+) -> Result<PathBuf, DiskError> {
+    let start_token = identity.starts.newest().map_or(0, |start_token| start_token.token);
+    let quarantine_root = layout::quarantine_dir(root);
+    let destination = quarantine_root.join(format!("old-copy-{}-{start_token:016x}", identity.incarnation));
+    disk::create_dir_durably(disk, &destination, 2)?;
+    let paths_to_move = [
         layout::wal_dir,
         layout::checkpoint_dir,
         layout::groups_dir,
         layout::metadata_dir,
-        layout::keyed_dir,
-        layout::founding_file,
+        layout::legacy_metadata_dir,
+        layout::bootstrap_file,
         layout::last_time_file,
     ];
-    for from in moved.map(|path| path(root)).into_iter().filter(|from| disk.exists(from)) {
-        put(disk, &from, &aside)?;
+    for source in paths_to_move.map(|path| path(root)).into_iter().filter(|source| disk.exists(source)) {
+        move_into(disk, &source, &destination)?;
     }
-    disk.sync_dir(&aside)?;
+    disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
-    put(disk, &layout::meta_properties(root), &aside)?;
-    disk.sync_dir(&aside)?;
+    move_into(disk, &layout::meta_properties(root), &destination)?;
+    disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
-    Ok(aside)
+    Ok(destination)
 }
 
 /// Moves the metadata group's state into a directory under `lost+quarantine` and returns that directory.
@@ -47,22 +51,22 @@ pub fn set_aside(disk: &dyn Disk, root: &Path, identity: &NodeIdentity) -> Resul
 ///
 /// # Errors
 /// [`DiskError`] if a disk operation fails.
-pub fn set_metadata_aside(disk: &dyn Disk, root: &Path, replica: u64) -> Result<PathBuf, DiskError> {
-    let aside = layout::quarantine_dir(root).join(format!("metadata-{replica:016x}"));
-    disk::create_dir_durably(disk, &aside, 2)?;
-    for from in [layout::metadata_dir(root), layout::keyed_dir(root)] {
-        if disk.exists(&from) {
-            put(disk, &from, &aside)?;
+pub fn quarantine_metadata(disk: &dyn Disk, root: &Path, replica: u64) -> Result<PathBuf, DiskError> {
+    let destination = layout::quarantine_dir(root).join(format!("metadata-{replica:016x}"));
+    disk::create_dir_durably(disk, &destination, 2)?;
+    for source in [layout::metadata_dir(root), layout::legacy_metadata_dir(root)] {
+        if disk.exists(&source) {
+            move_into(disk, &source, &destination)?;
         }
     }
-    disk.sync_dir(&aside)?;
+    disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
-    Ok(aside)
+    Ok(destination)
 }
 
-fn put(disk: &dyn Disk, from: &Path, into: &Path) -> Result<(), DiskError> {
-    let Some(name) = from.file_name() else { return Ok(()) };
-    disk.rename(from, &into.join(name))
+fn move_into(disk: &dyn Disk, source: &Path, directory: &Path) -> Result<(), DiskError> {
+    let Some(name) = source.file_name() else { return Ok(()) };
+    disk.rename(source, &directory.join(name))
 }
 
 #[cfg(test)]
@@ -73,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupted_move_goes_on_and_leaves_nothing_behind_and_deletes_nothing() {
-        let (disk, root) = (FaultyDisk::quiet(), Path::new("/data"));
+    fn interrupted_quarantine_resumes_and_moves_every_file() {
+        let (disk, root) = (FaultyDisk::without_crashes(), Path::new("/data"));
         let mut identity = NodeIdentity::create(1, || 7);
-        identity.starts.begin(5);
+        identity.starts.record(5);
         let files = [
             layout::wal_file(root, 1),
             layout::group_dir(root, 1, 2).join("x.log"),
-            layout::founding_file(root),
+            layout::bootstrap_file(root),
             layout::last_time_file(root),
         ];
         for file in &files {
@@ -89,15 +93,15 @@ mod tests {
         }
         identity.save(&disk, root).unwrap();
         // Simulate an interrupted move by moving some of the files back.
-        let aside = set_aside(&disk, root, &identity).unwrap();
-        disk.rename(&layout::meta_properties(&aside), &layout::meta_properties(root)).unwrap();
-        disk.rename(&layout::groups_dir(&aside), &layout::groups_dir(root)).unwrap();
+        let destination = quarantine_data_dir(&disk, root, &identity).unwrap();
+        disk.rename(&layout::meta_properties(&destination), &layout::meta_properties(root)).unwrap();
+        disk.rename(&layout::groups_dir(&destination), &layout::groups_dir(root)).unwrap();
 
-        assert_eq!(set_aside(&disk, root, &identity).unwrap(), aside);
+        assert_eq!(quarantine_data_dir(&disk, root, &identity).unwrap(), destination);
         assert_eq!(disk.list(root).unwrap().len(), 1, "only lost+quarantine must remain");
         for file in &files {
-            assert!(disk.exists(&aside.join(file.strip_prefix(root).unwrap())));
+            assert!(disk.exists(&destination.join(file.strip_prefix(root).unwrap())));
         }
-        assert_eq!(NodeIdentity::load(&disk, &aside).unwrap(), Some(identity));
+        assert_eq!(NodeIdentity::load(&disk, &destination).unwrap(), Some(identity));
     }
 }

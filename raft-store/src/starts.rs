@@ -10,7 +10,7 @@ use std::fmt;
 
 /// One start of a broker on one data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Start {
+pub struct BrokerStart {
     /// The sequence number of the start, counted from 1.
     pub number: u64,
     /// A random value that distinguishes starts with the same number on different copies of the directory.
@@ -20,25 +20,25 @@ pub struct Start {
 /// A sequence of consecutive broker starts: the last one known to be registered, and all later ones. Empty if
 /// the directory was last used by a build that did not record starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Starts {
+pub struct StartHistory {
     first: u64,
     tokens: VecDeque<u64>,
 }
 
-impl Starts {
+impl StartHistory {
     /// Maximum number of starts in the history. A broker registers its start as soon as the cluster has a
     /// metadata leader, so this many unregistered starts only accumulate while there is no leader. Copies
     /// made before the oldest retained start cannot be distinguished.
-    pub const KEPT_MAX: usize = 256;
+    pub const MAX_LEN: usize = 256;
 
     /// Creates a history from `tokens`, numbered from `first`. Returns `None` if there are too many tokens or
     /// the numbering is invalid.
     #[must_use]
     pub fn new(first: u64, tokens: impl IntoIterator<Item = u64>) -> Option<Self> {
-        let tokens: VecDeque<u64> = tokens.into_iter().take(Self::KEPT_MAX + 1).collect();
+        let tokens: VecDeque<u64> = tokens.into_iter().take(Self::MAX_LEN + 1).collect();
         let count = u64::try_from(tokens.len()).ok()?;
-        let fits = tokens.len() <= Self::KEPT_MAX && (first > 0 || tokens.is_empty());
-        (fits && first.checked_add(count).is_some()).then_some(Self { first, tokens })
+        let is_valid = tokens.len() <= Self::MAX_LEN && (first > 0 || tokens.is_empty());
+        (is_valid && first.checked_add(count).is_some()).then_some(Self { first, tokens })
     }
 
     /// Returns the number of the oldest retained start, or 0 if the history is empty.
@@ -54,18 +54,18 @@ impl Starts {
 
     /// Returns the most recent start.
     #[must_use]
-    pub fn newest(&self) -> Option<Start> {
+    pub fn newest(&self) -> Option<BrokerStart> {
         let token = *self.tokens.back()?;
-        let behind = u64::try_from(self.tokens.len() - 1).ok()?;
-        Some(Start { number: self.first + behind, token })
+        let last_index = u64::try_from(self.tokens.len() - 1).ok()?;
+        Some(BrokerStart { number: self.first + last_index, token })
     }
 
     /// Records a new start. Does nothing if the history is full.
-    pub fn begin(&mut self, token: u64) {
+    pub fn record(&mut self, token: u64) {
         if self.tokens.is_empty() {
             self.first = 1;
         }
-        if self.tokens.len() < Self::KEPT_MAX {
+        if self.tokens.len() < Self::MAX_LEN {
             self.tokens.push_back(token);
         }
         assert!(self.first > 0, "start numbers must begin at 1");
@@ -73,13 +73,13 @@ impl Starts {
 
     /// Discards the starts before a registered one. A directory that contains the registered start must also
     /// have gone through all earlier starts.
-    pub fn forget_before(&mut self, registered: Start) {
+    pub fn discard_before(&mut self, registered: BrokerStart) {
         while self.first < registered.number && self.tokens.len() > 1 {
             self.tokens.pop_front();
             self.first += 1;
         }
         assert!(
-            self.tokens.len() <= Self::KEPT_MAX,
+            self.tokens.len() <= Self::MAX_LEN,
             "the history must not exceed the length that can be loaded again"
         );
     }
@@ -88,25 +88,25 @@ impl Starts {
     /// outdated copy. A registered start that predates the whole history proves nothing, because the peer
     /// that sent it has not seen the later starts yet.
     #[must_use]
-    pub fn lack(&self, registered: Start) -> bool {
-        let Some(at) = registered.number.checked_sub(self.first) else { return false };
-        let known = usize::try_from(at).ok().and_then(|at| self.tokens.get(at));
-        !self.tokens.is_empty() && known != Some(&registered.token)
+    pub fn is_missing(&self, registered: BrokerStart) -> bool {
+        let Some(index) = registered.number.checked_sub(self.first) else { return false };
+        let stored_token = usize::try_from(index).ok().and_then(|index| self.tokens.get(index));
+        !self.tokens.is_empty() && stored_token != Some(&registered.token)
     }
 }
 
 /// Formats the history as `<first>:<token>,<token>…`, with the tokens in hex.
-impl fmt::Display for Starts {
+impl fmt::Display for StartHistory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:", self.first)?;
-        for (at, token) in self.tokens.iter().enumerate() {
-            write!(f, "{}{token:016x}", if at == 0 { "" } else { "," })?;
+        for (index, token) in self.tokens.iter().enumerate() {
+            write!(f, "{}{token:016x}", if index == 0 { "" } else { "," })?;
         }
         Ok(())
     }
 }
 
-impl std::str::FromStr for Starts {
+impl std::str::FromStr for StartHistory {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -121,61 +121,64 @@ impl std::str::FromStr for Starts {
 mod tests {
     use super::*;
 
-    fn begun(tokens: &[u64]) -> Starts {
-        let mut starts = Starts::default();
-        tokens.iter().for_each(|token| starts.begin(*token));
+    fn history_with(tokens: &[u64]) -> StartHistory {
+        let mut starts = StartHistory::default();
+        tokens.iter().for_each(|token| starts.record(*token));
         starts
     }
 
     #[test]
-    fn a_copy_lacks_what_was_registered_after_it_was_made() {
-        let copy = begun(&[10, 11]);
-        let mut used = copy.clone();
-        used.begin(12);
-        let registered = used.newest().unwrap();
-        assert_eq!(registered, Start { number: 3, token: 12 });
-        assert!(copy.lack(registered) && !used.lack(registered));
-        let mut back = copy;
-        back.begin(99);
-        assert!(back.lack(registered), "a start with the same number but a different token must not match");
-        back.begin(98);
-        assert!(back.lack(registered));
+    fn copy_is_missing_starts_registered_after_it_was_made() {
+        let copy = history_with(&[10, 11]);
+        let mut original = copy.clone();
+        original.record(12);
+        let registered = original.newest().unwrap();
+        assert_eq!(registered, BrokerStart { number: 3, token: 12 });
+        assert!(copy.is_missing(registered) && !original.is_missing(registered));
+        let mut restored = copy;
+        restored.record(99);
+        assert!(
+            restored.is_missing(registered),
+            "a start with the same number but a different token must not match"
+        );
+        restored.record(98);
+        assert!(restored.is_missing(registered));
     }
 
     #[test]
-    fn what_somebody_knows_of_long_ago_proves_nothing() {
-        let mut starts = begun(&[10, 11, 12]);
-        starts.forget_before(Start { number: 2, token: 11 });
+    fn start_older_than_history_is_not_reported_missing() {
+        let mut starts = history_with(&[10, 11, 12]);
+        starts.discard_before(BrokerStart { number: 2, token: 11 });
         assert_eq!((starts.first(), starts.tokens().collect::<Vec<_>>()), (2, vec![11, 12]));
-        assert!(!starts.lack(Start { number: 1, token: 77 }));
-        assert!(starts.lack(Start { number: 2, token: 77 }));
-        starts.forget_before(Start { number: 9, token: 1 });
+        assert!(!starts.is_missing(BrokerStart { number: 1, token: 77 }));
+        assert!(starts.is_missing(BrokerStart { number: 2, token: 77 }));
+        starts.discard_before(BrokerStart { number: 9, token: 1 });
         assert_eq!(
             starts.newest(),
-            Some(Start { number: 3, token: 12 }),
+            Some(BrokerStart { number: 3, token: 12 }),
             "the newest start must always be retained"
         );
     }
 
     #[test]
-    fn a_directory_that_did_not_count_begins_at_one() {
+    fn empty_history_is_accepted_and_numbering_starts_at_one() {
         assert!(
-            !Starts::default().lack(Start { number: 5, token: 5 }),
+            !StartHistory::default().is_missing(BrokerStart { number: 5, token: 5 }),
             "an empty history from an older build must not count as outdated"
         );
-        assert!(begun(&[10]).lack(Start { number: 5, token: 5 }));
+        assert!(history_with(&[10]).is_missing(BrokerStart { number: 5, token: 5 }));
     }
 
     #[test]
-    fn text_reads_back_and_strange_text_is_refused() {
-        let starts = begun(&[1, u64::MAX]);
+    fn history_round_trips_and_invalid_text_is_rejected() {
+        let starts = history_with(&[1, u64::MAX]);
         assert_eq!(starts.to_string(), "1:0000000000000001,ffffffffffffffff");
         assert_eq!(starts.to_string().parse(), Ok(starts));
-        for strange in ["", "1", "1:", "0:1", "x:1", "1:g", "18446744073709551615:1"] {
-            assert_eq!(strange.parse::<Starts>(), Err(()), "{strange}");
+        for invalid in ["", "1", "1:", "0:1", "x:1", "1:g", "18446744073709551615:1"] {
+            assert_eq!(invalid.parse::<StartHistory>(), Err(()), "{invalid}");
         }
-        let many = vec![7; Starts::KEPT_MAX + 1];
-        assert_eq!(Starts::new(1, many.clone()), None);
-        assert_eq!(begun(&many).tokens().len(), Starts::KEPT_MAX);
+        let too_many = vec![7; StartHistory::MAX_LEN + 1];
+        assert_eq!(StartHistory::new(1, too_many.clone()), None);
+        assert_eq!(history_with(&too_many).tokens().len(), StartHistory::MAX_LEN);
     }
 }

@@ -64,7 +64,7 @@ pub struct LogPosition {
 impl LogPosition {
     /// Extracts the term and index from an openraft log ID.
     #[must_use]
-    pub fn of(log_id: &LogId) -> Self {
+    pub fn from_log_id(log_id: &LogId) -> Self {
         Self { term: log_id.leader_id.term, index: log_id.index }
     }
 
@@ -91,20 +91,20 @@ pub struct EntryData {
     /// Fired when the entry is durable in the proposer's local log. The token is not part of the entry: it is
     /// never encoded, so entries that were read back or replicated have none. The log also uses its presence
     /// to recognize locally proposed entries, which it keeps in the page cache.
-    pub durable: Option<Arc<DurableToken>>,
+    pub durable_token: Option<Arc<DurableToken>>,
 }
 
 impl EntryData {
     /// Creates entry data without a durability token.
     #[must_use]
     pub fn new(body: Bytes) -> Self {
-        Self { body, crc: None, durable: None }
+        Self { body, crc: None, durable_token: None }
     }
 
     /// Creates entry data that notifies the receiver of `token` once the entry is durable on this broker.
     #[must_use]
     pub fn with_token(body: Bytes, token: Arc<DurableToken>) -> Self {
-        Self { durable: Some(token), ..Self::new(body) }
+        Self { durable_token: Some(token), ..Self::new(body) }
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_fires_once_and_tells_the_position() {
+    fn token_fires_once_with_the_entry_position() {
         let (token, mut receiver) = DurableToken::new();
         token.fire(LogPosition { term: 3, index: 7 });
         token.fire(LogPosition { term: 4, index: 8 });
@@ -213,6 +213,6 @@ mod tests {
     #[test]
     fn log_position_round_trips_through_openraft() {
         let position = LogPosition { term: 9, index: 4 };
-        assert_eq!(LogPosition::of(&position.log_id()), position);
+        assert_eq!(LogPosition::from_log_id(&position.log_id()), position);
     }
 }

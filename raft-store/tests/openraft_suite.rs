@@ -11,62 +11,62 @@ mod common;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::{Log, Machine, Types, open_with_thread, small_config, spec};
+use common::{TestLog, TestStateMachine, TestTypeConfig, group_spec, open_with_thread, small_config};
 use disk::OsDisk;
 use disk::faulty::FaultyDisk;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use raft_store::{DirectMode, Wal, WalConfig};
+use raft_store::{DirectIoMode, Wal, WalConfig};
 
 /// Creates a new group on the shared WAL for each test of the suite.
-struct Groups {
+struct GroupStoreBuilder {
     wal: Wal,
-    next: AtomicU64,
+    next_group: AtomicU64,
 }
 
-impl StoreBuilder<Types, Log, Machine> for Groups {
-    async fn build(&self) -> Result<((), Log, Machine), StorageError<Types>> {
-        let spec = spec(self.next.fetch_add(1, Ordering::Relaxed));
+impl StoreBuilder<TestTypeConfig, TestLog, TestStateMachine> for GroupStoreBuilder {
+    async fn build(&self) -> Result<((), TestLog, TestStateMachine), StorageError<TestTypeConfig>> {
+        let spec = group_spec(self.next_group.fetch_add(1, Ordering::Relaxed));
         self.wal.create_group(spec).await.unwrap();
-        Ok(((), self.wal.log(spec.group, spec.replica).unwrap(), Machine::default()))
+        Ok(((), self.wal.log(spec.group, spec.replica).unwrap(), TestStateMachine::default()))
     }
 }
 
-async fn suite_passes(wal: Wal) {
+async fn run_suite(wal: Wal) {
     // Run the suite twice concurrently, so that different groups share WAL writes.
-    let one = Groups { wal: wal.clone(), next: AtomicU64::new(1) };
-    let two = Groups { wal, next: AtomicU64::new(1_000_000) };
-    let (one, two) = tokio::join!(Suite::test_all(one), Suite::test_all(two));
-    one.unwrap();
-    two.unwrap();
+    let first = GroupStoreBuilder { wal: wal.clone(), next_group: AtomicU64::new(1) };
+    let second = GroupStoreBuilder { wal, next_group: AtomicU64::new(1_000_000) };
+    let (first, second) = tokio::join!(Suite::test_all(first), Suite::test_all(second));
+    first.unwrap();
+    second.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suite_passes_on_the_real_disk_with_direct_io() {
     let root = tempfile::tempdir().unwrap();
     let (wal, _thread, _) = open_with_thread(Arc::new(OsDisk::new()), root.path(), small_config());
-    suite_passes(wal).await;
+    run_suite(wal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suite_passes_on_the_real_disk_without_direct_io() {
     let root = tempfile::tempdir().unwrap();
-    let config = WalConfig { direct: DirectMode::Never, ..small_config() };
+    let config = WalConfig { direct: DirectIoMode::Never, ..small_config() };
     let (wal, _thread, _) = open_with_thread(Arc::new(OsDisk::new()), root.path(), config);
-    suite_passes(wal).await;
+    run_suite(wal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suite_passes_on_the_simulated_disk() {
     let disk = Arc::new(FaultyDisk::new(3));
     let (wal, _thread, _) = open_with_thread(disk, std::path::Path::new("/data"), small_config());
-    suite_passes(wal).await;
+    run_suite(wal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn suite_passes_with_nothing_kept_in_memory() {
+async fn suite_passes_with_tail_cache_disabled() {
     let disk = Arc::new(FaultyDisk::new(4));
     let config = WalConfig { tail_cache_bytes: 0, file_bytes: 64 << 10, ..small_config() };
     let (wal, _thread, _) = open_with_thread(disk, std::path::Path::new("/data"), config);
-    suite_passes(wal).await;
+    run_suite(wal).await;
 }

@@ -13,41 +13,43 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{Log, Types, append, collect, entry, open, open_with_thread, small_config, spec};
+use common::{
+    TestLog, TestTypeConfig, append, collect, entry, group_spec, open, open_with_thread, small_config,
+};
 use disk::faulty::FaultyDisk;
 use futures::FutureExt;
 use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raft_store::{
-    BrokerRef, DurableToken, EntryData, GroupMark, GroupReplica, LogPosition, Payload, Step, Vote, Wait,
-    WalConfig, drive_in_task, inspect,
+    BrokerRef, DurableToken, EntryData, FlushMark, GroupReplica, LogPosition, Payload, StepOutcome, Vote,
+    WaitMode, WalConfig, drive_in_task, inspect,
 };
-use sim::{ROOT, Sim, sim_config};
+use sim::{ROOT, WalHarness, sim_config};
 
 fn root() -> &'static Path {
     Path::new(ROOT)
 }
 
 #[tokio::test]
-async fn a_failed_fsync_ends_the_wal_for_everybody() {
+async fn failed_fsync_fails_all_later_requests() {
     let disk = FaultyDisk::new(1);
     let (wal, _thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
-    let mut failed = wal.failed();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
+    let mut failed = wal.watch_failure();
     disk.fail_sync(1);
     assert!(append(&mut log, vec![entry(1, 0, b"lost")]).await.is_err());
     let reason = failed.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(reason.contains("fdatasync"), "{reason}");
     assert!(append(&mut log, vec![entry(1, 1, b"later")]).await.is_err());
     assert!(log.save_vote(&Vote::new(2, 1)).await.is_err());
-    assert!(wal.create_group(spec(2)).await.is_err());
+    assert!(wal.create_group(group_spec(2)).await.is_err());
     assert!(wal.checkpoint(Vec::new()).await.is_err());
 }
 
 #[tokio::test]
-async fn failed_sync_of_a_spare_file_ends_the_wal() {
+async fn failed_fsync_of_spare_file_fails_the_wal() {
     let disk = FaultyDisk::new(1);
     let syncs = std::sync::atomic::AtomicU64::new(0);
     disk.set_hook(move |op| {
@@ -55,49 +57,53 @@ async fn failed_sync_of_a_spare_file_ends_the_wal() {
             op.kind == disk::faulty::OpKind::Sync && op.path.to_string_lossy().contains("recycle-");
         // Skip the first sync: the active file also has a spare file's name until its header is synced.
         match is_spare && syncs.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 1 {
-            true => disk::faulty::Verdict::Fail,
-            false => disk::faulty::Verdict::Proceed,
+            true => disk::faulty::FaultAction::Fail,
+            false => disk::faulty::FaultAction::Proceed,
         }
     });
     let (wal, _writer, _) = open(Arc::new(disk), root(), sim_config(), 1).unwrap();
-    let reason = wal.failed().borrow().clone().expect("the WAL should have failed");
+    let reason = wal.watch_failure().borrow().clone().expect("the WAL should have failed");
     assert!(reason.contains("fdatasync") && reason.contains("recycle-"), "{reason}");
-    assert!(wal.create_group(spec(1)).await.is_err());
+    assert!(wal.create_group(group_spec(1)).await.is_err());
 }
 
 #[tokio::test]
-async fn an_own_committed_vote_comes_back_as_a_candidates() {
+async fn own_committed_vote_is_recovered_as_uncommitted() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
     for (group, voted_for) in [(1, 101), (2, 7)] {
-        wal.create_group(spec(group)).await.unwrap();
-        let mut log: Log = wal.log(group, group + 100).unwrap();
+        wal.create_group(group_spec(group)).await.unwrap();
+        let mut log: TestLog = wal.log(group, group + 100).unwrap();
         log.save_vote(&Vote::new_committed(5, voted_for)).await.unwrap();
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(5, voted_for)));
     }
     thread.close();
     disk.crash();
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), small_config());
-    let mut own: Log = wal.log(1, 101).unwrap();
+    let mut own: TestLog = wal.log(1, 101).unwrap();
     assert_eq!(own.read_vote().await.unwrap(), Some(Vote::new(5, 101)));
-    let mut other: Log = wal.log(2, 102).unwrap();
+    let mut other: TestLog = wal.log(2, 102).unwrap();
     assert_eq!(other.read_vote().await.unwrap(), Some(Vote::new_committed(5, 7)));
 }
 
 #[tokio::test]
-async fn a_commit_that_came_before_its_entries_says_nothing_of_those_of_older_leaders() {
+async fn commit_hint_does_not_cover_entries_of_older_terms() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
-    let told = |term, index| LogPosition { term, index }.log_id();
-    for (group, committed) in
-        [(1, told(3, 1)), (2, told(3, 7)), (3, told(4, 1)), (4, told(4, 7)), (5, told(4, 7))]
-    {
-        wal.create_group(spec(group)).await.unwrap();
-        let mut log: Log = wal.log(group, group + 100).unwrap();
+    let log_id_at = |term, index| LogPosition { term, index }.log_id();
+    for (group, committed) in [
+        (1, log_id_at(3, 1)),
+        (2, log_id_at(3, 7)),
+        (3, log_id_at(4, 1)),
+        (4, log_id_at(4, 7)),
+        (5, log_id_at(4, 7)),
+    ] {
+        wal.create_group(group_spec(group)).await.unwrap();
+        let mut log: TestLog = wal.log(group, group + 100).unwrap();
         append(&mut log, vec![entry(3, 0, b"a"), entry(3, 1, b"b")]).await.unwrap();
         if group == 5 {
             // This commit hint is written before the next entry and remains valid after recovery.
-            log.save_committed(Some(told(3, 1))).await.unwrap();
+            log.save_committed(Some(log_id_at(3, 1))).await.unwrap();
         }
         append(&mut log, vec![entry(3, 2, b"c")]).await.unwrap();
         log.save_committed(Some(committed)).await.unwrap();
@@ -107,81 +113,81 @@ async fn a_commit_that_came_before_its_entries_says_nothing_of_those_of_older_le
     thread.close();
     disk.crash();
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), small_config());
-    let known = [Some(told(3, 1)), Some(told(3, 2)), None, None, Some(told(3, 1))];
-    for (group, known) in (1..).zip(known) {
-        let mut log: Log = wal.log(group, group + 100).unwrap();
-        assert_eq!(log.read_committed().await.unwrap(), known, "group {group}");
+    let expected = [Some(log_id_at(3, 1)), Some(log_id_at(3, 2)), None, None, Some(log_id_at(3, 1))];
+    for (group, expected) in (1..).zip(expected) {
+        let mut log: TestLog = wal.log(group, group + 100).unwrap();
+        assert_eq!(log.read_committed().await.unwrap(), expected, "group {group}");
     }
 }
 
 #[tokio::test]
-async fn files_are_released_only_behind_the_older_checkpoint() {
+async fn files_are_released_only_when_older_checkpoint_no_longer_needs_them() {
     let disk = FaultyDisk::new(1);
     let (wal, _thread, _) = open_with_thread(Arc::new(disk.clone()), root(), sim_config());
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     for index in 0..20 {
         append(&mut log, vec![entry(1, index, &[1; 20_000])]).await.unwrap();
     }
-    let files = || inspect::wal_files(&disk, root()).unwrap().len();
-    let before = files();
+    let file_count = || inspect::wal_files(&disk, root()).unwrap().len();
+    let before = file_count();
     assert!(before > 5);
     let applied = LogPosition { term: 1, index: 19 };
     log.purge(applied.log_id()).await.unwrap();
-    let mark = GroupMark { group: 1, replica: 101, applied, ..GroupMark::default() };
+    let mark = FlushMark { group: 1, replica: 101, applied, ..FlushMark::default() };
     assert_eq!(wal.checkpoint(vec![mark]).await.unwrap().released_files, 0);
-    let before = files().max(before);
+    let before = file_count().max(before);
     let outstanding = wal.budget().outstanding();
     assert_eq!(wal.checkpoint(Vec::new()).await.unwrap().released_files, before - 1);
-    assert_eq!(files(), 1);
+    assert_eq!(file_count(), 1);
     assert!(wal.budget().outstanding() < outstanding / 4);
-    let kept = inspect::checkpoints(&disk, root()).unwrap();
-    assert_eq!((kept.len(), &kept[0].groups[..]), (2, &[(1, 101, Some(mark))][..]));
+    let checkpoints = inspect::checkpoints(&disk, root()).unwrap();
+    assert_eq!((checkpoints.len(), &checkpoints[0].groups[..]), (2, &[(1, 101, Some(mark))][..]));
 }
 
 #[test]
-fn entries_that_hold_an_old_file_back_are_moved_and_survive() {
+fn entries_pinning_old_file_are_relocated_and_survive_crash() {
     let disk = FaultyDisk::new(1);
-    let (mut sim, _) = Sim::open(&disk, 1).unwrap();
+    let (mut sim, _) = WalHarness::open(&disk, 1).unwrap();
     let wal = sim.wal.clone();
     for group in [1, 2] {
-        sim.drive(async { wal.create_group(spec(group)).await }).unwrap();
+        sim.drive(async { wal.create_group(group_spec(group)).await }).unwrap();
     }
-    let write = |sim: &mut Sim, group: u64, index: u64, len: usize| {
-        let mut log: Log = wal.log(group, group + 100).unwrap();
-        let (sender, _receiver) = Types::oneshot();
+    let write = |sim: &mut WalHarness, group: u64, index: u64, len: usize| {
+        let mut log: TestLog = wal.log(group, group + 100).unwrap();
+        let (sender, _receiver) = TestTypeConfig::oneshot();
         let appended = log.append(vec![entry(1, index, &vec![9; len])], IOFlushed::signal(sender));
         appended.now_or_never().unwrap().unwrap();
-        while sim.step(Wait::No) != Step::Idle {}
+        while sim.step(WaitMode::NonBlocking) != StepOutcome::Idle {}
     };
     write(&mut sim, 1, 0, 10);
     for index in 0..20 {
         write(&mut sim, 2, index, 20_000);
     }
     assert!(wal.pressure().oldest_groups.contains(&1));
-    let mut other: Log = wal.log(2, 102).unwrap();
+    let mut other: TestLog = wal.log(2, 102).unwrap();
     other.purge(LogPosition { term: 1, index: 19 }.log_id()).now_or_never().unwrap().unwrap();
-    let moved = sim.drive(async { wal.checkpoint(Vec::new()).await }).unwrap().relocated;
-    assert_eq!(moved, 1);
+    let relocated = sim.drive(async { wal.checkpoint(Vec::new()).await }).unwrap().relocated;
+    assert_eq!(relocated, 1);
     assert!(sim.drive(async { wal.checkpoint(Vec::new()).await }).unwrap().released_files > 3);
     drop(sim);
     disk.crash();
-    let (sim, recovery) = Sim::open(&disk, 2).unwrap();
-    assert!(recovery.report.damaged_groups.is_empty());
-    assert_eq!(Sim::state_of(&sim.wal, &recovery, 1).entries, vec![(0, 1, vec![9; 10])]);
+    let (sim, recovery) = WalHarness::open(&disk, 2).unwrap();
+    assert!(recovery.report.corrupt_groups.is_empty());
+    assert_eq!(WalHarness::read_state(&sim.wal, &recovery, 1).entries, vec![(0, 1, vec![9; 10])]);
 }
 
 #[tokio::test]
-async fn one_entry_does_not_hold_a_wal_of_a_few_files_for_ever() {
+async fn single_entry_does_not_block_small_wal_forever() {
     let disk = FaultyDisk::new(1);
-    let config = WalConfig { outstanding_max: 512 << 10, reserve: 128 << 10, ..small_config() };
+    let config = WalConfig { max_outstanding_bytes: 512 << 10, reserved_bytes: 128 << 10, ..small_config() };
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), config);
     for group in [1, 2] {
-        wal.create_group(spec(group)).await.unwrap();
+        wal.create_group(group_spec(group)).await.unwrap();
     }
-    let mut quiet: Log = wal.log(1, 101).unwrap();
-    append(&mut quiet, vec![entry(1, 0, &[9; 10])]).await.unwrap();
-    let mut busy: Log = wal.log(2, 102).unwrap();
+    let mut idle: TestLog = wal.log(1, 101).unwrap();
+    append(&mut idle, vec![entry(1, 0, &[9; 10])]).await.unwrap();
+    let mut busy: TestLog = wal.log(2, 102).unwrap();
     let mut index = 0;
     while wal.budget().available() > 0 {
         append(&mut busy, vec![entry(1, index, &[1; 20_000])]).await.unwrap();
@@ -189,17 +195,17 @@ async fn one_entry_does_not_hold_a_wal_of_a_few_files_for_ever() {
     }
     let applied = LogPosition { term: 1, index: index - 1 };
     busy.purge(applied.log_id()).await.unwrap();
-    let mark = GroupMark { group: 2, replica: 102, applied, ..GroupMark::default() };
+    let mark = FlushMark { group: 2, replica: 102, applied, ..FlushMark::default() };
     assert_eq!(wal.checkpoint(vec![mark]).await.unwrap().relocated, 1);
     for _ in 0..2 {
         wal.checkpoint(Vec::new()).await.unwrap();
     }
     assert!(wal.budget().available() > 0, "{:?}", wal.pressure());
-    assert_eq!(quiet.try_get_log_entries(0..1).await.unwrap().len(), 1);
+    assert_eq!(idle.try_get_log_entries(0..1).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_new_bytes_and_not_votes() {
+async fn full_disk_rejects_new_data_but_accepts_votes() {
     let disk = FaultyDisk::new(1);
     let config = WalConfig { tail_cache_bytes: 1 << 20, ..sim_config() };
     let (wal, writer, _) = open(Arc::new(disk.clone()), root(), config, 1).unwrap();
@@ -207,8 +213,8 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
     disk.set_capacity(disk.bytes_used());
     let driver = drive_in_task(writer);
     let work = async {
-        wal.create_group(spec(1)).await.unwrap();
-        let mut log: Log = wal.log(1, 101).unwrap();
+        wal.create_group(group_spec(1)).await.unwrap();
+        let mut log: TestLog = wal.log(1, 101).unwrap();
         let mut index = 0;
         while wal.budget().try_acquire(1000).is_some() {
             append(&mut log, vec![entry(1, index, &[1; 1000])]).await.unwrap();
@@ -219,7 +225,7 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
         log.save_vote(&Vote::new(9, 1)).await.unwrap();
         // Producers are accepted again once space is available.
         disk.set_capacity(1 << 40);
-        wal.ask_for_files();
+        wal.retry_file_creation();
         assert!(wal.budget().try_acquire(1000).is_some());
         assert!(!wal.pressure().disk_full);
         wal.close();
@@ -228,55 +234,55 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
 }
 
 #[tokio::test]
-async fn a_token_fires_when_the_entry_is_durable_and_is_not_stored() {
+async fn durable_token_fires_after_fsync_and_is_not_stored() {
     let (wal, mut writer, _) = open(Arc::new(FaultyDisk::new(1)), root(), sim_config(), 1).unwrap();
-    let create = wal.create_group(spec(1));
+    let create = wal.create_group(group_spec(1));
     let mut create = Box::pin(create);
     assert!((&mut create).now_or_never().is_none());
-    writer.step(Wait::No);
+    writer.step(WaitMode::NonBlocking);
     create.now_or_never().unwrap().unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     let (token, mut fired) = DurableToken::new();
     let mut with_token = entry(3, 0, b"x");
     with_token.payload = Payload::Normal(EntryData::with_token(bytes::Bytes::from_static(b"x"), token));
-    let (sender, receiver) = Types::oneshot();
+    let (sender, receiver) = TestTypeConfig::oneshot();
     log.append(vec![with_token], IOFlushed::signal(sender)).await.unwrap();
     // The entry is readable immediately, but is only reported as durable after the write.
     let read = log.try_get_log_entries(0..).await.unwrap();
     let Payload::Normal(data) = &read[0].payload else { panic!("expected a normal entry") };
-    assert!(data.durable.is_none());
+    assert!(data.durable_token.is_none());
     assert!(fired.try_recv().is_err());
-    writer.step(Wait::No);
+    writer.step(WaitMode::NonBlocking);
     assert_eq!(fired.try_recv(), Ok(LogPosition { term: 3, index: 0 }));
     receiver.await.unwrap().unwrap();
 }
 
 #[test]
-fn an_idle_wal_marks_its_last_write_once_and_then_rests() {
+fn idle_wal_writes_exactly_one_durability_marker() {
     let disk = FaultyDisk::new(1);
-    let (mut sim, _) = Sim::open(&disk, 1).unwrap();
+    let (mut sim, _) = WalHarness::open(&disk, 1).unwrap();
     let wal = sim.wal.clone();
-    sim.drive(async { wal.create_group(spec(1)).await }).unwrap();
-    assert!(sim.writer.mark_owed());
-    assert!(matches!(sim.step(Wait::Mark), Step::Wrote { .. }));
-    assert!(!sim.writer.mark_owed());
+    sim.drive(async { wal.create_group(group_spec(1)).await }).unwrap();
+    assert!(sim.writer.marker_pending());
+    assert!(matches!(sim.step(WaitMode::WriteMarker), StepOutcome::Wrote { .. }));
+    assert!(!sim.writer.marker_pending());
     let before = disk.stats();
-    assert_eq!(sim.step(Wait::Mark), Step::Idle);
+    assert_eq!(sim.step(WaitMode::WriteMarker), StepOutcome::Idle);
     assert_eq!(disk.stats(), before);
 }
 
 #[tokio::test]
-async fn reads_are_bounded_and_begin_where_they_shall_or_bring_nothing() {
+async fn limited_reads_start_at_requested_index_or_return_nothing() {
     let disk = Arc::new(FaultyDisk::new(1));
     let config = WalConfig { file_bytes: 4 << 20, tail_cache_bytes: 0, ..small_config() };
     let (wal, _thread, _) = open_with_thread(disk, root(), config);
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     for index in 0..30 {
         append(&mut log, vec![entry(1, index, &[index as u8; 300_000])]).await.unwrap();
     }
-    let some = log.limited_get_log_entries(2, 30).await.unwrap();
-    assert_eq!(some.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), vec![2, 3, 4]);
+    let limited = log.limited_get_log_entries(2, 30).await.unwrap();
+    assert_eq!(limited.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), vec![2, 3, 4]);
     assert!(log.limited_get_log_entries(30, 31).await.unwrap().is_empty());
     log.purge(LogPosition { term: 1, index: 4 }.log_id()).await.unwrap();
     assert!(log.limited_get_log_entries(4, 30).await.unwrap().is_empty());
@@ -291,12 +297,12 @@ async fn reads_are_bounded_and_begin_where_they_shall_or_bring_nothing() {
 // Recently written entries must stay in memory for followers and the state machine, even when a file fills
 // up.
 #[tokio::test]
-async fn new_entries_stay_in_memory_when_a_file_is_full() {
+async fn recent_entries_stay_cached_across_file_rotation() {
     let disk = Arc::new(FaultyDisk::new(1));
     let config = WalConfig { tail_cache_bytes: 64 << 10, ..sim_config() };
     let (wal, _thread, _) = open_with_thread(disk.clone(), root(), config);
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     // Fifteen entries in one write fill a quarter of a file.
     for end in (15..300).step_by(15) {
         append(&mut log, (end - 15..end).map(|index| entry(1, index, &[1; 1000])).collect()).await.unwrap();
@@ -313,45 +319,48 @@ async fn new_entries_stay_in_memory_when_a_file_is_full() {
 // While the creation of a group is in flight, a second caller must wait for it. An early success could be
 // undone by a power failure.
 #[test]
-fn a_group_asked_for_twice_is_there_for_nobody_before_it_is_durable() {
+fn concurrent_create_group_calls_both_wait_for_durability() {
     for fails in [false, true] {
         let disk = FaultyDisk::new(1);
-        let (mut sim, _) = Sim::open(&disk, 1).unwrap();
+        let (mut sim, _) = WalHarness::open(&disk, 1).unwrap();
         let wal = sim.wal.clone();
-        let mut first = Box::pin(wal.create_group(spec(1)));
-        let mut second = Box::pin(wal.create_group(spec(1)));
+        let mut first = Box::pin(wal.create_group(group_spec(1)));
+        let mut second = Box::pin(wal.create_group(group_spec(1)));
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut second).now_or_never().is_none());
         if fails {
             disk.fail_sync(1);
         }
-        sim.step(Wait::No);
+        sim.step(WaitMode::NonBlocking);
         assert_eq!(first.now_or_never().unwrap().is_err(), fails);
         assert_eq!(second.now_or_never().unwrap().is_err(), fails);
-        assert_eq!(wal.create_group(spec(1)).now_or_never().is_some_and(|again| again.is_err()), fails);
+        assert_eq!(
+            wal.create_group(group_spec(1)).now_or_never().is_some_and(|result| result.is_err()),
+            fails
+        );
     }
 }
 
 #[tokio::test]
-async fn one_write_serves_all_groups() {
+async fn concurrent_groups_share_one_fsync() {
     let disk = FaultyDisk::new(1);
     let (wal, mut writer, _) = open(Arc::new(disk.clone()), root(), sim_config(), 1).unwrap();
-    let create = futures::future::join_all((0..50).map(|group| wal.create_group(spec(group))));
+    let create = futures::future::join_all((0..50).map(|group| wal.create_group(group_spec(group))));
     let mut create = Box::pin(create);
     assert!((&mut create).now_or_never().is_none());
     let before = disk.stats().syncs;
-    writer.step(Wait::No);
+    writer.step(WaitMode::NonBlocking);
     assert_eq!(disk.stats().syncs, before + 1);
     assert!(create.await.into_iter().all(|created| created.is_ok()));
 }
 
 #[tokio::test]
-async fn requests_after_close_fail_and_those_before_are_written() {
+async fn close_writes_pending_requests_and_rejects_later_ones() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
-    let (sender, receiver) = Types::oneshot();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
+    let (sender, receiver) = TestTypeConfig::oneshot();
     log.append(vec![entry(1, 0, b"x")], IOFlushed::signal(sender)).await.unwrap();
     thread.close();
     receiver.await.unwrap().unwrap();
@@ -360,34 +369,34 @@ async fn requests_after_close_fail_and_those_before_are_written() {
 }
 
 #[tokio::test]
-async fn a_gap_between_entries_is_refused() {
+async fn non_contiguous_append_is_rejected() {
     let (wal, _thread, _) = open_with_thread(Arc::new(FaultyDisk::new(1)), root(), small_config());
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     append(&mut log, vec![entry(1, 0, b"x")]).await.unwrap();
     assert!(append(&mut log, vec![entry(1, 2, b"z")]).await.is_err());
     append(&mut log, vec![entry(1, 1, b"y")]).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_replica_that_goes_on_alone_keeps_its_entries_and_is_the_only_member_after_a_crash() {
+async fn force_single_voter_keeps_entries_and_survives_crash() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
-    wal.create_group(spec(1)).await.unwrap();
-    let mut log: Log = wal.log(1, 101).unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     log.save_vote(&Vote::new_committed(5, 7)).await.unwrap();
     append(&mut log, vec![entry(4, 0, b"old"), entry(5, 1, b"perhaps committed")]).await.unwrap();
-    let (of, broker) = (GroupReplica { group: 1, replica: 101 }, BrokerRef { broker: 2 });
+    let (target, broker) = (GroupReplica { group: 1, replica: 101 }, BrokerRef { broker: 2 });
     let known = LogPosition { term: 9, index: 0 };
-    let then = Some(EntryData::new("first".into()));
-    let at = wal.go_on_alone(of, broker, known, then).await.unwrap();
-    assert!(at.term > 9 && at.index == 2, "{at}");
+    let next_entry = Some(EntryData::new("first".into()));
+    let position = wal.force_single_voter(target, broker, known, next_entry).await.unwrap();
+    assert!(position.term > 9 && position.index == 2, "{position}");
     thread.close();
     disk.crash();
 
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), small_config());
-    let mut log: Log = wal.log(1, 101).unwrap();
-    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(at.term, 101)));
+    let mut log: TestLog = wal.log(1, 101).unwrap();
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(position.term, 101)));
     let entries = log.try_get_log_entries(0..9).await.unwrap();
     assert_eq!(entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [0, 1, 2, 3]);
     let Payload::Membership(membership) = &entries[2].payload else { panic!("{:?}", entries[2]) };
@@ -397,28 +406,28 @@ async fn a_replica_that_goes_on_alone_keeps_its_entries_and_is_the_only_member_a
     // The state machine may be ahead of the log if a snapshot was installed and the log has not been purged
     // yet.
     let ahead = LogPosition { term: 9, index: 50 };
-    assert_eq!(wal.go_on_alone(of, broker, ahead, None).await.unwrap().index, 51);
-    let other = GroupReplica { replica: 102, ..of };
-    assert!(wal.go_on_alone(other, broker, ahead, None).await.is_err());
+    assert_eq!(wal.force_single_voter(target, broker, ahead, None).await.unwrap().index, 51);
+    let other = GroupReplica { replica: 102, ..target };
+    assert!(wal.force_single_voter(other, broker, ahead, None).await.is_err());
 }
 
 #[tokio::test]
-async fn a_replica_that_only_voted_begins_its_group_with_the_members_that_it_is_told() {
+async fn initialize_group_succeeds_on_replica_that_has_only_voted() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());
-    wal.create_group(spec(1)).await.unwrap();
+    wal.create_group(group_spec(1)).await.unwrap();
     let vote = Vote::new(1, 7);
-    let mut log: Log = wal.log(1, 101).unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     log.save_vote(&vote).await.unwrap();
-    let of = GroupReplica { group: 1, replica: 101 };
+    let target = GroupReplica { group: 1, replica: 101 };
     let members = BTreeMap::from([(7, BrokerRef { broker: 1 }), (101, BrokerRef { broker: 2 })]);
-    wal.begin_group(of, members.clone()).await.unwrap();
-    assert!(wal.begin_group(of, members).await.is_err(), "the group is already initialized");
+    wal.initialize_group(target, members.clone()).await.unwrap();
+    assert!(wal.initialize_group(target, members).await.is_err(), "the group is already initialized");
     thread.close();
     disk.crash();
 
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), small_config());
-    let mut log: Log = wal.log(1, 101).unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(vote), "the earlier vote must be preserved");
     let entries = log.try_get_log_entries(0..9).await.unwrap();
     let [first] = entries.as_slice() else { panic!("{entries:?}") };

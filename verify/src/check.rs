@@ -35,14 +35,14 @@ mod realtime;
 mod replicas;
 mod values;
 
-use self::evidence::Evidence;
+use self::evidence::CheckContext;
 use crate::history::History;
 
-pub use self::findings::{Anomaly, Finding, Verdict};
+pub use self::findings::{Anomaly, CheckResult, Finding};
 pub use crate::history::Expectations;
 
 /// A family of checks. It runs once over the indexed history.
-type Check = fn(&Evidence<'_>);
+type Check = fn(&CheckContext<'_>);
 
 /// All checks. Their order does not matter because the result sorts findings by anomaly.
 const CHECKS: &[Check] = &[
@@ -60,10 +60,10 @@ const CHECKS: &[Check] = &[
 ];
 
 /// Checks a history for anomalies. Takes O(n log n) time in the number of events and records.
-pub fn check(history: &History, expectations: &Expectations) -> Verdict {
-    let evidence = Evidence::gather(history, *expectations);
+pub fn check(history: &History, expectations: &Expectations) -> CheckResult {
+    let context = CheckContext::new(history, *expectations);
     for check in CHECKS {
-        check(&evidence);
+        check(&context);
     }
-    evidence.verdict()
+    context.into_result()
 }

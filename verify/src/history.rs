@@ -49,15 +49,16 @@ mod recorder;
 
 pub use self::event::{
     AckLevel, Answer, CallId, Delay, Event, EventKind, Expectations, Fault, FaultOutcome, FinalRead,
-    FinalReadAnswer, FinalRecord, ListOffsets, ListOffsetsAnswer, Metadata, MetadataAnswer, OffsetKind, Op,
-    PartitionLeader, Poll, PollAnswer, PolledPartition, Seek, SeekTo, Send, SendAnswer, TopicView, VERSION,
+    FinalReadResponse, FinalRecord, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind,
+    Op, PartitionLeader, Poll, PollResponse, PolledPartition, Seek, SeekTo, Send, SendResponse, TopicView,
+    VERSION,
 };
-pub use self::files::files_of;
-pub use self::group::{Assign, Commit, CommitPart, Committed, CommittedAnswer, Drain, Release};
-pub use self::merge::{Call, History, HistoryError, Installed, Moment, Outcome};
+pub use self::files::find_history_files;
+pub use self::group::{Assign, Commit, Committed, CommittedResponse, Drain, PartitionCommit, Release};
+pub use self::merge::{Call, EventTime, FaultEvent, History, HistoryError, Outcome};
 pub use self::queue::{
-    Arrive, Empty, Letter, Letters, LettersAnswer, OpenQueue, Receive, ReceiveAnswer, Received,
-    ReceivedPartition, Settle, Word,
+    Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
+    ReceivedPartition, ReceivedRecord, Settle, SettleAction,
 };
 pub use self::recorder::{Clock, Recorder};
 

@@ -21,14 +21,16 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::check::{Anomaly, Finding, Verdict, check};
+use crate::check::{Anomaly, CheckResult, Finding, check};
 use crate::history::{Expectations, History};
 
-pub use self::counts::{Calls, Counts, FaultCounts, GroupCounts, QueueCounts, Reads, Sends, SentRecords};
-pub use self::gaps::{Gap, Gaps, WINDOW_MIN_MS, percentile};
+pub use self::counts::{
+    CallCounts, FaultCounts, GroupCounts, HistoryCounts, QueueCounts, ReadCounts, SendCounts, SentRecords,
+};
+pub use self::gaps::{AckGap, AckGapSummary, WINDOW_MIN_MS, percentile};
 
 /// Maximum number of findings per anomaly that a report includes with evidence. The rest are only counted.
-const SHOWN_OF_A_KIND: usize = 5;
+const MAX_FINDINGS_PER_ANOMALY: usize = 5;
 
 /// The report of a run. Its JSON form has the same fields.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -61,9 +63,9 @@ pub struct Report {
     pub acked: u64,
     /// Counts of client operations and injected faults, by type.
     #[serde(flatten)]
-    pub counts: Counts,
+    pub counts: HistoryCounts,
     /// Periods in which a partition acknowledged no write although one was pending.
-    pub without_ack: Gaps,
+    pub without_ack: AckGapSummary,
     /// The expectations that the history was checked against.
     pub expectations: Expectations,
 }
@@ -71,31 +73,31 @@ pub struct Report {
 impl Report {
     /// Checks a history and builds its report.
     #[must_use]
-    pub fn judge(history: &History, expectations: &Expectations) -> Self {
+    pub fn from_history(history: &History, expectations: &Expectations) -> Self {
         Self::new(history, expectations, check(history, expectations))
     }
 
     /// Builds a report from a history and the result of [`check`].
     #[must_use]
-    pub fn new(history: &History, expectations: &Expectations, verdict: Verdict) -> Self {
-        let counts = Counts::of(history);
+    pub fn new(history: &History, expectations: &Expectations, result: CheckResult) -> Self {
+        let counts = HistoryCounts::from_history(history);
         let mut shown: BTreeMap<Anomaly, usize> = BTreeMap::new();
-        let mut evidence = verdict.findings.clone();
+        let mut evidence = result.findings.clone();
         evidence.retain(|finding| {
             let count = shown.entry(finding.anomaly).or_default();
             *count += 1;
-            *count <= SHOWN_OF_A_KIND
+            *count <= MAX_FINDINGS_PER_ANOMALY
         });
-        let mut notes = verdict.notes.clone();
+        let mut notes = result.notes.clone();
         if counts.sends.acked() == 0 {
             notes.push("no record was acknowledged, so this history is inconclusive".to_owned());
         }
         Self {
-            verdict: if verdict.is_clean() { "clean" } else { "violated" },
-            violations: verdict.violations(),
-            lost: verdict.count(Anomaly::LostWrite),
-            duplicated: verdict.count(Anomaly::Duplicate),
-            findings: verdict.counts,
+            verdict: if result.is_clean() { "clean" } else { "violated" },
+            violations: result.violations(),
+            lost: result.count(Anomaly::LostWrite),
+            duplicated: result.count(Anomaly::Duplicate),
+            findings: result.counts,
             evidence,
             notes,
             files: history.files.len(),
@@ -105,7 +107,7 @@ impl Report {
             partitions: counts.partitions(),
             acked: counts.sends.acked(),
             counts,
-            without_ack: Gaps::of(history),
+            without_ack: AckGapSummary::from_history(history),
             expectations: *expectations,
         }
     }

@@ -6,65 +6,68 @@ mod write;
 
 use std::collections::BTreeMap;
 
-use verify::check::{Anomaly, Expectations, Verdict, check};
+use verify::check::{Anomaly, CheckResult, Expectations, check};
 use verify::history::{Answer, History, Op, Outcome};
 use verify::report::Report;
 
 /// Number of valid histories that must pass.
-const CLEAN: u64 = 1_000;
+const VALID_HISTORIES: u64 = 1_000;
 /// Number of histories into which each anomaly is injected. Most of them are suitable for it.
-const PLANTED: u64 = 40;
+const SEEDS_PER_MUTATOR: u64 = 40;
 const STEPS: u64 = 600;
 
-fn explain(seed: u64, verdict: &Verdict) -> String {
-    let lines: Vec<String> = verdict.findings.iter().take(5).map(ToString::to_string).collect();
+fn describe_findings(seed: u64, result: &CheckResult) -> String {
+    let lines: Vec<String> = result.findings.iter().take(5).map(ToString::to_string).collect();
     format!("seed {seed}:\n{}", lines.join("\n"))
 }
 
 #[test]
-fn a_thousand_histories_of_a_correct_cluster_pass() {
-    for seed in 0..CLEAN {
+fn valid_histories_pass() {
+    for seed in 0..VALID_HISTORIES {
         let (history, expectations) = planted::clean(seed, 100 + seed % 900);
-        let verdict = check(&history, &expectations);
-        assert!(verdict.is_clean(), "{}", explain(seed, &verdict));
+        let result = check(&history, &expectations);
+        assert!(result.is_clean(), "{}", describe_findings(seed, &result));
     }
 }
 
 #[test]
-fn every_planted_anomaly_is_found_by_its_name() {
-    for (way, (name, anomaly)) in planted::ways().into_iter().enumerate() {
-        let mut planted = 0;
-        for seed in 0..PLANTED {
-            let Some((history, expectations)) = planted::broken(way, seed, STEPS) else { continue };
-            planted += 1;
-            let verdict = check(&history, &expectations);
-            let found = verdict.findings.iter().find(|finding| finding.anomaly == anomaly);
+fn every_injected_anomaly_is_detected() {
+    for (mutator, (name, anomaly)) in planted::mutators().into_iter().enumerate() {
+        let mut injected = 0;
+        for seed in 0..SEEDS_PER_MUTATOR {
+            let Some((history, expectations)) = planted::broken(mutator, seed, STEPS) else { continue };
+            injected += 1;
+            let result = check(&history, &expectations);
+            let found = result.findings.iter().find(|finding| finding.anomaly == anomaly);
             let Some(finding) = found else {
                 panic!(
                     "{name} was not detected as {anomaly}: {:?}, {}",
-                    verdict.counts,
-                    explain(seed, &verdict)
+                    result.counts,
+                    describe_findings(seed, &result)
                 );
             };
             assert!(!finding.evidence.contains('\n'), "{finding}");
-            let names_a_call = finding.evidence.contains('#');
-            assert!(names_a_call || name.contains("unread"), "{finding}");
+            let mentions_call = finding.evidence.contains('#');
+            assert!(mentions_call || name.contains("unread"), "{finding}");
             assert_eq!(
-                verdict,
+                result,
                 check(&history, &expectations),
                 "checking the same history twice must give the same result"
             );
         }
-        assert!(planted * 3 > PLANTED, "{name} could be injected into only {planted} of {PLANTED} histories");
+        assert!(
+            injected * 3 > SEEDS_PER_MUTATOR,
+            "{name} could be injected into only {injected} of {SEEDS_PER_MUTATOR} histories"
+        );
     }
 }
 
 #[test]
-fn every_anomaly_has_a_mutator_a_name_and_a_meaning() {
+fn every_anomaly_has_a_mutator_and_a_unique_name() {
     let mut names = BTreeMap::new();
     for anomaly in Anomaly::ALL {
         assert!(
-            planted::ways().iter().any(|(_, planted)| planted == anomaly),
+            planted::mutators().iter().any(|(_, injected)| injected == anomaly),
             "no mutator injects {anomaly}"
         );
         assert!(names.insert(anomaly.name(), anomaly.meaning()).is_none());
@@ -73,19 +76,19 @@ fn every_anomaly_has_a_mutator_a_name_and_a_meaning() {
 }
 
 #[test]
-fn the_generator_makes_everything_that_may_happen() {
-    let mut seen: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut saw = |what, is_there: bool| *seen.entry(what).or_default() += u64::from(is_there);
+fn generator_covers_all_scenarios() {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut count_if = |scenario, occurred: bool| *counts.entry(scenario).or_default() += u64::from(occurred);
     for seed in 0..50 {
         let (history, expectations) = planted::clean(seed, STEPS);
-        saw("retention", expectations.retention);
-        saw("several files", history.files.len() > 1);
-        let (mut unknown, mut stored, mut is_retired) = (Vec::new(), Vec::new(), false);
+        count_if("retention", expectations.retention);
+        count_if("several files", history.files.len() > 1);
+        let (mut unknown, mut stored, mut has_deleted_records) = (Vec::new(), Vec::new(), false);
         for call in &history.calls {
             match (&call.op, &call.outcome) {
-                (Op::FinalRead(read), Outcome::Ok(Answer::FinalRead(answer))) if read.replica == 1 => {
-                    stored.extend(answer.recs.iter().map(|record| record.val));
-                    is_retired |= answer.start > 0;
+                (Op::FinalRead(read), Outcome::Ok(Answer::FinalRead(response))) if read.replica == 1 => {
+                    stored.extend(response.recs.iter().map(|record| record.val));
+                    has_deleted_records |= response.start > 0;
                 }
                 (Op::Send(send), Outcome::Info(_)) => unknown.extend(&send.vals),
                 _ => {}
@@ -96,26 +99,29 @@ fn the_generator_makes_everything_that_may_happen() {
                 Outcome::Info(error) if error.is_empty() => "open",
                 Outcome::Info(_) => "info",
             };
-            saw(outcome, true);
+            count_if(outcome, true);
         }
-        let all = stored.len();
+        let total = stored.len();
         stored.sort_unstable();
         stored.dedup();
-        saw("unknown outcome but stored", unknown.iter().any(|value| stored.binary_search(value).is_ok()));
-        saw("written twice", stored.len() < all);
-        saw("deleted by retention", is_retired);
+        count_if(
+            "unknown outcome but stored",
+            unknown.iter().any(|value| stored.binary_search(value).is_ok()),
+        );
+        count_if("written twice", stored.len() < total);
+        count_if("deleted by retention", has_deleted_records);
     }
-    assert!(seen.len() == 9 && seen.values().all(|times| *times > 5), "{seen:?}");
+    assert!(counts.len() == 9 && counts.values().all(|times| *times > 5), "{counts:?}");
 }
 
 #[test]
-fn a_history_in_memory_is_written_as_the_files_it_could_have_come_from() {
+fn generated_history_round_trips_through_files() {
     for seed in 0..10 {
         let dir = tempfile::tempdir().unwrap();
         let (mut history, expectations) = planted::clean(seed, STEPS);
         history.expectations = Some(expectations);
         write::write(&history, dir.path()).unwrap();
-        let read = History::read(&verify::history::files_of(&[dir.path()]).unwrap()).unwrap();
+        let read = History::read(&verify::history::find_history_files(&[dir.path()]).unwrap()).unwrap();
         assert_eq!(check(&read, &expectations), check(&history, &expectations));
         assert_eq!((read.expectations, read.calls.len()), (history.expectations, history.calls.len()));
         let content = |history: &History| -> Vec<(Op, Outcome)> {
@@ -126,27 +132,27 @@ fn a_history_in_memory_is_written_as_the_files_it_could_have_come_from() {
 }
 
 #[test]
-fn an_empty_history_is_clean_and_one_without_final_reads_says_what_it_cannot_show() {
-    assert_eq!(check(&History::default(), &Expectations::default()), Verdict::default());
+fn empty_history_is_clean_and_missing_final_reads_add_a_note() {
+    assert_eq!(check(&History::default(), &Expectations::default()), CheckResult::default());
     let (mut history, _) = planted::clean(3, STEPS);
     history.calls.retain(|call| !matches!(call.op, Op::FinalRead(_)));
     let relaxed = Expectations { retention: true, grows: true, ..Expectations::default() };
-    let verdict = check(&history, &relaxed);
-    assert!(verdict.is_clean(), "{}", explain(3, &verdict));
-    assert!(verdict.notes[0].contains("were not read at the end"), "{:?}", verdict.notes);
+    let result = check(&history, &relaxed);
+    assert!(result.is_clean(), "{}", describe_findings(3, &result));
+    assert!(result.notes[0].contains("were not read at the end"), "{:?}", result.notes);
 }
 
 #[test]
-fn however_much_is_wrong_the_report_stays_short() {
+fn report_stays_short_with_thousands_of_violations() {
     let (mut history, _) = planted::clean(5, 40_000);
     // Every replica loses all its records although retention is disabled, which causes thousands of findings
     // of several types.
     for call in &mut history.calls {
-        if let Outcome::Ok(Answer::FinalRead(answer)) = &mut call.outcome {
-            answer.recs.clear();
+        if let Outcome::Ok(Answer::FinalRead(response)) = &mut call.outcome {
+            response.recs.clear();
         }
     }
-    let report = Report::judge(&history, &Expectations::default());
+    let report = Report::from_history(&history, &Expectations::default());
     assert!(report.violations > 1_000, "{}", report.violations);
     let text = report.to_string();
     assert!(text.lines().count() < 50, "{text}");
@@ -155,16 +161,19 @@ fn however_much_is_wrong_the_report_stays_short() {
 }
 
 /// Time limit for checking a million events, in seconds. Enforced only in optimized builds.
-const MILLION_MAX: f64 = 5.0;
+const MAX_CHECK_SECONDS: f64 = 5.0;
 
 #[test]
-fn a_million_events_are_judged_in_seconds() {
+fn million_events_are_checked_within_seconds() {
     let steps = if cfg!(debug_assertions) { 40_000 } else { 2_000_000 };
     let (history, expectations) = planted::clean(7, steps);
-    let begun = tokio::time::Instant::now();
-    let verdict = check(&history, &expectations);
-    let seconds = begun.elapsed().as_secs_f64();
+    let started = tokio::time::Instant::now();
+    let result = check(&history, &expectations);
+    let seconds = started.elapsed().as_secs_f64();
     println!("checked {} events in {seconds:.2} s", history.events);
-    assert!(verdict.is_clean(), "{}", explain(7, &verdict));
-    assert!(cfg!(debug_assertions) || (history.events > 1_000_000 && seconds < MILLION_MAX), "{seconds} s");
+    assert!(result.is_clean(), "{}", describe_findings(7, &result));
+    assert!(
+        cfg!(debug_assertions) || (history.events > 1_000_000 && seconds < MAX_CHECK_SECONDS),
+        "{seconds} s"
+    );
 }

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::facts::Facts;
-use crate::rules::Found;
-use crate::{Cause, Code, Kind, Subject, Weight};
+use crate::rules::RuleFindings;
+use crate::{Cause, Code, Impact, Subject, SubjectKind};
 
 /// Maximum number of causes in one diagnosis. The lowest-ranked ones are dropped.
 const CAUSES_MAX: usize = 20;
@@ -17,7 +17,8 @@ const RULED_OUT_MAX: usize = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+#[schemars(rename = "State")]
+pub enum SubjectState {
     /// No problems were found.
     Ok,
     /// Working, but at risk of failing.
@@ -28,7 +29,7 @@ pub enum State {
     Stopped,
 }
 
-impl State {
+impl SubjectState {
     /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -44,15 +45,16 @@ impl State {
 /// The diagnosis of a subject: what is wrong with it and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Answer {
+#[schemars(rename = "Answer")]
+pub struct Diagnosis {
     /// The kind of subject.
-    pub kind: Kind,
+    pub kind: SubjectKind,
     /// The name of the subject; empty for the cluster.
     pub name: String,
     /// When the facts were gathered, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The overall state of the subject.
-    pub state: State,
+    pub state: SubjectState,
     /// A summary of the situation, in at most four sentences.
     pub lines: Vec<String>,
     /// The causes, most important first.
@@ -66,40 +68,42 @@ pub struct Answer {
 /// The state and top cause of one subject in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Thing {
+#[schemars(rename = "Thing")]
+pub struct SubjectSummary {
     /// The name of the subject.
     pub name: String,
     /// The overall state of the subject.
-    pub state: State,
+    pub state: SubjectState,
     /// The most important cause, if there is a problem.
     pub cause: Option<Cause>,
 }
 
-impl Answer {
+impl Diagnosis {
     /// Moves the cause with the given code to the front, if it is still present and has the same impact as
     /// the current top cause. This keeps repeated diagnoses from flapping.
     pub fn keep_first(&mut self, code: &str) {
-        let weight = self.causes.first().map(|cause| cause.weight);
-        let known = self.causes.iter().position(|cause| cause.code == code && Some(cause.weight) == weight);
-        if let Some(at) = known {
-            self.causes.get_mut(..=at).into_iter().for_each(|causes| causes.rotate_right(1));
+        let top_impact = self.causes.first().map(|cause| cause.impact);
+        let position =
+            self.causes.iter().position(|cause| cause.code == code && Some(cause.impact) == top_impact);
+        if let Some(index) = position {
+            self.causes.get_mut(..=index).into_iter().for_each(|causes| causes.rotate_right(1));
         }
     }
 }
 
 /// Ranks the findings and builds the diagnosis. Causes are ordered by impact (stopped, slowed, at risk), then
 /// by the share of the problem that they explain, weighted by certainty.
-pub(crate) fn put_in_order(facts: &Facts, subject: &Subject, found: Found) -> Answer {
-    let Found { lines, mut causes, mut ruled_out } = found;
-    let place = |cause: &Cause| Code::ALL.iter().position(|code| code.name() == cause.code);
-    causes.sort_by_key(|cause| (cause.weight, Reverse(cause.rank()), place(cause)));
+pub(crate) fn build_diagnosis(facts: &Facts, subject: &Subject, findings: RuleFindings) -> Diagnosis {
+    let RuleFindings { lines, mut causes, mut ruled_out } = findings;
+    let code_position = |cause: &Cause| Code::ALL.iter().position(|code| code.name() == cause.code);
+    causes.sort_by_key(|cause| (cause.impact, Reverse(cause.score()), code_position(cause)));
     causes.dedup_by(|b, a| a.code == b.code && a.text == b.text);
     causes.truncate(CAUSES_MAX);
-    let state = match causes.first().map(|cause| cause.weight) {
-        None => State::Ok,
-        Some(Weight::Threatens) => State::Threatened,
-        Some(Weight::Slows) => State::Slowed,
-        Some(Weight::Stops) => State::Stopped,
+    let state = match causes.first().map(|cause| cause.impact) {
+        None => SubjectState::Ok,
+        Some(Impact::Threatens) => SubjectState::Threatened,
+        Some(Impact::Slows) => SubjectState::Slowed,
+        Some(Impact::Stops) => SubjectState::Stopped,
     };
     if causes.is_empty() {
         // Ruled-out causes are irrelevant if there is no problem.
@@ -111,11 +115,11 @@ pub(crate) fn put_in_order(facts: &Facts, subject: &Subject, found: Found) -> An
         (true, _, None) if !facts.unknown.is_empty() => {
             vec!["No problems found in the available facts.".to_owned()]
         }
-        (true, Kind::Cluster, None) => vec!["The cluster is healthy.".to_owned()],
+        (true, SubjectKind::Cluster, None) => vec!["The cluster is healthy.".to_owned()],
         (true, _, None) => vec!["No problems found.".to_owned()],
-        (true, Kind::Cluster, Some(_)) => vec!["All brokers are up.".to_owned()],
+        (true, SubjectKind::Cluster, Some(_)) => vec!["All brokers are up.".to_owned()],
         (true, ..) => Vec::new(),
     };
     let (kind, name, time_ms) = (subject.kind, subject.name.clone(), facts.time_ms);
-    Answer { kind, name, time_ms, state, lines, causes, ruled_out, unknown: facts.unknown.clone() }
+    Diagnosis { kind, name, time_ms, state, lines, causes, ruled_out, unknown: facts.unknown.clone() }
 }

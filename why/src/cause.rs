@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The impact of a cause on the clients of a subject, most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Weight {
+pub enum Impact {
     /// Something is unavailable, or records are lost.
     Stops,
     /// The subject works, but slower than it could.
@@ -138,11 +138,11 @@ pub struct Cause {
     pub effects: Vec<String>,
     /// The impact of the cause on this subject.
     #[serde(skip, default = "slows")]
-    pub(crate) weight: Weight,
+    pub(crate) impact: Impact,
 }
 
-fn slows() -> Weight {
-    Weight::Slows
+fn slows() -> Impact {
+    Impact::Slows
 }
 
 impl Cause {
@@ -157,19 +157,19 @@ impl Cause {
             since_ms: None,
             next: None,
             effects: Vec::new(),
-            weight: code.default_impact(),
+            impact: code.default_impact(),
         }
     }
 
-    pub(crate) fn but(self, certainty: Certainty) -> Self {
+    pub(crate) fn with_certainty(self, certainty: Certainty) -> Self {
         Self { certainty, ..self }
     }
 
-    pub(crate) fn of(self, thing: String) -> Self {
-        Self { about: Some(thing), ..self }
+    pub(crate) fn with_subject(self, subject: String) -> Self {
+        Self { about: Some(subject), ..self }
     }
 
-    pub(crate) fn since(self, since_ms: Option<i64>) -> Self {
+    pub(crate) fn with_since(self, since_ms: Option<i64>) -> Self {
         Self { since_ms, ..self }
     }
 
@@ -177,7 +177,7 @@ impl Cause {
         Self { share: Some(share), ..self }
     }
 
-    pub(crate) fn next(self, command: impl Into<String>) -> Self {
+    pub(crate) fn with_next_command(self, command: impl Into<String>) -> Self {
         Self { next: Some(command.into()), ..self }
     }
 
@@ -185,12 +185,12 @@ impl Cause {
         Self { effects, ..self }
     }
 
-    pub(crate) fn weighs(self, weight: Weight) -> Self {
-        Self { weight, ..self }
+    pub(crate) fn with_impact(self, impact: Impact) -> Self {
+        Self { impact, ..self }
     }
 
     /// Returns the score that orders causes of equal impact: the share explained, weighted by certainty.
-    pub(crate) fn rank(&self) -> u64 {
+    pub(crate) fn score(&self) -> u64 {
         self.share.unwrap_or(100) * self.certainty.percent()
     }
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Kind, Subject};
+use crate::{Subject, SubjectKind};
 
 /// The format version, which also identifies a JSON document as a facts document.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// Defines the fact structs. Any field may be missing from a document, which means that it is unknown or
 /// empty.
@@ -43,7 +43,7 @@ facts! {
         /// The brokers, by id.
         brokers: BTreeMap<u32, Broker>,
         /// The number of partitions with each status, across the whole cluster.
-        standings: BTreeMap<Standing, u64>,
+        standings: BTreeMap<ReplicationStatus, u64>,
         /// The partitions being diagnosed and all unhealthy ones, by name (such as `orders/7`).
         partitions: BTreeMap<String, Partition>,
         /// The consumer groups, by id.
@@ -51,7 +51,7 @@ facts! {
         /// The queues, by name.
         queues: BTreeMap<String, Queue>,
         /// Client requests that were rejected or throttled during the last few minutes.
-        troubles: Vec<Trouble>,
+        troubles: Vec<ClientRejection>,
         /// Overdue delayed records that their topic rejects, by topic.
         rejected_delayed: BTreeMap<String, RejectedRecords>,
         /// Descriptions of the facts that could not be gathered.
@@ -71,7 +71,7 @@ facts! {
     /// Facts about a broker.
     Broker {
         /// Whether the broker is alive, draining or down.
-        presence: Presence,
+        presence: BrokerLiveness,
         /// When the broker entered that state, as Unix time in milliseconds.
         since_ms: Option<i64>,
         /// Why the broker rejects writes, if it does.
@@ -87,7 +87,7 @@ facts! {
         /// The broker's disk usage.
         disk: Option<Disk>,
         /// The fsync latency of the broker's disk.
-        syncs: Option<Syncs>,
+        syncs: Option<FsyncStats>,
         /// The round-trip time to each other broker, by broker id, in microseconds.
         round_trips_us: BTreeMap<u32, u64>,
         /// The skew of the broker's clock relative to the other brokers, in milliseconds.
@@ -119,7 +119,7 @@ facts! {
     }
 
     /// Statistics of the fsync calls on a broker's write-ahead log during the last minute.
-    Syncs {
+    FsyncStats {
         /// Number of fsync calls.
         count: u64,
         /// Mean latency, in microseconds.
@@ -135,19 +135,19 @@ facts! {
         /// The ids of the brokers that host a replica.
         replicas: Vec<u32>,
         /// The replication status of the partition.
-        standing: Standing,
+        standing: ReplicationStatus,
         /// The partition's `min_insync_replicas`.
         min_in_sync: Option<u64>,
         /// Number of records produced during the last minute.
         written: Option<u64>,
         /// The latency breakdown of those writes.
-        writes: Option<Writes>,
+        writes: Option<WriteStats>,
         /// Number of reads during the last minute that had to wait for the disk.
         cold_reads: u64,
         /// The clients that fetch from the partition, as seen by its leader.
         readers: Vec<Reader>,
         /// The most frequent keys among the newest records, or among those that a group has not consumed.
-        keys: Vec<Key>,
+        keys: Vec<KeyShare>,
         /// The open transaction with the lowest first offset.
         transaction: Option<Transaction>,
     }
@@ -170,7 +170,7 @@ facts! {
 
     /// Statistics of the writes to a partition during the last minute. Latencies are means per Raft log
     /// entry, and one entry holds all batches that arrived together.
-    Writes {
+    WriteStats {
         /// Number of Raft log entries.
         entries: u64,
         /// Number of producer batches in those entries.
@@ -204,7 +204,7 @@ facts! {
     }
 
     /// A record key and its share of the sampled records.
-    Key {
+    KeyShare {
         /// The key; empty if it was redacted.
         key: String,
         /// The percentage of the sampled records that have this key.
@@ -218,9 +218,9 @@ facts! {
         /// The client id and host of each member.
         members: Vec<(String, String)>,
         /// The group's progress in each partition, by name (such as `orders/7`).
-        partitions: BTreeMap<String, Reading>,
+        partitions: BTreeMap<String, ConsumerProgress>,
         /// The group's recent membership changes, oldest first.
-        moves: Vec<Move>,
+        moves: Vec<MembershipChange>,
         /// Records produced to the group's topics in each recent 10-second step, oldest first.
         written: Vec<u64>,
         /// Records that the group committed in the same steps.
@@ -228,7 +228,7 @@ facts! {
     }
 
     /// The progress of a group or queue in one partition.
-    Reading {
+    ConsumerProgress {
         /// The client id of the member that the partition is assigned to.
         owner: Option<String>,
         /// The committed offset, which is the next record to consume.
@@ -251,7 +251,7 @@ facts! {
     }
 
     /// A member joining or leaving a group.
-    Move {
+    MembershipChange {
         /// When the change was observed, as Unix time in milliseconds.
         time_ms: i64,
         /// The client id of the member.
@@ -305,7 +305,7 @@ facts! {
     }
 
     /// A repeated rejection of a client's requests.
-    Trouble {
+    ClientRejection {
         /// The name of the error code.
         error: String,
         /// The kind of resource involved, such as `topic` or `group`.
@@ -332,7 +332,7 @@ facts! {
 /// Whether a broker is alive, draining or down.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Presence {
+pub enum BrokerLiveness {
     /// The broker is running.
     #[default]
     Alive,
@@ -345,14 +345,17 @@ pub enum Presence {
 /// The replication status of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Standing {
+pub enum ReplicationStatus {
     /// All replicas are in sync, or nothing indicates otherwise.
     #[default]
-    Whole,
+    #[serde(rename = "whole")]
+    InSync,
     /// Some replicas are not in sync.
-    Behind,
+    #[serde(rename = "behind")]
+    UnderReplicated,
     /// Fewer replicas are in sync than `min_insync_replicas` requires.
-    TooFew,
+    #[serde(rename = "too_few")]
+    UnderMinIsr,
     /// The partition has no reachable leader.
     Leaderless,
     /// A majority of the replicas is unavailable.
@@ -362,62 +365,63 @@ pub enum Standing {
 impl Facts {
     /// Creates empty facts with the given timestamp.
     #[must_use]
-    pub fn at(time_ms: i64) -> Self {
-        Self { facts: VERSION, time_ms, ..Self::default() }
+    pub fn empty_at(time_ms: i64) -> Self {
+        Self { facts: FORMAT_VERSION, time_ms, ..Self::default() }
     }
 
     /// Puts together what several brokers know: where two know the same, the first counts.
     ///
     /// # Errors
     /// Fails if a part cannot be serialized or the merged value is not a valid facts document.
-    pub fn join(parts: impl IntoIterator<Item = Self>) -> Result<Self, String> {
-        let mut whole = Value::Null;
+    pub fn merge_all(parts: impl IntoIterator<Item = Self>) -> Result<Self, String> {
+        let mut merged = Value::Null;
         for part in parts {
-            merge(&mut whole, serde_json::to_value(part).map_err(|error| error.to_string())?);
+            merge(&mut merged, serde_json::to_value(part).map_err(|error| error.to_string())?);
         }
-        serde_json::from_value(whole).map_err(|error| error.to_string())
+        serde_json::from_value(merged).map_err(|error| error.to_string())
     }
 
     /// Reads a document.
     ///
     /// # Errors
     /// Returns a message if the text is not a facts document or has a newer format version.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn from_json(text: &str) -> Result<Self, String> {
         let facts: Self =
             serde_json::from_str(text).map_err(|error| format!("not a valid facts document: {error}"))?;
         match facts.facts {
             0 => Err("not a valid facts document: the field \"facts\" is missing".to_owned()),
-            1..=VERSION => Ok(facts),
-            later => Err(format!(
-                "unsupported facts version {later}: this binary supports up to version {VERSION}"
+            1..=FORMAT_VERSION => Ok(facts),
+            version => Err(format!(
+                "unsupported facts version {version}: this binary supports up to version {FORMAT_VERSION}"
             )),
         }
     }
 
     /// Serializes the facts as JSON.
     #[must_use]
-    pub fn write(&self) -> String {
+    pub fn to_json(&self) -> String {
         // Serializing these plain values cannot fail.
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
     /// Returns true if the facts contain information about `subject`.
     #[must_use]
-    pub fn knows(&self, subject: &Subject) -> bool {
+    pub fn covers(&self, subject: &Subject) -> bool {
         let name = &subject.name;
         match subject.kind {
-            Kind::Cluster => true,
-            Kind::Broker => name.parse().is_ok_and(|id: u32| self.brokers.contains_key(&id)),
-            Kind::Topic => {
-                let is_of = |trouble: &Trouble| trouble.kind == "topic" && trouble.about == *name;
-                self.of_topic(name).next().is_some()
+            SubjectKind::Cluster => true,
+            SubjectKind::Broker => name.parse().is_ok_and(|id: u32| self.brokers.contains_key(&id)),
+            SubjectKind::Topic => {
+                let is_for_topic =
+                    |rejection: &ClientRejection| rejection.kind == "topic" && rejection.about == *name;
+                self.topic_partitions(name).next().is_some()
                     || self.rejected_delayed.contains_key(name)
-                    || self.troubles.iter().any(is_of)
+                    || self.troubles.iter().any(is_for_topic)
             }
-            Kind::Partition => self.partitions.contains_key(name),
-            Kind::Group => self.groups.contains_key(name) || self.queues.contains_key(name),
-            Kind::Queue => self.queues.contains_key(name),
-            Kind::Subscription => self.queues.get(name).is_some_and(|queue| queue.endpoint.is_some()),
+            SubjectKind::Partition => self.partitions.contains_key(name),
+            SubjectKind::Group => self.groups.contains_key(name) || self.queues.contains_key(name),
+            SubjectKind::Queue => self.queues.contains_key(name),
+            SubjectKind::Subscription => self.queues.get(name).is_some_and(|queue| queue.endpoint.is_some()),
         }
     }
 
@@ -430,32 +434,32 @@ impl Facts {
     }
 
     /// Returns the ids of the brokers that are down.
-    pub(crate) fn down(&self) -> BTreeSet<u32> {
-        let down = self.brokers.iter().filter(|(_, broker)| broker.presence == Presence::Down);
+    pub(crate) fn down_brokers(&self) -> BTreeSet<u32> {
+        let down = self.brokers.iter().filter(|(_, broker)| broker.presence == BrokerLiveness::Down);
         down.map(|(id, _)| *id).collect()
     }
 
     /// Returns the partitions of a topic.
-    pub(crate) fn of_topic<'a>(
+    pub(crate) fn topic_partitions<'a>(
         &'a self,
         topic: &'a str,
     ) -> impl Iterator<Item = (&'a String, &'a Partition)> {
-        let is_of = move |(name, _): &(&String, &Partition)| topic_of(name) == topic;
-        self.partitions.iter().filter(is_of)
+        let is_for_topic = move |(name, _): &(&String, &Partition)| topic_of(name) == topic;
+        self.partitions.iter().filter(is_for_topic)
     }
 }
 
 /// Merges `part` into `target` recursively: objects are combined, arrays are concatenated, and existing
 /// scalars are kept.
-fn merge(whole: &mut Value, part: Value) {
-    match (whole, part) {
-        (Value::Object(whole), Value::Object(part)) => {
+fn merge(target: &mut Value, part: Value) {
+    match (target, part) {
+        (Value::Object(target), Value::Object(part)) => {
             for (key, value) in part {
-                merge(whole.entry(key).or_insert(Value::Null), value);
+                merge(target.entry(key).or_insert(Value::Null), value);
             }
         }
-        (Value::Array(whole), Value::Array(part)) => whole.extend(part),
-        (whole @ Value::Null, part) => *whole = part,
+        (Value::Array(target), Value::Array(part)) => target.extend(part),
+        (target @ Value::Null, part) => *target = part,
         _ => {}
     }
 }
@@ -470,16 +474,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_reads_back_and_anything_else_is_refused() {
-        let mut facts = Facts::at(5);
-        let keys = vec![Key { key: "acme".into(), share: 38 }];
+    fn facts_round_trip_and_invalid_documents_are_rejected() {
+        let mut facts = Facts::empty_at(5);
+        let keys = vec![KeyShare { key: "acme".into(), share: 38 }];
         facts.partitions.insert("orders/7".into(), Partition { keys, ..Partition::default() });
-        assert_eq!(Facts::read(&facts.write()), Ok(facts.clone()));
-        assert!(!facts.without_keys().write().contains("acme"));
-        for wrong in ["", "{}", "[]", r#"{"facts": 2}"#, r#"{"facts": 1, "time_ms": "soon"}"#] {
-            assert!(Facts::read(wrong).is_err(), "{wrong}");
+        assert_eq!(Facts::from_json(&facts.to_json()), Ok(facts.clone()));
+        assert!(!facts.without_keys().to_json().contains("acme"));
+        for invalid in ["", "{}", "[]", r#"{"facts": 2}"#, r#"{"facts": 1, "time_ms": "soon"}"#] {
+            assert!(Facts::from_json(invalid).is_err(), "{invalid}");
         }
-        let newer = Facts::read(r#"{"facts": 1, "unheard_of": 1}"#);
+        let newer = Facts::from_json(r#"{"facts": 1, "unheard_of": 1}"#);
         assert_eq!(
             newer.map(|facts| facts.time_ms),
             Ok(0),

@@ -13,26 +13,27 @@ mod rules;
 mod subject;
 pub mod words;
 
-pub use answer::{Answer, State, Thing};
-pub use cause::{Cause, Certainty, Code, Weight};
+pub use answer::{Diagnosis, SubjectState, SubjectSummary};
+pub use cause::{Cause, Certainty, Code, Impact};
 pub use facts::{
-    Broker, Disk, Endpoint, Facts, Group, Key, Move, Partition, Presence, Queue, Reader, Reading,
-    RejectedRecords, Standing, Syncs, Transaction, Trouble, Writes,
+    Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
+    KeyShare, MembershipChange, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
+    WriteStats,
 };
-pub use subject::{Kind, Subject};
+pub use subject::{Subject, SubjectKind};
 
 /// Diagnoses a subject: what is wrong with it, why, and what to do next.
 #[must_use]
-pub fn explain(facts: &Facts, subject: &Subject) -> Answer {
-    answer::put_in_order(facts, subject, rules::found(facts, subject))
+pub fn explain(facts: &Facts, subject: &Subject) -> Diagnosis {
+    answer::build_diagnosis(facts, subject, rules::evaluate(facts, subject))
 }
 
 /// Returns the state and top cause of every subject of the given kind.
 #[must_use]
-pub fn each(facts: &Facts, kind: Kind) -> Vec<Thing> {
-    let things = rules::names(facts, kind).into_iter().map(|name| {
-        let answer = explain(facts, &Subject { kind, name: name.clone() });
-        Thing { name, state: answer.state, cause: answer.causes.into_iter().next() }
+pub fn explain_each(facts: &Facts, kind: SubjectKind) -> Vec<SubjectSummary> {
+    let summaries = rules::subject_names(facts, kind).into_iter().map(|name| {
+        let diagnosis = explain(facts, &Subject { kind, name: name.clone() });
+        SubjectSummary { name, state: diagnosis.state, cause: diagnosis.causes.into_iter().next() }
     });
-    things.collect()
+    summaries.collect()
 }

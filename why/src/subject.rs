@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+#[schemars(rename = "Kind")]
+pub enum SubjectKind {
     /// The whole cluster.
     Cluster,
     /// A broker, identified by its id.
@@ -27,7 +28,7 @@ pub enum Kind {
     Subscription,
 }
 
-impl Kind {
+impl SubjectKind {
     /// All kinds.
     pub const ALL: [Self; 7] = [
         Self::Cluster,
@@ -54,7 +55,7 @@ impl Kind {
     }
 }
 
-impl FromStr for Kind {
+impl FromStr for SubjectKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -68,7 +69,7 @@ impl FromStr for Kind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
     /// The kind of subject.
-    pub kind: Kind,
+    pub kind: SubjectKind,
     /// The name of the subject; empty for the cluster.
     pub name: String,
 }
@@ -76,7 +77,7 @@ pub struct Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            Kind::Cluster => f.write_str("cluster"),
+            SubjectKind::Cluster => f.write_str("cluster"),
             kind => write!(f, "{} {}", kind.name(), self.name),
         }
     }

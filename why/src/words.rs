@@ -4,13 +4,13 @@ use std::time::Duration;
 
 /// Formats a size in bytes with binary units, such as `1.5 KiB`.
 #[must_use]
-pub fn size_text(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     if bytes < 1 << 10 { format!("{bytes} B") } else { bytesize::ByteSize(bytes).display().iec().to_string() }
 }
 
 /// Formats a duration in milliseconds with at most two units, such as `1m 30s`.
 #[must_use]
-pub fn duration_text(ms: u64) -> String {
+pub fn format_duration_ms(ms: u64) -> String {
     const DAY: u64 = 86_400_000;
     if ms >= DAY && ms.is_multiple_of(DAY) {
         return format!("{}d", ms / DAY);
@@ -21,7 +21,7 @@ pub fn duration_text(ms: u64) -> String {
 
 /// Formats a count with thousands separators.
 #[must_use]
-pub fn count_text(n: u64) -> String {
+pub fn format_count(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (i, digit) in digits.chars().enumerate() {
@@ -35,21 +35,21 @@ pub fn count_text(n: u64) -> String {
 
 /// Formats a count with a singular or plural noun: `1 record`, `1,204 records`.
 #[must_use]
-pub fn counted(n: u64, thing: &str) -> String {
-    format!("{} {thing}{}", count_text(n), if n == 1 { "" } else { "s" })
+pub fn pluralize(n: u64, noun: &str) -> String {
+    format!("{} {noun}{}", format_count(n), if n == 1 { "" } else { "s" })
 }
 
 /// Formats a per-minute count as a rate: `450/s`, or `12/min` if it is below two per second.
 #[must_use]
-pub fn rate_text(per_minute: u64) -> String {
+pub fn format_rate(per_minute: u64) -> String {
     match per_minute {
         0..120 => format!("{per_minute}/min"),
-        _ => format!("{}/s", count_text(per_minute / 60)),
+        _ => format!("{}/s", format_count(per_minute / 60)),
     }
 }
 
 /// Formats a Unix time in milliseconds as a time of day, such as `01:52 UTC`.
-pub(crate) fn clock_text(ms: i64) -> String {
+pub(crate) fn format_time_of_day(ms: i64) -> String {
     const DAY: i64 = 86_400_000;
     let minutes = ms.rem_euclid(DAY) / 60_000;
     format!("{:02}:{:02} UTC", minutes / 60, minutes % 60)
@@ -65,36 +65,36 @@ pub(crate) fn time_text(us: u64) -> String {
 }
 
 /// Quotes a name so that a shell treats it as a single argument.
-pub(crate) fn word(name: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./@:".contains(letter);
+pub(crate) fn shell_quote(name: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "-_./@:".contains(character);
     if !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain) {
         return name.to_owned();
     }
     // A leading dash would be parsed as a flag even when quoted, so insert `--` before it.
-    let before = if name.starts_with('-') { "-- " } else { "" };
-    format!("{before}'{}'", name.replace('\'', "'\\''"))
+    let prefix = if name.starts_with('-') { "-- " } else { "" };
+    format!("{prefix}'{}'", name.replace('\'', "'\\''"))
 }
 
 /// Formats a list for use in a sentence: `2`, `2 and 3`, `2, 3 and 5`, `2, 3, 5 and 14 more`.
-pub(crate) fn listed<T: ToString>(all: &[T]) -> String {
-    const SHOWN: usize = 3;
-    let names: Vec<String> = all.iter().take(SHOWN).map(ToString::to_string).collect();
-    match (names.as_slice(), all.len().saturating_sub(SHOWN)) {
+pub(crate) fn format_list<T: ToString>(items: &[T]) -> String {
+    const MAX_LISTED: usize = 3;
+    let names: Vec<String> = items.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+    match (names.as_slice(), items.len().saturating_sub(MAX_LISTED)) {
         ([], _) => String::new(),
-        ([one], _) => one.clone(),
+        ([only], _) => only.clone(),
         ([first @ .., last], 0) => format!("{} and {last}", first.join(", ")),
-        (some, more) => format!("{} and {more} more", some.join(", ")),
+        (shown, more) => format!("{} and {more} more", shown.join(", ")),
     }
 }
 
 /// Formats the subject and verb of a sentence: `broker 2 is` or `brokers 2 and 3 are`.
 pub(crate) fn brokers_are(ids: &[u32]) -> String {
-    if let [one] = ids { format!("broker {one} is") } else { format!("brokers {} are", listed(ids)) }
+    if let [only] = ids { format!("broker {only} is") } else { format!("brokers {} are", format_list(ids)) }
 }
 
 /// Returns `part` as a percentage of `total`, capped at 100. Returns 0 if `total` is 0.
-pub(crate) fn percent(part: u64, whole: u64) -> u64 {
-    part.saturating_mul(100).checked_div(whole).unwrap_or(0).min(100)
+pub(crate) fn percent(part: u64, total: u64) -> u64 {
+    part.saturating_mul(100).checked_div(total).unwrap_or(0).min(100)
 }
 
 #[cfg(test)]
@@ -102,16 +102,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_well() {
-        assert_eq!([0, 999, 1_234_567].map(count_text), ["0", "999", "1,234,567"]);
-        assert_eq!([0, 1, 2].map(|n| counted(n, "topic")), ["0 topics", "1 topic", "2 topics"]);
-        assert_eq!([500, 1_536].map(size_text), ["500 B", "1.5 KiB"]);
-        assert_eq!([604_800_000, 90_500].map(duration_text), ["7d", "1m 30s"]);
-        assert_eq!([12, 27_000].map(rate_text), ["12/min", "450/s"]);
-        assert_eq!(clock_text(6_720_000), "01:52 UTC");
+    fn values_are_formatted_for_display() {
+        assert_eq!([0, 999, 1_234_567].map(format_count), ["0", "999", "1,234,567"]);
+        assert_eq!([0, 1, 2].map(|n| pluralize(n, "topic")), ["0 topics", "1 topic", "2 topics"]);
+        assert_eq!([500, 1_536].map(format_size), ["500 B", "1.5 KiB"]);
+        assert_eq!([604_800_000, 90_500].map(format_duration_ms), ["7d", "1m 30s"]);
+        assert_eq!([12, 27_000].map(format_rate), ["12/min", "450/s"]);
+        assert_eq!(format_time_of_day(6_720_000), "01:52 UTC");
         assert_eq!([950, 3_210, 45_000].map(time_text), ["950 µs", "3.2 ms", "45 ms"]);
-        assert_eq!(["a.b", "a b", "-x", "it's"].map(word), ["a.b", "'a b'", "-- '-x'", "'it'\\''s'"]);
-        assert_eq!(listed(&[2, 3]), "2 and 3");
-        assert_eq!(listed(&[1, 2, 3, 4, 5]), "1, 2, 3 and 2 more");
+        assert_eq!(["a.b", "a b", "-x", "it's"].map(shell_quote), ["a.b", "'a b'", "-- '-x'", "'it'\\''s'"]);
+        assert_eq!(format_list(&[2, 3]), "2 and 3");
+        assert_eq!(format_list(&[1, 2, 3, 4, 5]), "1, 2, 3 and 2 more");
     }
 }

@@ -3,20 +3,20 @@
 use why::Code;
 
 #[test]
-fn the_manual_has_the_table_of_causes() {
+fn manual_lists_every_cause_code_in_order() {
     let page = include_str!("../../docs/explain.md");
     let rows: Vec<&str> =
         page.lines().filter(|line| line.starts_with("| `") && line.matches(" | ").count() == 2).collect();
-    let known: Vec<String> =
+    let expected: Vec<String> =
         Code::ALL.iter().map(|code| format!("| `{}` | {} | ", code.name(), code.meaning())).collect();
-    let wrong: Vec<&String> = known
+    let mismatched: Vec<&String> = expected
         .iter()
         .enumerate()
-        .filter(|(at, row)| !rows.get(*at).is_some_and(|line| line.starts_with(row.as_str())))
+        .filter(|(index, row)| !rows.get(*index).is_some_and(|line| line.starts_with(row.as_str())))
         .map(|(_, row)| row)
         .collect();
     assert!(
-        wrong.is_empty() && rows.len() == known.len(),
-        "rows that are missing or out of order: {wrong:#?}"
+        mismatched.is_empty() && rows.len() == expected.len(),
+        "rows that are missing or out of order: {mismatched:#?}"
     );
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use why::{Answer, Code, Facts, Kind, Subject, explain};
+use why::{Code, Diagnosis, Facts, Subject, SubjectKind, explain};
 
 /// The timestamp of all scenarios in `situations.yaml`.
 const NOW_MS: i64 = 1_000_000;
@@ -26,46 +26,49 @@ struct Situation {
     facts: Value,
 }
 
-fn asked(subject: &str) -> Subject {
+fn parse_subject(subject: &str) -> Subject {
     let (kind, name) = subject.split_once(' ').unwrap_or((subject, ""));
-    let kind = Kind::ALL.into_iter().find(|known| known.name() == kind).unwrap_or(Kind::Cluster);
+    let kind = SubjectKind::ALL
+        .into_iter()
+        .find(|candidate| candidate.name() == kind)
+        .unwrap_or(SubjectKind::Cluster);
     Subject { kind, name: name.to_owned() }
 }
 
-fn first(answer: &Answer) -> &str {
-    answer.causes.first().map_or("nothing", |cause| &cause.code)
+fn top_cause_code(diagnosis: &Diagnosis) -> &str {
+    diagnosis.causes.first().map_or("nothing", |cause| &cause.code)
 }
 
 #[test]
-fn the_right_cause_comes_first() {
+fn expected_cause_ranks_first() {
     let situations: Vec<Situation> = serde_saphyr::from_str(include_str!("situations.yaml")).unwrap();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for mut situation in situations {
         situation.facts["facts"] = json!(1);
         situation.facts["time_ms"] = json!(NOW_MS);
-        let facts = Facts::read(&situation.facts.to_string()).unwrap();
-        let answer = explain(&facts, &asked(&situation.explain));
-        let others: Vec<&str> = answer.causes.iter().skip(1).map(|cause| cause.code.as_str()).collect();
-        let text = answer.causes.first().map_or("", |cause| &cause.text);
-        let lines = format!("{}\n{text}", answer.lines.join("\n"));
-        let next = answer.causes.first().and_then(|cause| cause.next.clone());
-        let good = first(&answer) == situation.expect
+        let facts = Facts::from_json(&situation.facts.to_string()).unwrap();
+        let diagnosis = explain(&facts, &parse_subject(&situation.explain));
+        let others: Vec<&str> = diagnosis.causes.iter().skip(1).map(|cause| cause.code.as_str()).collect();
+        let text = diagnosis.causes.first().map_or("", |cause| &cause.text);
+        let lines = format!("{}\n{text}", diagnosis.lines.join("\n"));
+        let next = diagnosis.causes.first().and_then(|cause| cause.next.clone());
+        let passed = top_cause_code(&diagnosis) == situation.expect
             && situation
                 .also
                 .as_ref()
-                .is_none_or(|also| others.iter().all(|code| also.iter().any(|one| one == code)))
-            && situation.state.as_ref().is_none_or(|state| answer.state.name() == state)
+                .is_none_or(|also| others.iter().all(|code| also.iter().any(|allowed| allowed == code)))
+            && situation.state.as_ref().is_none_or(|state| diagnosis.state.name() == state)
             && (situation.next.is_none() || situation.next == next)
             && situation.says.iter().all(|part| lines.contains(part));
-        if !good {
-            wrong.push(format!("{} of {situation:#?}\n{answer:#?}", first(&answer)));
+        if !passed {
+            failures.push(format!("{} of {situation:#?}\n{diagnosis:#?}", top_cause_code(&diagnosis)));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]
-fn each_kind_of_cause_has_a_situation() {
+fn every_cause_code_has_a_scenario() {
     let text = include_str!("situations.yaml");
     let missing: Vec<&str> = Code::ALL
         .iter()
@@ -77,39 +80,49 @@ fn each_kind_of_cause_has_a_situation() {
 
 /// Uses the facts that `cluster-test/why/matrix.py --save` captured from real clusters.
 #[test]
-fn clusters_that_were_are_explained_as_then() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clusters");
+fn saved_cluster_facts_yield_the_expected_cause() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clusters");
     let mut files: Vec<PathBuf> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 20, "found only {} saved clusters", files.len());
-    let mut found = BTreeMap::new();
+    let mut mismatches = BTreeMap::new();
     for file in files {
         let saved: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
         let subject: Vec<String> = serde_json::from_value(saved["explain"].clone()).unwrap();
-        let answer = explain(&Facts::read(&saved["facts"].to_string()).unwrap(), &asked(&subject.join(" ")));
-        if saved["expect"] != first(&answer) {
-            found.insert(saved["expect"].to_string(), answer);
+        let diagnosis = explain(
+            &Facts::from_json(&saved["facts"].to_string()).unwrap(),
+            &parse_subject(&subject.join(" ")),
+        );
+        if saved["expect"] != top_cause_code(&diagnosis) {
+            mismatches.insert(saved["expect"].to_string(), diagnosis);
         }
     }
-    assert!(found.is_empty(), "{found:#?}");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[test]
-fn nobody_says_that_all_is_well_who_could_not_ask() {
-    let facts = Facts { unknown: vec!["broker 2 did not respond".into()], ..Facts::at(NOW_MS) };
-    assert_eq!(explain(&facts, &asked("cluster")).lines, ["No problems found in the available facts."]);
-    assert_eq!(explain(&Facts::at(NOW_MS), &asked("cluster")).lines, ["The cluster is healthy."]);
+fn incomplete_facts_are_not_reported_as_healthy() {
+    let facts = Facts { unknown: vec!["broker 2 did not respond".into()], ..Facts::empty_at(NOW_MS) };
+    assert_eq!(
+        explain(&facts, &parse_subject("cluster")).lines,
+        ["No problems found in the available facts."]
+    );
+    assert_eq!(
+        explain(&Facts::empty_at(NOW_MS), &parse_subject("cluster")).lines,
+        ["The cluster is healthy."]
+    );
 }
 
 #[test]
-fn the_first_cause_stays_first_while_it_is_one() {
+fn previous_top_cause_stays_first_while_present() {
     let facts = r#"{"facts": 1, "time_ms": 1000000, "brokers": {"1": {"clock_off_ms": 9000000}, "2": {"presence": "down"}, "3": {"bytes_in": 1}}}"#;
-    let mut answer = explain(&Facts::read(facts).unwrap(), &asked("cluster"));
-    let codes = |answer: &Answer| answer.causes.iter().map(|cause| cause.code.clone()).collect::<Vec<_>>();
-    assert_eq!(codes(&answer), ["broker-down", "wrong-clock"]);
-    answer.keep_first("wrong-clock");
-    assert_eq!(codes(&answer), ["wrong-clock", "broker-down"]);
-    answer.keep_first("burst");
-    assert_eq!(codes(&answer)[0], "wrong-clock");
+    let mut diagnosis = explain(&Facts::from_json(facts).unwrap(), &parse_subject("cluster"));
+    let codes =
+        |diagnosis: &Diagnosis| diagnosis.causes.iter().map(|cause| cause.code.clone()).collect::<Vec<_>>();
+    assert_eq!(codes(&diagnosis), ["broker-down", "wrong-clock"]);
+    diagnosis.keep_first("wrong-clock");
+    assert_eq!(codes(&diagnosis), ["wrong-clock", "broker-down"]);
+    diagnosis.keep_first("burst");
+    assert_eq!(codes(&diagnosis)[0], "wrong-clock");
 }

@@ -18,13 +18,13 @@ impl ErrorCode {
             Some(prefix) if prefix.eq_ignore_ascii_case("ALT-") => code.get(4..)?,
             _ => code,
         };
-        Self::ALL.iter().copied().find(|row| row.code().get(4..) == Some(digits))
+        Self::ALL.iter().copied().find(|entry| entry.code().get(4..) == Some(digits))
     }
 
     /// Looks up an error by its name, for example `not_enough_brokers`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|row| row.name() == name)
+        Self::ALL.iter().copied().find(|entry| entry.name() == name)
     }
 }
 

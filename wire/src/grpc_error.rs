@@ -12,7 +12,7 @@ use crate::pb;
 /// Maximum encoded size of the message, reason and hint in a gRPC status. A status is sent as HTTP/2 headers,
 /// which peers commonly limit to 8 KiB in total. The remainder is reserved for names, codes and headers added
 /// by proxies.
-const STATUS_TEXTS_MAX: usize = 7 << 10;
+const MAX_STATUS_TEXT_BYTES: usize = 7 << 10;
 
 impl From<ApiError> for pb::ErrorDetail {
     fn from(error: ApiError) -> Self {
@@ -37,7 +37,7 @@ impl From<ApiError> for pb::ErrorDetail {
 impl From<pb::ErrorDetail> for ApiError {
     fn from(detail: pb::ErrorDetail) -> Self {
         Self {
-            code: known_code(&detail),
+            code: resolve_code(&detail),
             message: detail.message,
             reason: detail.reason,
             hint: detail.hint,
@@ -53,7 +53,7 @@ impl From<pb::ErrorDetail> for ApiError {
 
 /// Returns the error code of `detail`. An unknown code from a newer broker maps to a generic code with the
 /// same `definite` and `retriable` flags.
-fn known_code(detail: &pb::ErrorDetail) -> ErrorCode {
+fn resolve_code(detail: &pb::ErrorDetail) -> ErrorCode {
     ErrorCode::from_code(&detail.code).unwrap_or(match (detail.definite, detail.retriable) {
         (false, true) => ErrorCode::OutcomeUnknown,
         (false, false) => ErrorCode::Internal,
@@ -67,14 +67,15 @@ impl From<ApiError> for Status {
         // Sizes are in thirds of a byte, because base64 encodes three bytes as four. The message is sent
         // twice: in the details, and percent-encoded in its own header. Budget that one text does not use is
         // available to the following ones.
-        let in_details = |char: char| 4 * char.len_utf8();
-        let in_both = |char: char| {
-            in_details(char) + 3 * if char.is_ascii_alphanumeric() { 1 } else { 3 * char.len_utf8() }
+        let cost_in_details = |char: char| 4 * char.len_utf8();
+        let cost_in_details_and_header = |char: char| {
+            cost_in_details(char) + 3 * if char.is_ascii_alphanumeric() { 1 } else { 3 * char.len_utf8() }
         };
-        let all = 3 * STATUS_TEXTS_MAX;
-        let left = all - cut(&mut error.message, all / 2, in_both);
-        let left = left - cut(&mut error.hint, left / 2, in_details);
-        cut(&mut error.reason, left, in_details);
+        let budget = 3 * MAX_STATUS_TEXT_BYTES;
+        let remaining =
+            budget - truncate_to_budget(&mut error.message, budget / 2, cost_in_details_and_header);
+        let remaining = remaining - truncate_to_budget(&mut error.hint, remaining / 2, cost_in_details);
+        truncate_to_budget(&mut error.reason, remaining, cost_in_details);
         let (code, message) = (Code::from_i32(error.code.grpc_code()), error.message.clone());
         let details = pb::ErrorDetail::from(error).encode_to_vec();
         Self::with_details(code, message, details.into())
@@ -83,18 +84,18 @@ impl From<ApiError> for Status {
 
 /// Truncates `text` so that its encoded size is at most `limit`, using `encoded_size` for each character.
 /// Returns the resulting size.
-fn cut(text: &mut String, most: usize, encoded: impl Fn(char) -> usize) -> usize {
-    let mut taken = 0;
-    for (at, char) in text.char_indices() {
-        let more = encoded(char);
-        if taken + more > most {
-            text.truncate(at);
+fn truncate_to_budget(text: &mut String, limit: usize, encoded_size: impl Fn(char) -> usize) -> usize {
+    let mut used = 0;
+    for (index, char) in text.char_indices() {
+        let char_size = encoded_size(char);
+        if used + char_size > limit {
+            text.truncate(index);
             break;
         }
-        taken += more;
+        used += char_size;
     }
-    assert!(taken <= most, "the truncated text must fit the limit");
-    taken
+    assert!(used <= limit, "the truncated text must fit the limit");
+    used
 }
 
 impl ApiError {
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_survives_status_and_detail() {
+    fn error_round_trips_through_status_and_detail() {
         let error = ApiError::new(ErrorCode::NotLeader, "broker 2 leads orders/3")
             .reason("elected 3 s ago")
             .hint("ask broker 2")
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_without_details_is_indefinite_where_it_may_have_had_an_effect() {
+    fn transport_status_without_details_is_indefinite_and_retriable() {
         let codes = [
             Code::Unavailable,
             Code::ResourceExhausted,
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_code_keeps_its_meaning() {
+    fn unknown_code_preserves_retriable_and_definite_flags() {
         let detail = pb::ErrorDetail { code: "ALT-9999".into(), retriable: true, ..Default::default() };
         let error = ApiError::from(detail);
         assert_eq!((error.retriable(), error.definite()), (true, false));
@@ -168,22 +169,25 @@ mod tests {
 
     /// The total size of the response headers, as HTTP/2 calculates it.
     fn header_bytes(status: Status) -> usize {
-        let answer = status.into_http::<tonic::body::Body>();
-        answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
+        let response = status.into_http::<tonic::body::Body>();
+        response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
     }
 
     #[test]
-    fn long_texts_leave_an_error_that_every_peer_takes() {
+    fn long_texts_are_truncated_to_fit_header_limit() {
         for text in ["ü", "a word ", "100% {}", "\n", "🦀"] {
             let long = text.repeat(5_000);
             for (message, reason, hint) in [(&*long, &*long, &*long), ("short", &*long, ""), ("", "", &*long)]
             {
                 let status =
                     Status::from(ApiError::new(ErrorCode::Internal, message).reason(reason).hint(hint));
-                let told = ApiError::from_status(&status);
-                assert!(message.starts_with(&told.message) && reason.starts_with(&told.reason));
-                assert!(hint.starts_with(&told.hint));
-                assert!(told.message.len() + told.reason.len() + told.hint.len() > 1_000, "{text:?}");
+                let decoded = ApiError::from_status(&status);
+                assert!(message.starts_with(&decoded.message) && reason.starts_with(&decoded.reason));
+                assert!(hint.starts_with(&decoded.hint));
+                assert!(
+                    decoded.message.len() + decoded.reason.len() + decoded.hint.len() > 1_000,
+                    "{text:?}"
+                );
                 let bytes = header_bytes(status);
                 assert!(bytes <= 8 << 10, "{bytes} bytes of {text:?}");
             }
@@ -191,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_in_the_details_is_ignored() {
+    fn malformed_status_details_are_ignored() {
         let status = Status::with_details(Code::NotFound, "x", vec![0xff; 40].into());
         assert_eq!(ApiError::from_status(&status).code, ErrorCode::Internal);
     }

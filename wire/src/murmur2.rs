@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kafkas_own_vectors_hash_the_same() {
+    fn hashes_match_kafka_test_vectors() {
         let vectors: [(&[u8], i32); 7] = [
             (b"21", -973_932_308),
             (b"foobar", -790_332_482),
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_hash_gives_a_partition_in_range() {
+    fn negative_hash_maps_to_valid_partition() {
         assert_eq!(
             partition_for_key(b"21", 12),
             PartitionIndex(((-973_932_308_i32 & i32::MAX) % 12).unsigned_abs())

@@ -61,29 +61,29 @@ impl Place {
 impl FromStr for Place {
     type Err = PlaceError;
 
-    fn from_str(word: &str) -> Result<Self, Self::Err> {
-        let failed = |reason| PlaceError { word: word.chars().take(80).collect(), reason };
-        match word {
+    fn from_str(input: &str) -> Result<Self, Self::Err> {
+        let parse_error = |reason| PlaceError { word: input.chars().take(80).collect(), reason };
+        match input {
             "earliest" => return Ok(Self::Earliest),
             "latest" => return Ok(Self::Latest),
-            "" => return Err(failed("the value is empty")),
+            "" => return Err(parse_error("the value is empty")),
             _ => {}
         }
-        if let Some(time) = word.strip_prefix('@') {
-            return parse_time(time).map_err(failed);
+        if let Some(time) = input.strip_prefix('@') {
+            return parse_time(time).map_err(parse_error);
         }
-        if let Some(count) = word.strip_prefix('-') {
-            return digits(count)
+        if let Some(count) = input.strip_prefix('-') {
+            return parse_offset(count)
                 .map(Self::Before)
-                .ok_or_else(|| failed("\"-\" must be followed by a number"));
+                .ok_or_else(|| parse_error("\"-\" must be followed by a number"));
         }
-        digits(word).map(Self::Offset).ok_or_else(|| failed("not a keyword, an offset or a time"))
+        parse_offset(input).map(Self::Offset).ok_or_else(|| parse_error("not a keyword, an offset or a time"))
     }
 }
 
 /// Parses an offset of at most `i64::MAX`. Only digits are accepted, because a sign or a space is probably a
 /// typo.
-fn digits(text: &str) -> Option<u64> {
+fn parse_offset(text: &str) -> Option<u64> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
@@ -96,36 +96,36 @@ fn parse_time(text: &str) -> Result<Place, &'static str> {
             .map_err(|_| "\"@-\" must be followed by a duration such as 15m or 1h30m")?;
         return u64::try_from(ago.as_millis()).map(Place::Ago).map_err(|_| "the duration is too long");
     }
-    let time = humantime::parse_rfc3339_weak(&full_time(text))
+    let time = humantime::parse_rfc3339_weak(&to_rfc3339(text))
         .map_err(|_| "\"@\" must be followed by a UTC time such as 2026-11-20T10:00Z")?;
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since.as_millis()).map(Place::Time).map_err(|_| "the time is out of range")
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    i64::try_from(since_epoch.as_millis()).map(Place::Time).map_err(|_| "the time is out of range")
 }
 
 /// Expands a date, or a time without seconds, to a full RFC 3339 timestamp in UTC.
-fn full_time(text: &str) -> String {
-    let plain = text.strip_suffix(['Z', 'z']).unwrap_or(text);
-    match plain.len() {
-        10 => format!("{plain}T00:00:00Z"),
-        16 => format!("{plain}:00Z"),
-        _ => format!("{plain}Z"),
+fn to_rfc3339(text: &str) -> String {
+    let without_zone = text.strip_suffix(['Z', 'z']).unwrap_or(text);
+    match without_zone.len() {
+        10 => format!("{without_zone}T00:00:00Z"),
+        16 => format!("{without_zone}:00Z"),
+        _ => format!("{without_zone}Z"),
     }
 }
 
 impl FromStr for Range {
     type Err = PlaceError;
 
-    fn from_str(word: &str) -> Result<Self, Self::Err> {
-        let Some((from, to)) = word.split_once("..") else {
-            return Ok(Self { from: Some(word.parse()?), to: None });
+    fn from_str(input: &str) -> Result<Self, Self::Err> {
+        let Some((from, to)) = input.split_once("..") else {
+            return Ok(Self { from: Some(input.parse()?), to: None });
         };
-        let side = |text: &str| if text.is_empty() { Ok(None) } else { text.parse().map(Some) };
-        let range = Self { from: side(from)?, to: side(to)? };
+        let parse_bound = |text: &str| if text.is_empty() { Ok(None) } else { text.parse().map(Some) };
+        let range = Self { from: parse_bound(from)?, to: parse_bound(to)? };
         if let (Some(from), Some(to)) = (range.from, range.to)
             && from.is_behind(to)
         {
             return Err(PlaceError {
-                word: word.chars().take(80).collect(),
+                word: input.chars().take(80).collect(),
                 reason: "the end of the range is before its start",
             });
         }
@@ -164,8 +164,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_the_grammar_is_understood() {
-        for (word, place) in [
+    fn all_position_forms_are_parsed() {
+        for (input, position) in [
             ("earliest", Place::Earliest),
             ("latest", Place::Latest),
             ("4711", Place::Offset(4_711)),
@@ -179,12 +179,12 @@ mod tests {
             ("@-15m", Place::Ago(900_000)),
             ("@-1h30m", Place::Ago(5_400_000)),
         ] {
-            assert_eq!(word.parse(), Ok(place), "{word}");
+            assert_eq!(input.parse(), Ok(position), "{input}");
         }
     }
 
     #[test]
-    fn a_range_has_two_sides_and_either_may_be_open() {
+    fn range_bounds_are_optional() {
         let range = |text: &str| text.parse::<Range>().unwrap();
         assert_eq!(range("10..20"), Range { from: Some(Place::Offset(10)), to: Some(Place::Offset(20)) });
         assert_eq!(range("..-5"), Range { from: None, to: Some(Place::Before(5)) });
@@ -197,8 +197,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_of_them_is_refused_with_the_grammar() {
-        for word in [
+    fn invalid_input_is_rejected_with_syntax_help() {
+        for input in [
             "",
             "last",
             "--5",
@@ -216,8 +216,8 @@ mod tests {
             "0x10",
             "Earliest",
         ] {
-            let error = word.parse::<Place>().unwrap_err().to_string();
-            assert!(error.contains("earliest"), "{word}: {error}");
+            let error = input.parse::<Place>().unwrap_err().to_string();
+            assert!(error.contains("earliest"), "{input}: {error}");
         }
         for range in
             ["1..2..3", "5..2", "-2..-5", "@-1m..@-2m", "latest..earliest", "@2026-11-20..@2026-11-19"]
@@ -232,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn a_place_prints_as_it_is_written() {
-        for word in ["earliest", "latest", "4711", "-100", "@2026-11-20T10:00:00.000Z", "@-15m"] {
-            assert_eq!(word.parse::<Place>().unwrap().to_string(), word);
+    fn position_display_round_trips() {
+        for input in ["earliest", "latest", "4711", "-100", "@2026-11-20T10:00:00.000Z", "@-15m"] {
+            assert_eq!(input.parse::<Place>().unwrap().to_string(), input);
         }
     }
 }

@@ -27,15 +27,15 @@ pub const ITERATIONS: u32 = 15_000;
 /// Maximum iteration count that a client accepts, so that a server cannot make it waste CPU time.
 const ITERATIONS_MAX: u32 = 1_000_000;
 /// Allowed iteration counts for a password salted by the client, the same range as in Kafka.
-const SALTED_ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
+const PRESALTED_ITERATION_RANGE: RangeInclusive<u32> = 4_096..=16_384;
 /// Length in bytes of the salts that brokers generate.
 pub const SALT_BYTES: usize = 16;
 /// Maximum salt length in bytes for a password salted by the client.
 const SALT_BYTES_MAX: usize = 256;
 /// The GS2 header of the client-first message: no channel binding and no authorization identity.
-const HEADER: &str = "n,,";
+const GS2_HEADER: &str = "n,,";
 /// The GS2 header in base64, as repeated in the client-final message.
-const HEADER_AGAIN: &str = "biws";
+const GS2_HEADER_BASE64: &str = "biws";
 
 /// The hash function of a SCRAM mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl Hash {
         [Self::Sha256, Self::Sha512].into_iter().find(|hash| hash.mechanism() == name)
     }
 
-    fn bytes(self) -> usize {
+    fn output_len(self) -> usize {
         match self {
             Self::Sha256 => digest::SHA256_OUTPUT_LEN,
             Self::Sha512 => digest::SHA512_OUTPUT_LEN,
@@ -86,13 +86,13 @@ impl Hash {
         hmac::sign(&hmac::Key::new(algorithm, key), data).as_ref().to_vec()
     }
 
-    fn salted(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
+    fn salt_password(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
         let algorithm = match self {
             Self::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             Self::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
         };
         let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
-        let mut salted = vec![0; self.bytes()];
+        let mut salted = vec![0; self.output_len()];
         pbkdf2::derive(algorithm, iterations, salt, password, &mut salted);
         salted
     }
@@ -135,8 +135,8 @@ impl Verifier {
     /// Derives the verifier for a password. Takes a few milliseconds.
     #[must_use]
     pub fn new(hash: Hash, password: &str, salt: Vec<u8>, iterations: u32) -> Self {
-        let salted = hash.salted(password.as_bytes(), &salt, iterations);
-        Self::with(hash, &salted, salt, iterations)
+        let salted = hash.salt_password(password.as_bytes(), &salt, iterations);
+        Self::from_salted_unchecked(hash, &salted, salt, iterations)
     }
 
     /// Creates a verifier from a password that the client has already salted. Returns `None` if its length
@@ -144,13 +144,13 @@ impl Verifier {
     /// outside 4,096 to 16,384.
     #[must_use]
     pub fn of_salted(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Option<Self> {
-        let is_fine = salted.len() == hash.bytes()
+        let is_valid = salted.len() == hash.output_len()
             && (1..=SALT_BYTES_MAX).contains(&salt.len())
-            && SALTED_ITERATIONS.contains(&iterations);
-        is_fine.then(|| Self::with(hash, salted, salt, iterations))
+            && PRESALTED_ITERATION_RANGE.contains(&iterations);
+        is_valid.then(|| Self::from_salted_unchecked(hash, salted, salt, iterations))
     }
 
-    fn with(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Self {
+    fn from_salted_unchecked(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Self {
         let stored_key = hash.digest(&hash.hmac(salted, b"Client Key"));
         Self { hash, iterations, salt, stored_key, server_key: hash.hmac(salted, b"Server Key") }
     }
@@ -159,7 +159,7 @@ impl Verifier {
     /// cannot tell whether a user exists.
     #[must_use]
     pub fn of_nobody(hash: Hash, salt: Vec<u8>, iterations: u32) -> Self {
-        let (stored_key, server_key) = (vec![0; hash.bytes()], vec![0; hash.bytes()]);
+        let (stored_key, server_key) = (vec![0; hash.output_len()], vec![0; hash.output_len()]);
         Self { hash, iterations, salt, stored_key, server_key }
     }
 
@@ -172,8 +172,8 @@ impl Verifier {
     /// Returns true if `password` matches this verifier. Takes a few milliseconds.
     #[must_use]
     pub fn fits(&self, password: &str) -> bool {
-        let other = Self::new(self.hash, password, self.salt.clone(), self.iterations);
-        constant_time::verify_slices_are_equal(&other.stored_key, &self.stored_key).is_ok()
+        let candidate = Self::new(self.hash, password, self.salt.clone(), self.iterations);
+        constant_time::verify_slices_are_equal(&candidate.stored_key, &self.stored_key).is_ok()
     }
 
     /// Builds the server-first message. `nonce` must start with the client's nonce.
@@ -187,15 +187,15 @@ impl Verifier {
     /// # Errors
     /// [`ScramError`] if the proof is wrong. The caller must check the nonce itself.
     pub fn finish(&self, first: &ClientFirst<'_>, last: &ClientLast<'_>) -> Result<String, ScramError> {
-        let agreed = format!("{},{},{}", first.bare, self.server_first(last.nonce), last.without_proof);
-        let signature = self.hash.hmac(&self.stored_key, agreed.as_bytes());
+        let auth_message = format!("{},{},{}", first.bare, self.server_first(last.nonce), last.without_proof);
+        let signature = self.hash.hmac(&self.stored_key, auth_message.as_bytes());
         if last.proof.len() != signature.len() {
             return Err(ScramError::Wrong);
         }
         let client_key: Vec<u8> = last.proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
         constant_time::verify_slices_are_equal(&self.hash.digest(&client_key), &self.stored_key)
             .map_err(|_| ScramError::Wrong)?;
-        Ok(format!("v={}", BASE64.encode(self.hash.hmac(&self.server_key, agreed.as_bytes()))))
+        Ok(format!("v={}", BASE64.encode(self.hash.hmac(&self.server_key, auth_message.as_bytes()))))
     }
 }
 
@@ -219,15 +219,16 @@ impl<'m> ClientFirst<'m> {
             return Err(ScramError::Malformed("the message is too long"));
         }
         // The `y` flag means that the client supports channel binding but believes that the server does not.
-        let bare = message.strip_prefix(HEADER).or_else(|| message.strip_prefix("y,,"));
+        let bare = message.strip_prefix(GS2_HEADER).or_else(|| message.strip_prefix("y,,"));
         let bare = bare
             .ok_or(ScramError::Malformed("channel binding and authorization identities are not supported"))?;
-        let (user, rest) = field(bare, "n=").ok_or(ScramError::Malformed("the username is missing"))?;
-        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
+        let (user, rest) =
+            parse_attribute(bare, "n=").ok_or(ScramError::Malformed("the username is missing"))?;
+        let (nonce, _) = parse_attribute(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
         if nonce.is_empty() {
             return Err(ScramError::Malformed("the nonce is empty"));
         }
-        Ok(Self { user: unescaped(user)?, nonce, bare })
+        Ok(Self { user: unescape_username(user)?, nonce, bare })
     }
 }
 
@@ -251,12 +252,12 @@ impl<'m> ClientLast<'m> {
         }
         let (without_proof, proof) =
             message.rsplit_once(",p=").ok_or(ScramError::Malformed("the proof is missing"))?;
-        let (binding, rest) = field(without_proof, "c=")
+        let (binding, rest) = parse_attribute(without_proof, "c=")
             .ok_or(ScramError::Malformed("the channel binding attribute is missing"))?;
-        if ![HEADER_AGAIN, "eSws"].contains(&binding) {
+        if ![GS2_HEADER_BASE64, "eSws"].contains(&binding) {
             return Err(ScramError::Malformed("the channel binding is not supported"));
         }
-        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
+        let (nonce, _) = parse_attribute(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
         let proof =
             BASE64.decode(proof).map_err(|_| ScramError::Malformed("the proof is not valid base64"))?;
         Ok(Self { nonce, proof, without_proof })
@@ -268,7 +269,7 @@ impl<'m> ClientLast<'m> {
 #[derive(Clone, Default)]
 pub struct SaltedPassword {
     /// The inputs that `salted` was derived from: hash function, password, salt and iteration count.
-    of: Option<(Hash, String, Vec<u8>, u32)>,
+    inputs: Option<(Hash, String, Vec<u8>, u32)>,
     salted: Vec<u8>,
 }
 
@@ -296,7 +297,7 @@ impl Login {
     /// Returns the client-first message.
     #[must_use]
     pub fn first(&self) -> String {
-        format!("{HEADER}{}", self.bare)
+        format!("{GS2_HEADER}{}", self.bare)
     }
 
     /// Processes the server-first message. Returns the client-final message and the expected server-final
@@ -316,51 +317,54 @@ impl Login {
     pub fn last_with(
         &self,
         server_first: &str,
-        known: &mut SaltedPassword,
+        cache: &mut SaltedPassword,
     ) -> Result<(String, String), ScramError> {
-        let (nonce, rest) = field(server_first, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
+        let (nonce, rest) =
+            parse_attribute(server_first, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
         if nonce.len() <= self.nonce.len() || !nonce.starts_with(&self.nonce) {
             return Err(ScramError::Malformed("the server nonce does not extend the client nonce"));
         }
-        let (salt, rest) = field(rest, "s=").ok_or(ScramError::Malformed("the salt is missing"))?;
+        let (salt, rest) = parse_attribute(rest, "s=").ok_or(ScramError::Malformed("the salt is missing"))?;
         let salt = BASE64.decode(salt).map_err(|_| ScramError::Malformed("the salt is not valid base64"))?;
         let (iterations, _) =
-            field(rest, "i=").ok_or(ScramError::Malformed("the iteration count is missing"))?;
+            parse_attribute(rest, "i=").ok_or(ScramError::Malformed("the iteration count is missing"))?;
         let iterations = iterations.parse().ok().filter(|count| (1..=ITERATIONS_MAX).contains(count));
         let iterations = iterations.ok_or(ScramError::Malformed("the iteration count is out of range"))?;
 
-        let of = Some((self.hash, self.password.clone(), salt.clone(), iterations));
-        if known.of != of {
-            *known =
-                SaltedPassword { of, salted: self.hash.salted(self.password.as_bytes(), &salt, iterations) };
+        let inputs = Some((self.hash, self.password.clone(), salt.clone(), iterations));
+        if cache.inputs != inputs {
+            *cache = SaltedPassword {
+                inputs,
+                salted: self.hash.salt_password(self.password.as_bytes(), &salt, iterations),
+            };
         }
-        let client_key = self.hash.hmac(&known.salted, b"Client Key");
-        let without_proof = format!("c={HEADER_AGAIN},r={nonce}");
-        let agreed = format!("{},{server_first},{without_proof}", self.bare);
-        let signature = self.hash.hmac(&self.hash.digest(&client_key), agreed.as_bytes());
+        let client_key = self.hash.hmac(&cache.salted, b"Client Key");
+        let without_proof = format!("c={GS2_HEADER_BASE64},r={nonce}");
+        let auth_message = format!("{},{server_first},{without_proof}", self.bare);
+        let signature = self.hash.hmac(&self.hash.digest(&client_key), auth_message.as_bytes());
         let proof: Vec<u8> = client_key.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        let server_key = self.hash.hmac(&known.salted, b"Server Key");
-        let expected = format!("v={}", BASE64.encode(self.hash.hmac(&server_key, agreed.as_bytes())));
+        let server_key = self.hash.hmac(&cache.salted, b"Server Key");
+        let expected = format!("v={}", BASE64.encode(self.hash.hmac(&server_key, auth_message.as_bytes())));
         Ok((format!("{without_proof},p={}", BASE64.encode(proof)), expected))
     }
 }
 
 /// Parses the attribute `name` at the start of `message`. Returns its value and the rest of the message.
-fn field<'m>(message: &'m str, name: &str) -> Option<(&'m str, &'m str)> {
+fn parse_attribute<'m>(message: &'m str, name: &str) -> Option<(&'m str, &'m str)> {
     let value = message.strip_prefix(name)?;
     Some(value.split_once(',').unwrap_or((value, "")))
 }
 
-fn unescaped(name: &str) -> Result<String, ScramError> {
+fn unescape_username(name: &str) -> Result<String, ScramError> {
     let mut parts = name.split('=');
     let mut user = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let (sign, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
+        let (character, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
             _ => return Err(ScramError::Malformed("the username contains an invalid escape sequence")),
         };
-        user.push(sign);
+        user.push(character);
         user.push_str(rest);
     }
     Ok(user)
@@ -385,7 +389,7 @@ mod tests {
 
     /// The example of RFC 7677, section 3.
     #[test]
-    fn the_example_of_the_standard_comes_out() {
+    fn exchange_matches_rfc_7677_example() {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let verifier = Verifier::new(Hash::Sha256, "pencil", salt, 4096);
         let login = Login::new(Hash::Sha256, "user", "pencil", "rOprNGfwEbeRWgbNEkqO");
@@ -403,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_password_of_the_user_fits() {
+    fn verifier_accepts_only_the_correct_password() {
         for hash in [Hash::Sha256, Hash::Sha512] {
             let verifier = Verifier::new(hash, "pass,wörd=", b"salt".to_vec(), 10);
             assert!(verifier.fits("pass,wörd=") && !verifier.fits("password"));
@@ -428,48 +432,53 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_hashed_again_only_if_something_has_changed() {
+    fn salted_password_is_recomputed_only_when_inputs_change() {
         let login = |password| Login::new(Hash::Sha256, "user", password, "abc");
-        let told = |salt: &[u8], times| {
-            Verifier::of_nobody(Hash::Sha256, salt.to_vec(), times).server_first("abcdef")
+        let challenge = |salt: &[u8], iterations| {
+            Verifier::of_nobody(Hash::Sha256, salt.to_vec(), iterations).server_first("abcdef")
         };
-        let mut known = SaltedPassword::default();
-        for (password, told) in [
-            ("one", told(b"salt", 10)),
-            ("one", told(b"salt", 10)),
-            ("one", told(b"pepper", 10)),
-            ("one", told(b"pepper", 11)),
-            ("two", told(b"pepper", 11)),
+        let mut cache = SaltedPassword::default();
+        for (password, challenge) in [
+            ("one", challenge(b"salt", 10)),
+            ("one", challenge(b"salt", 10)),
+            ("one", challenge(b"pepper", 10)),
+            ("one", challenge(b"pepper", 11)),
+            ("two", challenge(b"pepper", 11)),
         ] {
-            assert_eq!(login(password).last_with(&told, &mut known), login(password).last(&told));
+            assert_eq!(login(password).last_with(&challenge, &mut cache), login(password).last(&challenge));
         }
-        known.salted[0] ^= 1;
-        let (login, told) = (login("two"), told(b"pepper", 11));
+        cache.salted[0] ^= 1;
+        let (login, challenge) = (login("two"), challenge(b"pepper", 11));
         assert_ne!(
-            login.last_with(&told, &mut known),
-            login.last(&told),
+            login.last_with(&challenge, &mut cache),
+            login.last(&challenge),
             "the cached salted password must be used"
         );
     }
 
     #[test]
-    fn a_password_that_came_salted_is_the_same_password() {
+    fn presalted_password_yields_the_same_verifier() {
         for hash in [Hash::Sha256, Hash::Sha512] {
-            let salted = hash.salted(b"pencil", b"salt", 4_096);
-            let of = |salted, salt: &[u8], times| Verifier::of_salted(hash, salted, salt.to_vec(), times);
+            let salted = hash.salt_password(b"pencil", b"salt", 4_096);
+            let from_salted = |salted, salt: &[u8], iterations| {
+                Verifier::of_salted(hash, salted, salt.to_vec(), iterations)
+            };
             assert_eq!(
-                of(&salted, b"salt", 4_096),
+                from_salted(&salted, b"salt", 4_096),
                 Some(Verifier::new(hash, "pencil", b"salt".to_vec(), 4_096))
             );
-            assert_eq!(of(&salted[1..], b"salt", 4_096), None);
-            assert_eq!(of(&salted, b"", 4_096), None);
-            assert_eq!(of(&salted, &[7; 257], 4_096), None);
-            assert_eq!((of(&salted, b"salt", 4_095), of(&salted, b"salt", 16_385)), (None, None));
+            assert_eq!(from_salted(&salted[1..], b"salt", 4_096), None);
+            assert_eq!(from_salted(&salted, b"", 4_096), None);
+            assert_eq!(from_salted(&salted, &[7; 257], 4_096), None);
+            assert_eq!(
+                (from_salted(&salted, b"salt", 4_095), from_salted(&salted, b"salt", 16_385)),
+                (None, None)
+            );
         }
     }
 
     #[test]
-    fn messages_that_break_the_rules_are_refused() {
+    fn malformed_messages_are_rejected() {
         for first in
             ["", "n,,", "n,,n=a", "n,,n=a,r=", "p=tls-unique,,n=a,r=b", "n,a=x,n=a,r=b", "n,,n=a=2D,r=b"]
         {

@@ -13,7 +13,7 @@ pub const KEY_BYTES_MAX: usize = 63;
 pub const VALUE_BYTES_MAX: usize = 255;
 
 /// Maximum number of characters of invalid input that an error message quotes.
-const SHOWN: usize = 60;
+const MAX_QUOTED_CHARS: usize = 60;
 
 /// Validates a label key: 1 to 63 characters of `[a-zA-Z0-9._/-]`, starting and ending with a letter or
 /// digit.
@@ -21,12 +21,12 @@ const SHOWN: usize = 60;
 /// # Errors
 /// [`ErrorCode::InvalidConfig`], with the reason.
 pub fn validate_key(key: &str) -> Result<(), ApiError> {
-    let inside = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+    let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     let reason = if key.is_empty() {
         "the key is empty".to_owned()
     } else if key.len() > KEY_BYTES_MAX {
         format!("the key is {} bytes long, but the maximum is {KEY_BYTES_MAX}", key.len())
-    } else if let Some(c) = key.chars().find(|c| !inside(c)) {
+    } else if let Some(c) = key.chars().find(|c| !is_allowed(c)) {
         format!("{c:?} is not one of a-z A-Z 0-9 . _ - /")
     } else if !key.starts_with(|c: char| c.is_ascii_alphanumeric())
         || !key.ends_with(|c: char| c.is_ascii_alphanumeric())
@@ -35,7 +35,7 @@ pub fn validate_key(key: &str) -> Result<(), ApiError> {
     } else {
         return Ok(());
     };
-    Err(refused(format!("invalid label key {:?}", shown(key)), reason))
+    Err(invalid_label_error(format!("invalid label key {:?}", truncate_for_error(key)), reason))
 }
 
 /// Validates a label value: up to 255 bytes without control characters. The value may be empty.
@@ -50,10 +50,13 @@ pub fn validate_value(key: &str, value: &str) -> Result<(), ApiError> {
     } else {
         return Ok(());
     };
-    Err(refused(format!("label {:?} has an invalid value {:?}", shown(key), shown(value)), reason))
+    Err(invalid_label_error(
+        format!("label {:?} has an invalid value {:?}", truncate_for_error(key), truncate_for_error(value)),
+        reason,
+    ))
 }
 
-fn refused(message: String, reason: String) -> ApiError {
+fn invalid_label_error(message: String, reason: String) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, message).reason(reason).hint(
         "use a label such as team=shop: a key of up to 63 characters and a single-line value of up to \
              255 bytes",
@@ -61,8 +64,8 @@ fn refused(message: String, reason: String) -> ApiError {
 }
 
 /// Truncates text for an error message, because the input may be megabytes long.
-fn shown(text: &str) -> String {
-    match text.char_indices().nth(SHOWN) {
+fn truncate_for_error(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.to_owned(),
     }
@@ -102,7 +105,9 @@ impl Selector {
     /// Returns true if a topic with these labels matches the selector.
     #[must_use]
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        labels.get(&self.key).is_some_and(|value| self.value.as_ref().is_none_or(|wanted| wanted == value))
+        labels
+            .get(&self.key)
+            .is_some_and(|value| self.value.as_ref().is_none_or(|expected| expected == value))
     }
 }
 
@@ -111,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_labels_pass() {
+    fn valid_labels_are_accepted() {
         for key in ["a", "team", "example.org/cost-centre", "A_b.9", &"x".repeat(63)] {
             validate_key(key).unwrap();
         }
@@ -121,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn other_labels_are_refused_with_a_reason_and_a_small_error() {
+    fn invalid_labels_are_rejected_with_a_short_error() {
         for key in ["", "old-", "-a", ".a", "a b", "ü", "a=b", "a\n", &"x".repeat(64), &"ü".repeat(1 << 20)]
         {
             let error = validate_key(key).unwrap_err();
@@ -135,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_means_a_label_or_one_value_of_it() {
+    fn selector_matches_by_key_or_key_and_value() {
         let labels = [("team", "shop"), ("empty", "")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels = labels.into();
         let matches = |text| Selector::parse(text).unwrap().matches(&labels);

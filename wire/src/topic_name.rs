@@ -13,10 +13,10 @@ pub const AUDIT: &str = "__audit";
 /// The internal topic that stores delayed records.
 pub const SCHEDULE: &str = "__schedule";
 /// The name prefix reserved for future internal topics.
-const OWN_PREFIX: &str = "__altair";
+const RESERVED_PREFIX: &str = "__altair";
 /// The names of Kafka's internal topics. They are reserved because tools assume that topics with these names
 /// are Kafka's.
-const OF_KAFKA: [&str; 5] = [
+const KAFKA_INTERNAL_TOPICS: [&str; 5] = [
     "__cluster_metadata",
     "__consumer_offsets",
     "__remote_log_metadata",
@@ -27,7 +27,7 @@ const OF_KAFKA: [&str; 5] = [
 /// Returns true if the name belongs to one of Altair's internal topics.
 #[must_use]
 pub fn is_own(name: &str) -> bool {
-    matches!(name, AUDIT | SCHEDULE) || name.starts_with(OWN_PREFIX)
+    matches!(name, AUDIT | SCHEDULE) || name.starts_with(RESERVED_PREFIX)
 }
 
 /// Validates the name of a new user topic: 1 to 249 characters of `[a-zA-Z0-9._-]`, not `.` or `..`, and not
@@ -42,23 +42,26 @@ pub fn validate(name: &str) -> Result<(), ApiError> {
         format!("the name is {} bytes long, but the maximum is {TOPIC_NAME_LEN_MAX}", name.len())
     } else if name == "." || name == ".." {
         "\".\" and \"..\" are reserved directory names".to_owned()
-    } else if let Some(c) = name.chars().find(|c| !allowed(*c)) {
+    } else if let Some(c) = name.chars().find(|c| !is_allowed_char(*c)) {
         format!("{c:?} is not one of a-z A-Z 0-9 . _ -")
-    } else if is_own(name) || OF_KAFKA.contains(&name) {
+    } else if is_own(name) || KAFKA_INTERNAL_TOPICS.contains(&name) {
         "the name is reserved for an internal topic".to_owned()
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorCode::InvalidTopicName, format!("invalid topic name {:?}", shown(name)))
-        .reason(reason))
+    Err(ApiError::new(
+        ErrorCode::InvalidTopicName,
+        format!("invalid topic name {:?}", truncate_for_error(name)),
+    )
+    .reason(reason))
 }
 
-fn allowed(c: char) -> bool {
+fn is_allowed_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
 
 /// Truncates a name for an error message, because an invalid name may be megabytes long.
-fn shown(name: &str) -> String {
+fn truncate_for_error(name: &str) -> String {
     match name.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_names_pass() {
+    fn valid_names_are_accepted() {
         for name in [
             "a",
             "orders",
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_refused_with_a_reason() {
+    fn invalid_names_are_rejected_with_a_reason() {
         for name in [
             "",
             ".",
@@ -108,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_name_makes_a_small_error() {
+    fn huge_name_is_truncated_in_error() {
         assert!(validate(&"ü".repeat(1 << 20)).unwrap_err().to_string().len() < 1_000);
     }
 }

@@ -11,9 +11,9 @@ use crate::limits::TOPIC_NAME_LEN_MAX;
 use crate::topic_name;
 
 /// The wildcard that matches exactly one segment.
-const ONE: &str = "*";
+const SINGLE_WILDCARD: &str = "*";
 /// The wildcard that matches one or more segments. It is only allowed as the last segment.
-const REST: &str = ">";
+const TAIL_WILDCARD: &str = ">";
 
 /// A validated topic pattern, made of segments separated by dots.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -28,11 +28,11 @@ impl TopicPattern {
     /// # Errors
     /// [`ErrorCode::InvalidTopicPattern`], with the reason.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
-        match fault(text) {
+        match validation_error(text) {
             None => Ok(Self(text.to_owned())),
             Some(reason) => {
-                let shown: String = text.chars().take(60).collect();
-                let message = format!("invalid topic pattern {shown:?}");
+                let truncated: String = text.chars().take(60).collect();
+                let message = format!("invalid topic pattern {truncated:?}");
                 Err(ApiError::new(ErrorCode::InvalidTopicPattern, message).reason(reason))
             }
         }
@@ -50,18 +50,18 @@ impl TopicPattern {
         if topic_name::is_own(name) {
             return false;
         }
-        let mut parts = name.split('.');
-        for wanted in self.0.split('.') {
-            let part = parts.next();
-            match (wanted, part) {
+        let mut segments = name.split('.');
+        for expected in self.0.split('.') {
+            let segment = segments.next();
+            match (expected, segment) {
                 (_, None) => return false,
-                (REST, Some(_)) => return true,
-                (ONE, Some(part)) if !part.is_empty() => {}
-                (wanted, Some(part)) if wanted == part => {}
+                (TAIL_WILDCARD, Some(_)) => return true,
+                (SINGLE_WILDCARD, Some(segment)) if !segment.is_empty() => {}
+                (expected, Some(segment)) if expected == segment => {}
                 _ => return false,
             }
         }
-        parts.next().is_none()
+        segments.next().is_none()
     }
 
     /// The pattern as it was written.
@@ -77,7 +77,7 @@ impl fmt::Display for TopicPattern {
     }
 }
 
-fn fault(text: &str) -> Option<String> {
+fn validation_error(text: &str) -> Option<String> {
     if text.is_empty() {
         return Some("the pattern is empty".to_owned());
     }
@@ -87,19 +87,20 @@ fn fault(text: &str) -> Option<String> {
             text.len()
         ));
     }
-    let last = text.split('.').count();
-    for (number, part) in (1..).zip(text.split('.')) {
-        match part {
+    let segment_count = text.split('.').count();
+    for (number, segment) in (1..).zip(text.split('.')) {
+        match segment {
             "" => return Some("the pattern has an empty segment".to_owned()),
-            ONE => {}
-            REST if number == last => {}
-            REST => return Some("\">\" is only allowed as the last segment".to_owned()),
-            part if TopicPattern::is_pattern(part) => {
-                return Some(format!("\"*\" and \">\" must be a whole segment, not part of {part:?}"));
+            SINGLE_WILDCARD => {}
+            TAIL_WILDCARD if number == segment_count => {}
+            TAIL_WILDCARD => return Some("\">\" is only allowed as the last segment".to_owned()),
+            segment if TopicPattern::is_pattern(segment) => {
+                return Some(format!("\"*\" and \">\" must be a whole segment, not part of {segment:?}"));
             }
-            part => {
-                let stranger = part.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-')));
-                if let Some(c) = stranger {
+            segment => {
+                let invalid_char =
+                    segment.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-')));
+                if let Some(c) = invalid_char {
                     return Some(format!("{c:?} is not one of a-z A-Z 0-9 . _ - * >"));
                 }
             }
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_whole_parts_only() {
+    fn patterns_match_whole_segments_only() {
         let cases = [
             ("orders", "orders", true),
             ("orders", "orders.eu", false),
@@ -136,13 +137,13 @@ mod tests {
             ("*", "one", true),
             ("*", "one.two", false),
         ];
-        for (pattern, name, fits) in cases {
-            assert_eq!(TopicPattern::parse(pattern).unwrap().matches(name), fits, "{pattern} {name}");
+        for (pattern, name, should_match) in cases {
+            assert_eq!(TopicPattern::parse(pattern).unwrap().matches(name), should_match, "{pattern} {name}");
         }
     }
 
     #[test]
-    fn illegal_patterns_are_refused_with_a_reason() {
+    fn invalid_patterns_are_rejected_with_a_reason() {
         let long = "x".repeat(250);
         for text in ["", ".", "a..b", "a.", ".a", "a*", "*a", "a.>.b", ">>", "**", "a b", "ü.*", "a/*", &long]
         {
@@ -155,14 +156,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_pattern_without_wildcard_matches_itself_only(name in "[a-z]{1,3}(\\.[a-z]{1,3}){0,3}", other in "[a-z.]{0,8}") {
+        fn pattern_without_wildcard_matches_only_itself(name in "[a-z]{1,3}(\\.[a-z]{1,3}){0,3}", other in "[a-z.]{0,8}") {
             let pattern = TopicPattern::parse(&name).unwrap();
             prop_assert!(pattern.matches(&name));
             prop_assert_eq!(pattern.matches(&other), name == other);
         }
 
         #[test]
-        fn any_text_parses_or_is_refused_and_matching_never_panics(text: String, name: String) {
+        fn parsing_and_matching_never_panic(text: String, name: String) {
             if let Ok(pattern) = TopicPattern::parse(&text) {
                 let _ = pattern.matches(&name);
                 prop_assert_eq!(pattern.as_str(), text);

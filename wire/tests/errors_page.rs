@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use altair_wire::error_code::ErrorCode;
 
-const GROUPS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 11] = [
     ("ALT-10", "Requests"),
     ("ALT-11", "Authentication, authorization and quotas"),
     ("ALT-2", "Topics, partitions and configuration"),
@@ -26,105 +26,105 @@ const GROUPS: [(&str, &str); 11] = [
 
 #[test]
 fn codes_and_names_are_unique_and_in_order() {
-    let codes: Vec<_> = ErrorCode::ALL.iter().map(|row| row.code()).collect();
+    let codes: Vec<_> = ErrorCode::ALL.iter().map(|entry| entry.code()).collect();
     assert!(codes.is_sorted_by(|a, b| a < b), "codes must be unique and ascending");
-    let names: BTreeSet<_> = ErrorCode::ALL.iter().map(|row| row.name()).collect();
+    let names: BTreeSet<_> = ErrorCode::ALL.iter().map(|entry| entry.name()).collect();
     assert_eq!(names.len(), ErrorCode::ALL.len());
-    for row in ErrorCode::ALL {
-        assert_eq!(ErrorCode::from_code(row.code()), Some(*row));
-        assert_eq!(ErrorCode::from_code(&row.code()[4..]), Some(*row));
-        assert_eq!(ErrorCode::from_code(&row.code().to_lowercase()), Some(*row));
-        assert_eq!(ErrorCode::from_name(row.name()), Some(*row));
+    for entry in ErrorCode::ALL {
+        assert_eq!(ErrorCode::from_code(entry.code()), Some(*entry));
+        assert_eq!(ErrorCode::from_code(&entry.code()[4..]), Some(*entry));
+        assert_eq!(ErrorCode::from_code(&entry.code().to_lowercase()), Some(*entry));
+        assert_eq!(ErrorCode::from_name(entry.name()), Some(*entry));
     }
-    for wrong in ["", "ALT-", "ALT-0000", "ALT", "äöü", "2107x"] {
-        assert_eq!(ErrorCode::from_code(wrong), None, "{wrong:?}");
+    for invalid in ["", "ALT-", "ALT-0000", "ALT", "äöü", "2107x"] {
+        assert_eq!(ErrorCode::from_code(invalid), None, "{invalid:?}");
     }
 }
 
 #[test]
-fn every_row_has_all_its_forms() {
-    for row in ErrorCode::ALL {
-        let code = row.code();
+fn every_error_has_valid_codes_and_texts() {
+    for entry in ErrorCode::ALL {
+        let code = entry.code();
         assert_eq!(code.len(), 8, "{code}");
-        assert!(GROUPS.iter().any(|(prefix, _)| code.starts_with(prefix)), "{code} is not in any section");
-        assert!((1..=16).contains(&row.grpc_code()), "{code}");
-        assert!((400..=599).contains(&row.http_status()), "{code}");
-        assert!((-1..=130).contains(&row.kafka_number()) && row.kafka_number() != 0, "{code}");
+        assert!(SECTIONS.iter().any(|(prefix, _)| code.starts_with(prefix)), "{code} is not in any section");
+        assert!((1..=16).contains(&entry.grpc_code()), "{code}");
+        assert!((400..=599).contains(&entry.http_status()), "{code}");
+        assert!((-1..=130).contains(&entry.kafka_number()) && entry.kafka_number() != 0, "{code}");
         assert!(
-            row.title().len() > 10 && !row.title().ends_with('.'),
+            entry.title().len() > 10 && !entry.title().ends_with('.'),
             "{code}: the title must be a phrase without a final period"
         );
         assert!(
-            row.cause().len() > 30 && row.cause().ends_with('.'),
+            entry.cause().len() > 30 && entry.cause().ends_with('.'),
             "{code}: the cause must be complete sentences"
         );
         assert!(
-            row.next_step().len() > 10 && !row.next_step().ends_with('.'),
+            entry.next_step().len() > 10 && !entry.next_step().ends_with('.'),
             "{code}: the next step must be a phrase without a final period"
         );
-        assert!(row.help().contains(row.cause()) && row.help().contains(row.next_step()), "{code}");
-        let snake = row.name().chars().all(|c| c.is_ascii_lowercase() || c == '_');
+        assert!(entry.help().contains(entry.cause()) && entry.help().contains(entry.next_step()), "{code}");
+        let snake = entry.name().chars().all(|c| c.is_ascii_lowercase() || c == '_');
         assert!(snake, "{code}: the name must be in snake case");
     }
 }
 
 /// Error texts are shown to all kinds of clients, so they must not mention CLI commands or flags.
 #[test]
-fn only_the_command_of_a_row_speaks_of_the_command_line() {
-    for row in ErrorCode::ALL {
-        for text in [row.title(), row.cause(), row.next_step()] {
-            assert!(!text.contains("altair") && !text.contains("--"), "{row}: {text}");
+fn only_the_command_field_mentions_the_cli() {
+    for entry in ErrorCode::ALL {
+        for text in [entry.title(), entry.cause(), entry.next_step()] {
+            assert!(!text.contains("altair") && !text.contains("--"), "{entry}: {text}");
         }
-        assert!(row.command().is_none_or(|command| command.starts_with("altair-cli ")), "{row}");
-        assert!(row.help().contains(row.command().unwrap_or_default()), "{row}");
+        assert!(entry.command().is_none_or(|command| command.starts_with("altair-cli ")), "{entry}");
+        assert!(entry.help().contains(entry.command().unwrap_or_default()), "{entry}");
     }
 }
 
 /// Every documentation page that an error refers to must exist and cover the relevant settings.
 #[test]
-fn pages_that_rows_name_are_there() {
+fn referenced_documentation_pages_exist() {
     let root: PathBuf = [env!("CARGO_MANIFEST_DIR"), ".."].iter().collect();
-    let mut named = BTreeSet::new();
-    for row in ErrorCode::ALL {
-        let texts = [row.title(), row.cause(), row.next_step()];
+    let mut referenced = BTreeSet::new();
+    for entry in ErrorCode::ALL {
+        let texts = [entry.title(), entry.cause(), entry.next_step()];
         let words = texts.into_iter().flat_map(str::split_whitespace);
         let pages = words
             .map(|word| word.trim_end_matches(['.', ',', ';', ':']))
             .filter(|word| word.ends_with(".md"));
-        named.extend(pages.map(|page| (row.code(), page)));
+        referenced.extend(pages.map(|page| (entry.code(), page)));
     }
-    for (code, page) in &named {
+    for (code, page) in &referenced {
         assert!(root.join(page).is_file(), "{code} refers to the missing page {page}");
     }
     let text = |page: &str| std::fs::read_to_string(root.join(page)).unwrap();
     assert!(
-        named.contains(&("ALT-2105", "docs/topics.md"))
+        referenced.contains(&("ALT-2105", "docs/topics.md"))
             && text("docs/topics.md").contains("`max_batch_bytes`")
     );
     assert!(
-        named.contains(&("ALT-2105", "docs/config.md"))
+        referenced.contains(&("ALT-2105", "docs/config.md"))
             && text("docs/config.md").contains("`storage.data_dir`")
     );
 }
 
 #[test]
-fn a_throttled_or_full_broker_is_retriable_and_definite() {
-    for row in
+fn overload_errors_are_retriable_and_definite() {
+    for entry in
         [ErrorCode::Overloaded, ErrorCode::StorageFull, ErrorCode::NotEnoughReplicas, ErrorCode::NotLeader]
     {
-        assert!(row.retriable() && row.definite(), "{row}");
+        assert!(entry.retriable() && entry.definite(), "{entry}");
     }
-    for row in
+    for entry in
         [ErrorCode::OutcomeUnknown, ErrorCode::ConnectionLost, ErrorCode::Internal, ErrorCode::StorageFault]
     {
-        assert!(!row.definite(), "{row}");
+        assert!(!entry.definite(), "{entry}");
     }
 }
 
 #[test]
-fn the_errors_page_is_up_to_date() {
+fn errors_page_is_up_to_date() {
     let path: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "docs", "errors.md"].iter().collect();
-    let page = page();
+    let page = render_page();
     if std::env::var_os("ALTAIR_BLESS").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, &page).unwrap();
@@ -136,7 +136,7 @@ fn the_errors_page_is_up_to_date() {
     );
 }
 
-fn page() -> String {
+fn render_page() -> String {
     let mut out = String::from(
         "# Errors\n\n<!-- Generated from wire/src/error_code/table.rs: ALTAIR_BLESS=1 cargo test -p \
              altair-wire --test errors_page -->\n\nEvery error has a code that is the same in gRPC, HTTP, \
@@ -146,16 +146,21 @@ fn page() -> String {
              succeed later or on another\nbroker. A failed request had no effect unless its error is marked \
              *may have taken effect*.\n",
     );
-    for (prefix, title) in GROUPS {
+    for (prefix, title) in SECTIONS {
         write!(out, "\n## {title}\n").unwrap();
-        for row in ErrorCode::ALL.iter().filter(|row| row.code().starts_with(prefix)) {
-            let retriable = if row.retriable() { ", retriable" } else { "" };
-            let doubt = if row.definite() { "" } else { ", may have taken effect" };
-            let (name, status) = (row.name(), row.http_status());
-            write!(out, "\n### {}\n\n`{name}` ({status}{retriable}{doubt}): {}\n\n", row.code(), row.cause())
-                .unwrap();
-            let command = row.command().map(|command| format!(" `{command}`")).unwrap_or_default();
-            writeln!(out, "{}.{command}", capitalized(row.next_step())).unwrap();
+        for entry in ErrorCode::ALL.iter().filter(|entry| entry.code().starts_with(prefix)) {
+            let retriable = if entry.retriable() { ", retriable" } else { "" };
+            let indefinite = if entry.definite() { "" } else { ", may have taken effect" };
+            let (name, status) = (entry.name(), entry.http_status());
+            write!(
+                out,
+                "\n### {}\n\n`{name}` ({status}{retriable}{indefinite}): {}\n\n",
+                entry.code(),
+                entry.cause()
+            )
+            .unwrap();
+            let command = entry.command().map(|command| format!(" `{command}`")).unwrap_or_default();
+            writeln!(out, "{}.{command}", capitalized(entry.next_step())).unwrap();
         }
     }
     out
@@ -163,6 +168,6 @@ fn page() -> String {
 
 /// Capitalizes the first character of a phrase.
 fn capitalized(phrase: &str) -> String {
-    let mut letters = phrase.chars();
-    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+    let mut chars = phrase.chars();
+    chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).collect()
 }

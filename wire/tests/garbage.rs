@@ -11,9 +11,9 @@ use altair_wire::record::{
 use bytes::Bytes;
 use proptest::prelude::*;
 
-const LIMIT: usize = 4 << 20;
+const DECOMPRESSION_LIMIT: usize = 4 << 20;
 /// The default decompression limit of consumers.
-const READERS: usize = altair_wire::limits::INFLATED_BYTES_MAX;
+const CONSUMER_DECOMPRESSION_LIMIT: usize = altair_wire::limits::INFLATED_BYTES_MAX;
 
 fn codec() -> impl Strategy<Value = Compression> {
     prop::sample::select(Compression::ALL.as_slice())
@@ -60,32 +60,32 @@ fn batch_with(compression: Compression, count: i32, section: &[u8]) -> Vec<u8> {
     batch
 }
 
-fn try_everything(bytes: &[u8]) {
+fn run_all_decoders(bytes: &[u8]) {
     let _ = BatchHeader::parse(bytes);
     let _ = validate_batch(bytes);
-    if let Ok(records) = decode_records(bytes, LIMIT) {
+    if let Ok(records) = decode_records(bytes, DECOMPRESSION_LIMIT) {
         assert!(!records.is_empty());
     }
-    let parts = split_batches(Bytes::copy_from_slice(bytes)).count();
-    assert!(parts <= bytes.len() / BATCH_HEADER_LEN + 1);
-    is_admitted_if_readers_take_it(bytes);
+    let batches = split_batches(Bytes::copy_from_slice(bytes)).count();
+    assert!(batches <= bytes.len() / BATCH_HEADER_LEN + 1);
+    assert_admission_matches_decoding(bytes);
 }
 
 /// Asserts that a broker admits exactly the batches that consumers can decode, and corrects their max
 /// timestamp. The exceptions are control batches, which only brokers write, and transactional batches without
 /// a producer: both are always rejected.
-fn is_admitted_if_readers_take_it(bytes: &[u8]) {
-    let ours =
+fn assert_admission_matches_decoding(bytes: &[u8]) {
+    let is_forbidden =
         |header: BatchHeader| header.is_control() || header.is_transactional() && header.producer().is_none();
-    if BatchHeader::parse(bytes).is_ok_and(ours) {
+    if BatchHeader::parse(bytes).is_ok_and(is_forbidden) {
         assert!(admit_batch(Bytes::copy_from_slice(bytes)).is_err());
         return;
     }
-    match (admit_batch(Bytes::copy_from_slice(bytes)), decode_records(bytes, READERS)) {
+    match (admit_batch(Bytes::copy_from_slice(bytes)), decode_records(bytes, CONSUMER_DECOMPRESSION_LIMIT)) {
         (Ok((header, admitted)), Ok(records)) => {
             assert_eq!(validate_batch(&admitted).unwrap(), header);
             assert_eq!(Some(header.max_timestamp), records.iter().map(|record| record.timestamp_ms).max());
-            assert_eq!(decode_records(&admitted, READERS).unwrap(), records);
+            assert_eq!(decode_records(&admitted, CONSUMER_DECOMPRESSION_LIMIT).unwrap(), records);
         }
         (Err(_), Err(_)) => {}
         (admitted, read) => panic!("admitted: {admitted:?}, read: {read:?}"),
@@ -96,13 +96,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn records_read_back_as_they_were_written(
+    fn records_round_trip(
         compression in codec(), records in prop::collection::vec(record(), 1..20),
     ) {
         let batch = build(compression, &records);
         let (_, admitted) = admit_batch(batch.clone()).unwrap();
         prop_assert_eq!(admitted.as_ptr(), batch.as_ptr(), "a batch that needs no correction must not be copied");
-        let read = decode_records(&batch, LIMIT).unwrap();
+        let read = decode_records(&batch, DECOMPRESSION_LIMIT).unwrap();
         prop_assert_eq!(read.len(), records.len());
         for (i, (got, (time, key, value, headers))) in read.iter().zip(&records).enumerate() {
             prop_assert_eq!(got.offset.0, i as u64);
@@ -115,67 +115,67 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_an_error_or_a_batch(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        try_everything(&bytes);
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        run_all_decoders(&bytes);
     }
 
     #[test]
-    fn any_flipped_bit_behind_the_checksum_is_found(
-        compression in codec(), records in prop::collection::vec(record(), 1..5), at in any::<prop::sample::Index>(),
+    fn bit_flip_in_checksummed_data_is_detected(
+        compression in codec(), records in prop::collection::vec(record(), 1..5), position in any::<prop::sample::Index>(),
         bit in 0..8_u32,
     ) {
         let mut batch = build(compression, &records).to_vec();
-        let at = 17 + at.index(batch.len() - 17);
-        batch[at] ^= 1 << bit;
+        let position = 17 + position.index(batch.len() - 17);
+        batch[position] ^= 1 << bit;
         prop_assert!(validate_batch(&batch).is_err());
-        try_everything(&batch);
+        run_all_decoders(&batch);
     }
 
     #[test]
-    fn a_lying_batch_with_a_true_checksum_does_no_harm(
-        compression in codec(), records in prop::collection::vec(record(), 1..8), at in any::<prop::sample::Index>(),
+    fn corrupt_batch_with_valid_checksum_never_panics(
+        compression in codec(), records in prop::collection::vec(record(), 1..8), position in any::<prop::sample::Index>(),
         noise in prop::collection::vec(any::<u8>(), 1..12), cut in any::<prop::sample::Index>(),
     ) {
         let mut batch = build(compression, &records).to_vec();
-        let at = 21 + at.index(batch.len() - 21);
-        for (byte, noise) in batch[at..].iter_mut().zip(&noise) {
+        let position = 21 + position.index(batch.len() - 21);
+        for (byte, noise) in batch[position..].iter_mut().zip(&noise) {
             *byte = *noise;
         }
         reseal(&mut batch);
-        try_everything(&batch);
+        run_all_decoders(&batch);
         batch.truncate(BATCH_HEADER_LEN + cut.index(batch.len() - BATCH_HEADER_LEN + 1));
         reseal(&mut batch);
-        try_everything(&batch);
+        run_all_decoders(&batch);
     }
 
     #[test]
-    fn a_random_block_of_any_codec_does_no_harm(
+    fn random_compressed_block_never_panics(
         compression in codec(), count in 1..1_000_i32, section in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        try_everything(&batch_with(compression, count, &section));
+        run_all_decoders(&batch_with(compression, count, &section));
     }
 
     #[test]
-    fn a_cut_batch_says_how_much_is_missing(records in prop::collection::vec(record(), 1..5), cut in any::<prop::sample::Index>()) {
+    fn truncated_batch_is_reported_as_truncated(records in prop::collection::vec(record(), 1..5), cut in any::<prop::sample::Index>()) {
         let batch = build(Compression::None, &records);
-        let have = cut.index(batch.len());
-        let refused = matches!(validate_batch(&batch[..have]), Err(RecordError::Truncated { .. }));
-        prop_assert!(refused);
+        let truncated_len = cut.index(batch.len());
+        let rejected = matches!(validate_batch(&batch[..truncated_len]), Err(RecordError::Truncated { .. }));
+        prop_assert!(rejected);
     }
 }
 
 #[test]
-fn whatever_the_attributes_say_a_broker_takes_what_readers_take() {
+fn admission_matches_decoding_for_all_attributes() {
     for attributes in 0..=u16::MAX {
         let mut batch = build(Compression::None, &[(0, None, None, Vec::new())]).to_vec();
         batch[21..23].copy_from_slice(&attributes.to_be_bytes());
         reseal(&mut batch);
-        try_everything(&batch);
+        run_all_decoders(&batch);
     }
 }
 
 #[test]
-fn a_count_that_the_bytes_cannot_hold_is_refused_without_inflating() {
+fn impossible_record_count_is_rejected_without_decompressing() {
     for compression in Compression::ALL {
         let batch = batch_with(compression, i32::MAX, &[0; 40]);
         assert!(matches!(validate_batch(&batch), Err(RecordError::Count { .. })), "{compression}");
@@ -183,36 +183,36 @@ fn a_count_that_the_bytes_cannot_hold_is_refused_without_inflating() {
 }
 
 #[test]
-fn a_snappy_block_that_declares_gigabytes_is_refused() {
+fn snappy_block_with_huge_declared_size_is_rejected() {
     // The block declares a length of 2^32 - 1 as a varint, followed by meaningless data.
     let batch = batch_with(Compression::Snappy, 1, &[0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0]);
-    assert!(matches!(decode_records(&batch, LIMIT), Err(RecordError::InflatedTooLarge { .. })));
+    assert!(matches!(decode_records(&batch, DECOMPRESSION_LIMIT), Err(RecordError::InflatedTooLarge { .. })));
     // A declared length of 1 MiB is within the limit, but seven bytes cannot decompress to that size.
     let batch = batch_with(Compression::Snappy, 1, &[0x80, 0x80, 0x40, 0, 0, 0, 0]);
-    assert!(matches!(decode_records(&batch, LIMIT), Err(RecordError::Inflate { .. })));
+    assert!(matches!(decode_records(&batch, DECOMPRESSION_LIMIT), Err(RecordError::Inflate { .. })));
 }
 
 #[test]
-fn a_zstd_window_above_eight_mebibytes_is_refused() {
+fn zstd_window_above_8_mib_is_rejected() {
     // Magic, a frame header without content size, window descriptor of 2^30.
     let batch = batch_with(Compression::Zstd, 1, &[0x28, 0xb5, 0x2f, 0xfd, 0x00, 20 << 3, 0x01, 0, 0]);
-    assert!(matches!(decode_records(&batch, LIMIT), Err(RecordError::Inflate { .. })));
+    assert!(matches!(decode_records(&batch, DECOMPRESSION_LIMIT), Err(RecordError::Inflate { .. })));
     assert!(matches!(admit_batch(batch.into()), Err(RecordError::Inflate { .. })));
 }
 
 #[test]
-fn a_header_key_that_is_no_text_is_refused_however_it_is_compressed() {
+fn non_utf8_header_key_is_rejected_regardless_of_compression() {
     // One record: attributes, two deltas, null key and value, one header with a key of one byte and no value.
     let record = [18, 0, 0, 0, 1, 1, 2, 2, 0xff, 1];
-    let packed = [
+    let sections = [
         (Compression::None, record.to_vec()),
         (Compression::Zstd, zstd::bulk::compress(&record, 3).unwrap()),
         (Compression::Snappy, snap::raw::Encoder::new().compress_vec(&record).unwrap()),
     ];
-    for (compression, section) in packed {
-        let refused = admit_batch(batch_with(compression, 1, &section).into()).unwrap_err();
+    for (compression, section) in sections {
+        let rejected = admit_batch(batch_with(compression, 1, &section).into()).unwrap_err();
         assert_eq!(
-            refused.to_string(),
+            rejected.to_string(),
             "record batch is malformed: a header key is not UTF-8",
             "{compression}"
         );
@@ -220,12 +220,12 @@ fn a_header_key_that_is_no_text_is_refused_however_it_is_compressed() {
 }
 
 #[test]
-fn largest_time_of_a_header_is_made_that_of_the_newest_record() {
+fn admission_corrects_max_timestamp() {
     let records = [(7_000, None, None, Vec::new()), (9_000, None, None, Vec::new())];
     for compression in Compression::ALL {
-        for untrue in [0, -1, i64::MAX] {
+        for wrong_timestamp in [0, -1, i64::MAX] {
             let mut batch = build(compression, &records).to_vec();
-            batch[35..43].copy_from_slice(&i64::to_be_bytes(untrue));
+            batch[35..43].copy_from_slice(&i64::to_be_bytes(wrong_timestamp));
             reseal(&mut batch);
             let (header, admitted) = admit_batch(batch.into()).unwrap();
             assert_eq!(header.max_timestamp, 9_000);
@@ -235,7 +235,7 @@ fn largest_time_of_a_header_is_made_that_of_the_newest_record() {
 }
 
 #[test]
-fn a_bomb_stops_at_the_limit() {
+fn decompression_bomb_stops_at_limit() {
     // Compress 64 MiB of zeros with each codec and use the result as the record section of a batch.
     use std::io::Write;
     let zeros = vec![0; 64 << 20];
@@ -251,30 +251,33 @@ fn a_bomb_stops_at_the_limit() {
     ];
     for (compression, bomb) in bombs {
         let batch = batch_with(compression, 1, &bomb);
-        let limit = inflate_limit(bomb.len(), LIMIT);
-        assert!(limit <= LIMIT);
-        match decode_records(&batch, LIMIT) {
+        let limit = inflate_limit(bomb.len(), DECOMPRESSION_LIMIT);
+        assert!(limit <= DECOMPRESSION_LIMIT);
+        match decode_records(&batch, DECOMPRESSION_LIMIT) {
             Err(RecordError::InflatedTooLarge { limit: hit }) => assert_eq!(hit, limit, "{compression}"),
             other => panic!("{compression}: {other:?}"),
         }
-        let refused = admit_batch(batch.into());
-        assert!(matches!(refused, Err(RecordError::InflatedTooLarge { .. })), "{compression}");
+        let rejected = admit_batch(batch.into());
+        assert!(matches!(rejected, Err(RecordError::InflatedTooLarge { .. })), "{compression}");
     }
 }
 
 #[test]
-fn batches_of_one_request_share_what_they_may_inflate_to() {
+fn batches_of_one_request_share_decompression_budget() {
     let zeros = build(Compression::Zstd, &[(0, None, Some(vec![0; 600_000]), Vec::new())]);
-    let mut left = 1_000_000;
-    admit_batch_within(zeros.clone(), &mut left).unwrap();
-    assert!((300_000..400_000).contains(&left), "{left}");
-    let refused = admit_batch_within(zeros.clone(), &mut left);
-    assert!(matches!(refused, Err(RecordError::InflatedTooLarge { limit }) if limit == left), "{refused:?}");
+    let mut budget = 1_000_000;
+    admit_batch_within(zeros.clone(), &mut budget).unwrap();
+    assert!((300_000..400_000).contains(&budget), "{budget}");
+    let rejected = admit_batch_within(zeros.clone(), &mut budget);
+    assert!(
+        matches!(rejected, Err(RecordError::InflatedTooLarge { limit }) if limit == budget),
+        "{rejected:?}"
+    );
     admit_batch(zeros).unwrap();
 }
 
 #[test]
-fn what_the_builder_writes_is_never_taken_for_a_bomb() {
+fn builder_output_never_exceeds_ratio_limit() {
     // 5 MiB of zeros would compress by a factor of about 1,000, so the builder stores them uncompressed.
     for compression in Compression::ALL {
         let zeros = vec![0; 5 << 20];
@@ -285,7 +288,7 @@ fn what_the_builder_writes_is_never_taken_for_a_bomb() {
 }
 
 #[test]
-fn large_ordinary_text_stays_compressed_and_reads_back() {
+fn large_text_stays_compressed_and_round_trips() {
     let text: Vec<u8> =
         (0..600_000_u32).flat_map(|i| format!("{} ", i.wrapping_mul(2_654_435_761)).into_bytes()).collect();
     for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
@@ -296,12 +299,12 @@ fn large_ordinary_text_stays_compressed_and_reads_back() {
 }
 
 #[test]
-fn a_split_ends_at_the_first_damage() {
+fn split_stops_at_first_corrupt_batch() {
     let good = build(Compression::None, &[(0, None, None, Vec::new())]);
     let bytes = Bytes::from([good.as_ref(), &[0xff; 100], good.as_ref()].concat());
-    let parts: Vec<_> = split_batches(bytes).collect();
-    assert_eq!(parts.len(), 2);
-    assert!(parts[0].is_ok() && parts[1].is_err());
+    let batches: Vec<_> = split_batches(bytes).collect();
+    assert_eq!(batches.len(), 2);
+    assert!(batches[0].is_ok() && batches[1].is_err());
 }
 
 #[cfg(feature = "grpc")]
@@ -315,7 +318,7 @@ mod protobuf {
         #![proptest_config(ProptestConfig::with_cases(1_000))]
 
         #[test]
-        fn random_messages_are_an_error_or_a_message(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_random_protobuf_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = pb::ProduceRequest::decode(bytes.as_slice());
             let _ = pb::FetchRequest::decode(bytes.as_slice());
             let _ = pb::FetchResponse::decode(bytes.as_slice());

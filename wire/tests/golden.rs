@@ -12,7 +12,7 @@ use altair_wire::record::{
 };
 use bytes::Bytes;
 
-const LIMIT: usize = 1 << 20;
+const DECOMPRESSION_LIMIT: usize = 1 << 20;
 
 fn path(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "tests", "golden", name].iter().collect()
@@ -32,7 +32,7 @@ fn expect_golden(name: &str, bytes: &[u8]) {
 }
 
 /// The records that every golden batch contains.
-fn expected(append_time: bool) -> Vec<OwnedRecord> {
+fn expected_records(append_time: bool) -> Vec<OwnedRecord> {
     (0..12_u64)
         .map(|i| OwnedRecord {
             offset: Offset(i),
@@ -48,9 +48,9 @@ fn expected(append_time: bool) -> Vec<OwnedRecord> {
         .collect()
 }
 
-fn built(compression: Compression) -> Bytes {
+fn build_batch(compression: Compression) -> Bytes {
     let mut builder = RecordBatchBuilder::new(compression).producer(ProducerId(4_711), 3, 100);
-    for record in expected(false) {
+    for record in expected_records(false) {
         let headers: Vec<_> = record.headers.iter().map(|(k, v)| (k.as_str(), v.as_ref())).collect();
         builder.push(record.timestamp_ms, record.key.as_deref(), record.value.as_deref(), &headers);
     }
@@ -68,57 +68,65 @@ fn check_header(header: &BatchHeader) {
 }
 
 #[test]
-fn batches_of_another_encoder_decode_with_every_codec() {
+fn kafka_python_batches_decode_with_every_codec() {
     for compression in Compression::ALL {
         let bytes = golden(&format!("kafka-python-{compression}.bin"));
         let header = validate_batch(&bytes).unwrap();
         assert_eq!(header.compression().unwrap(), compression);
         check_header(&header);
-        assert_eq!(decode_records(&bytes, LIMIT).unwrap(), expected(false), "{compression}");
+        assert_eq!(
+            decode_records(&bytes, DECOMPRESSION_LIMIT).unwrap(),
+            expected_records(false),
+            "{compression}"
+        );
     }
 }
 
 #[test]
 fn raw_snappy_decodes_like_framed_snappy() {
     let bytes = golden("kafka-python-snappy-raw.bin");
-    assert_eq!(decode_records(&bytes, LIMIT).unwrap(), expected(false));
+    assert_eq!(decode_records(&bytes, DECOMPRESSION_LIMIT).unwrap(), expected_records(false));
 }
 
 #[test]
 fn append_time_replaces_the_time_of_every_record() {
     let bytes = golden("kafka-python-append-time.bin");
     assert!(validate_batch(&bytes).unwrap().has_append_time());
-    assert_eq!(decode_records(&bytes, LIMIT).unwrap(), expected(true));
+    assert_eq!(decode_records(&bytes, DECOMPRESSION_LIMIT).unwrap(), expected_records(true));
 }
 
 #[test]
-fn our_uncompressed_batch_is_the_other_encoders_byte_for_byte() {
-    let theirs = golden("kafka-python-none.bin");
-    let ours = built(Compression::None);
+fn uncompressed_batch_matches_kafka_python_bytes() {
+    let kafka_python = golden("kafka-python-none.bin");
+    let altair = build_batch(Compression::None);
     // kafka-python writes leader epoch 0, while the Java producer and Altair write -1. The checksum does not
     // cover this field.
-    assert_eq!(ours[..12], theirs[..12]);
-    assert_eq!(ours[12..16], (-1_i32).to_be_bytes());
-    assert_eq!(ours[16..], theirs[16..]);
+    assert_eq!(altair[..12], kafka_python[..12]);
+    assert_eq!(altair[12..16], (-1_i32).to_be_bytes());
+    assert_eq!(altair[16..], kafka_python[16..]);
 }
 
 #[test]
-fn our_batches_of_earlier_versions_decode_with_every_codec() {
-    expect_golden("altair-none.bin", &built(Compression::None));
+fn batches_from_earlier_versions_decode_with_every_codec() {
+    expect_golden("altair-none.bin", &build_batch(Compression::None));
     for compression in Compression::ALL {
         let name = format!("altair-{compression}.bin");
         if std::env::var_os("ALTAIR_BLESS").is_some() && !path(&name).exists() {
-            std::fs::write(path(&name), built(compression)).unwrap();
+            std::fs::write(path(&name), build_batch(compression)).unwrap();
         }
         let bytes = golden(&name);
         check_header(&validate_batch(&bytes).unwrap());
         assert_eq!(validate_batch(&bytes).unwrap().compression().unwrap(), compression);
-        assert_eq!(decode_records(&bytes, LIMIT).unwrap(), expected(false), "{compression}");
+        assert_eq!(
+            decode_records(&bytes, DECOMPRESSION_LIMIT).unwrap(),
+            expected_records(false),
+            "{compression}"
+        );
     }
 }
 
 #[test]
-fn a_stamped_batch_has_offset_and_epoch_in_their_places() {
+fn stamp_changes_only_offset_and_epoch_bytes() {
     let mut bytes = golden("altair-zstd.bin");
     let before = bytes.clone();
     stamp(&mut bytes, Offset(0x0102_0304_0506), LeaderEpoch(0x0a0b));
@@ -126,16 +134,16 @@ fn a_stamped_batch_has_offset_and_epoch_in_their_places() {
     assert_eq!(bytes[8..12], before[8..12]);
     assert_eq!(bytes[12..16], [0, 0, 0x0a, 0x0b]);
     assert_eq!(bytes[16..], before[16..]);
-    assert_eq!(decode_records(&bytes, LIMIT).unwrap()[2].offset, Offset(0x0102_0304_0508));
+    assert_eq!(decode_records(&bytes, DECOMPRESSION_LIMIT).unwrap()[2].offset, Offset(0x0102_0304_0508));
 }
 
 #[test]
-fn concatenated_batches_split_where_they_meet() {
-    let one = golden("kafka-python-none.bin");
-    let two = golden("altair-lz4.bin");
-    let both = Bytes::from([one.as_slice(), two.as_slice()].concat());
+fn concatenated_batches_split_at_boundaries() {
+    let first = golden("kafka-python-none.bin");
+    let second = golden("altair-lz4.bin");
+    let both = Bytes::from([first.as_slice(), second.as_slice()].concat());
     let parts: Vec<_> = split_batches(both).map(|part| part.unwrap().1).collect();
-    assert_eq!(parts, [Bytes::from(one), Bytes::from(two)]);
+    assert_eq!(parts, [Bytes::from(first), Bytes::from(second)]);
 }
 
 #[cfg(feature = "grpc")]
@@ -148,7 +156,7 @@ mod protobuf {
 
     use super::*;
 
-    fn holds<M: Message + Default + PartialEq + std::fmt::Debug>(name: &str, message: &M) {
+    fn assert_matches_golden<M: Message + Default + PartialEq + std::fmt::Debug>(name: &str, message: &M) {
         expect_golden(name, &message.encode_to_vec());
         assert_eq!(&M::decode(golden(name).as_slice()).unwrap(), message, "{name}");
     }
@@ -173,12 +181,12 @@ mod protobuf {
     }
 
     #[test]
-    fn error_detail_keeps_its_fields() {
-        holds("error-detail.bin", &error());
+    fn error_detail_encoding_is_stable() {
+        assert_matches_golden("error-detail.bin", &error());
     }
 
     #[test]
-    fn produce_request_keeps_its_fields() {
+    fn produce_request_encoding_is_stable() {
         let partition = pb::PartitionProduce {
             topic: "orders".into(),
             partition: Some(3),
@@ -186,14 +194,14 @@ mod protobuf {
             records: vec![record()],
         };
         let acks = pb::Acks::Leader.into();
-        holds(
+        assert_matches_golden(
             "produce-request.bin",
             &pb::ProduceRequest { correlation_id: 9, acks, timeout_ms: 1_500, partitions: vec![partition] },
         );
     }
 
     #[test]
-    fn fetch_response_keeps_its_fields() {
+    fn fetch_response_encoding_is_stable() {
         let partition = pb::PartitionFetched {
             topic: "orders".into(),
             partition: 3,
@@ -205,11 +213,11 @@ mod protobuf {
             leader_epoch: 7,
             ..Default::default()
         };
-        holds("fetch-response.bin", &pb::FetchResponse { partitions: vec![partition] });
+        assert_matches_golden("fetch-response.bin", &pb::FetchResponse { partitions: vec![partition] });
     }
 
     #[test]
-    fn topic_info_keeps_its_fields() {
+    fn topic_info_encoding_is_stable() {
         let topic = pb::TopicInfo {
             name: "orders".into(),
             topic_id: "0190b5a0-0000-7000-8000-000000000001".into(),
@@ -229,6 +237,6 @@ mod protobuf {
             overridden: vec!["segment_bytes".into()],
             ..Default::default()
         };
-        holds("topic-info.bin", &topic);
+        assert_matches_golden("topic-info.bin", &topic);
     }
 }

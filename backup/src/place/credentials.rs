@@ -23,149 +23,155 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::http::{Http, Trouble, element, words};
-use super::sign::{Credentials, encoded};
+use super::http::{HttpClient, RequestError, parse_error_body, xml_text};
+use super::sign::{Credentials, percent_encode};
 
 /// Temporary credentials are refreshed this many milliseconds before they expire.
-const EARLY_MS: i64 = 300_000;
+const REFRESH_MARGIN_MS: i64 = 300_000;
 /// Timeout for fetching temporary credentials.
-const LENT_WITHIN: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ECS credential endpoint, against which a relative URI is resolved.
-const ECS: &str = "http://169.254.170.2";
+const ECS_ENDPOINT: &str = "http://169.254.170.2";
 /// Hosts that may be contacted without TLS, in addition to loopback: the ECS and EKS agents, which run on the
 /// same machine.
-const AGENTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
+const LOCAL_AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
 /// Lifetime of an IMDSv2 session token, in seconds.
-const PROOF_SECS: u32 = 300;
+const IMDS_TOKEN_TTL_SECS: u32 = 300;
 
 /// Reads the environment: returns the value of the first given variable that is not empty.
-pub(super) type Variables<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
 
 /// Holds static credentials, or fetches and caches temporary ones.
-pub(super) struct Purse {
-    source: Source,
-    lent: Mutex<Option<Lent>>,
+pub(super) struct CredentialProvider {
+    source: CredentialSource,
+    cached: Mutex<Option<ExpiringCredentials>>,
 }
 
 #[derive(Clone)]
-struct Lent {
+struct ExpiringCredentials {
     credentials: Credentials,
-    until_ms: i64,
+    expires_at_ms: i64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Source {
-    Nobody,
-    Own,
-    Role { sts: String, role: String, session: String, token_file: String },
+enum CredentialSource {
+    Anonymous,
+    Static,
+    WebIdentity { sts: String, role: String, session: String, token_file: String },
     Container { uri: String, token: Option<String>, token_file: Option<String> },
-    Machine { endpoint: String },
+    InstanceMetadata { endpoint: String },
 }
 
 /// The JSON format in which container endpoints and the instance metadata service return credentials.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Document {
+struct CredentialsDocument {
     access_key_id: String,
     secret_access_key: String,
     token: String,
     expiration: String,
 }
 
-impl Purse {
+impl CredentialProvider {
     /// Selects the credential source from the environment without making a request.
     ///
     /// # Errors
     /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
-    pub(super) fn new(variable: Variables<'_>, region: &str) -> Result<Self, ApiError> {
-        let key = variable(&["AWS_ACCESS_KEY_ID"]).zip(variable(&["AWS_SECRET_ACCESS_KEY"]));
-        let own = key.map(|(key, secret)| Lent {
-            credentials: Credentials { key, secret, token: variable(&["AWS_SESSION_TOKEN"]) },
-            until_ms: i64::MAX,
+    pub(super) fn new(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+        let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
+        let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
+            credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
+            expires_at_ms: i64::MAX,
         });
-        let source = if own.is_some() { Source::Own } else { Source::find(variable, region)? };
-        Ok(Self { source, lent: Mutex::new(own) })
+        let source = if static_credentials.is_some() {
+            CredentialSource::Static
+        } else {
+            CredentialSource::from_env(env_var, region)?
+        };
+        Ok(Self { source, cached: Mutex::new(static_credentials) })
     }
 
     /// Returns true if no credentials are configured, so requests are sent unsigned.
-    pub(super) fn is_empty(&self) -> bool {
-        self.source == Source::Nobody
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.source == CredentialSource::Anonymous
     }
 
     /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
-    pub(super) async fn credentials(&self, http: &Http) -> Result<Option<Credentials>, Trouble> {
+    pub(super) async fn credentials(&self, http: &HttpClient) -> Result<Option<Credentials>, RequestError> {
         let now_ms = Clock::system().now_ms();
-        let known = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(lent) = known.filter(|lent| lent.until_ms - EARLY_MS > now_ms) {
-            return Ok(Some(lent.credentials));
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(fetched) = cached.filter(|fetched| fetched.expires_at_ms - REFRESH_MARGIN_MS > now_ms) {
+            return Ok(Some(fetched.credentials));
         }
-        let borrowing = async {
+        let fetch = async {
             match &self.source {
-                Source::Nobody | Source::Own => Ok(None),
-                Source::Role { sts, role, session, token_file } => {
-                    of_role(http, sts, [role, session], token_file).await.map(Some)
+                CredentialSource::Anonymous | CredentialSource::Static => Ok(None),
+                CredentialSource::WebIdentity { sts, role, session, token_file } => {
+                    assume_role(http, sts, [role, session], token_file).await.map(Some)
                 }
-                Source::Container { uri, token, token_file } => {
+                CredentialSource::Container { uri, token, token_file } => {
                     let token = match token_file {
-                        Some(file) => Some(read(file)?),
+                        Some(file) => Some(read_token_file(file)?),
                         None => token.clone(),
                     };
                     let headers: Vec<_> =
                         token.iter().map(|token| ("authorization", token.as_str())).collect();
-                    document(&ask(http, "GET", uri, &headers).await?).map(Some)
+                    parse_document(&send_without_body(http, "GET", uri, &headers).await?).map(Some)
                 }
-                Source::Machine { endpoint } => of_machine(http, endpoint).await.map(Some),
+                CredentialSource::InstanceMetadata { endpoint } => {
+                    fetch_from_imds(http, endpoint).await.map(Some)
+                }
             }
         };
-        let borrowed = timeout(LENT_WITHIN, borrowing).await;
-        let lent = borrowed.unwrap_or_else(|_| Err(Trouble::passes("the request timed out")));
-        let lent = lent.map_err(|error| Trouble {
+        let result = timeout(FETCH_TIMEOUT, fetch).await;
+        let fetched = result.unwrap_or_else(|_| Err(RequestError::transient("the request timed out")));
+        let fetched = fetched.map_err(|error| RequestError {
             reason: format!("failed to get credentials for the bucket: {}", error.reason),
             ..error
         })?;
-        self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&lent);
-        Ok(lent.map(|lent| lent.credentials))
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&fetched);
+        Ok(fetched.map(|fetched| fetched.credentials))
     }
 }
 
-impl Source {
-    fn find(variable: Variables<'_>, region: &str) -> Result<Self, ApiError> {
-        let role = variable(&["AWS_WEB_IDENTITY_TOKEN_FILE"]).zip(variable(&["AWS_ROLE_ARN"]));
+impl CredentialSource {
+    fn from_env(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+        let role = env_var(&["AWS_WEB_IDENTITY_TOKEN_FILE"]).zip(env_var(&["AWS_ROLE_ARN"]));
         if let Some((token_file, role)) = role {
-            let sts = variable(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
+            let sts = env_var(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
                 .unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
-            let session = variable(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| "altair-backup".to_owned());
-            return Ok(Self::Role { sts, role, session, token_file });
+            let session = env_var(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| "altair-backup".to_owned());
+            return Ok(Self::WebIdentity { sts, role, session, token_file });
         }
         let relative =
-            variable(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS}{path}"));
-        if let Some(uri) = relative.or_else(|| variable(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
-            if !is_private(&uri) {
+            env_var(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS_ENDPOINT}{path}"));
+        if let Some(uri) = relative.or_else(|| env_var(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
+            if !is_secure_uri(&uri) {
                 let message =
                     format!("refusing to fetch credentials from {uri:?}: the connection is not secure");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message)
                     .hint("use an https URL or a loopback address"));
             }
-            let token = variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"]);
-            let token_file = variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]);
+            let token = env_var(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"]);
+            let token_file = env_var(&["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]);
             return Ok(Self::Container { uri, token, token_file });
         }
-        let is_off =
-            variable(&["AWS_EC2_METADATA_DISABLED"]).is_some_and(|off| off.eq_ignore_ascii_case("true"));
-        let machine = variable(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"]).filter(|_| !is_off);
-        Ok(machine.map_or(Self::Nobody, |endpoint| Self::Machine { endpoint }))
+        let is_disabled =
+            env_var(&["AWS_EC2_METADATA_DISABLED"]).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let imds_endpoint = env_var(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"]).filter(|_| !is_disabled);
+        Ok(imds_endpoint.map_or(Self::Anonymous, |endpoint| Self::InstanceMetadata { endpoint }))
     }
 }
 
 /// Returns true if traffic to `uri` cannot be intercepted: it uses TLS or stays on this machine.
-fn is_private(uri: &str) -> bool {
+fn is_secure_uri(uri: &str) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     match uri.scheme_str() {
         Some("https") => true,
         Some("http") => {
             host == "localhost"
-                || AGENTS.contains(&host)
+                || LOCAL_AGENT_HOSTS.contains(&host)
                 || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         }
         _ => false,
@@ -173,15 +179,15 @@ fn is_private(uri: &str) -> bool {
 }
 
 /// Exchanges a web identity token for the credentials of a role, using `AssumeRoleWithWebIdentity` of STS.
-async fn of_role(
-    http: &Http,
+async fn assume_role(
+    http: &HttpClient,
     sts: &str,
     [role, session]: [&String; 2],
     token_file: &str,
-) -> Result<Lent, Trouble> {
+) -> Result<ExpiringCredentials, RequestError> {
     // Read the file every time, because the token is rotated while this process runs.
-    let token = read(token_file)?;
-    let [role, session, token] = [role, session, &token].map(|text| encoded(text, false));
+    let token = read_token_file(token_file)?;
+    let [role, session, token] = [role, session, &token].map(|text| percent_encode(text, false));
     let form = format!(
         "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&RoleSessionName={session}&WebIdentityToken={token}"
     );
@@ -190,34 +196,40 @@ async fn of_role(
         .body(Full::from(form));
     let text = send(http, request).await?;
     let text = String::from_utf8_lossy(&text);
-    let found = |name| {
-        element(&text, name)
-            .ok_or_else(|| Trouble::lasts(format!("the response from {sts} does not contain {name}")))
+    let required_element = |name| {
+        xml_text(&text, name).ok_or_else(|| {
+            RequestError::permanent(format!("the response from {sts} does not contain {name}"))
+        })
     };
-    lent(Document {
-        access_key_id: found("AccessKeyId")?,
-        secret_access_key: found("SecretAccessKey")?,
-        token: found("SessionToken")?,
-        expiration: found("Expiration")?,
+    from_document(CredentialsDocument {
+        access_key_id: required_element("AccessKeyId")?,
+        secret_access_key: required_element("SecretAccessKey")?,
+        token: required_element("SessionToken")?,
+        expiration: required_element("Expiration")?,
     })
 }
 
 /// Fetches credentials from the instance metadata service (IMDSv2), which requires a session token.
-async fn of_machine(http: &Http, endpoint: &str) -> Result<Lent, Trouble> {
+async fn fetch_from_imds(http: &HttpClient, endpoint: &str) -> Result<ExpiringCredentials, RequestError> {
     let latest = format!("{}/latest", endpoint.trim_end_matches('/'));
-    let seconds = PROOF_SECS.to_string();
-    let lasts = [("x-aws-ec2-metadata-token-ttl-seconds", seconds.as_str())];
-    let proof = ask(http, "PUT", &format!("{latest}/api/token"), &lasts).await?;
-    let proof = String::from_utf8_lossy(&proof);
-    let proof = [("x-aws-ec2-metadata-token", proof.trim())];
+    let seconds = IMDS_TOKEN_TTL_SECS.to_string();
+    let ttl_header = [("x-aws-ec2-metadata-token-ttl-seconds", seconds.as_str())];
+    let token = send_without_body(http, "PUT", &format!("{latest}/api/token"), &ttl_header).await?;
+    let token = String::from_utf8_lossy(&token);
+    let token = [("x-aws-ec2-metadata-token", token.trim())];
     let roles = format!("{latest}/meta-data/iam/security-credentials/");
-    let role = ask(http, "GET", &roles, &proof).await?;
+    let role = send_without_body(http, "GET", &roles, &token).await?;
     let role = String::from_utf8_lossy(&role);
     let role = role.lines().next().unwrap_or_default();
-    document(&ask(http, "GET", &format!("{roles}{role}"), &proof).await?)
+    parse_document(&send_without_body(http, "GET", &format!("{roles}{role}"), &token).await?)
 }
 
-async fn ask(http: &Http, method: &str, uri: &str, headers: &[(&str, &str)]) -> Result<Bytes, Trouble> {
+async fn send_without_body(
+    http: &HttpClient,
+    method: &str,
+    uri: &str,
+    headers: &[(&str, &str)],
+) -> Result<Bytes, RequestError> {
     let request =
         headers.iter().fold(Request::builder().method(method).uri(uri), |request, (name, value)| {
             request.header(*name, *value)
@@ -225,43 +237,46 @@ async fn ask(http: &Http, method: &str, uri: &str, headers: &[(&str, &str)]) -> 
     send(http, request.body(Full::default())).await
 }
 
-async fn send(http: &Http, request: http::Result<Request<Full<Bytes>>>) -> Result<Bytes, Trouble> {
-    let request = request.map_err(|_| Trouble::lasts("a URL or token in the environment is invalid"))?;
-    let asked = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-    let answer = http.exchange(request).await?;
-    let status = answer.status();
+async fn send(http: &HttpClient, request: http::Result<Request<Full<Bytes>>>) -> Result<Bytes, RequestError> {
+    let request =
+        request.map_err(|_| RequestError::permanent("a URL or token in the environment is invalid"))?;
+    let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let response = http.exchange(request).await?;
+    let status = response.status();
     if status.is_success() {
-        return Ok(answer.into_body());
+        return Ok(response.into_body());
     }
-    let (code, message) = words(answer.body());
-    let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-    Err(Trouble {
-        reason: format!("{asked} returned {status} {code} {message}").trim_end().to_owned(),
-        may_pass,
+    let (code, message) = parse_error_body(response.body());
+    let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+    Err(RequestError {
+        reason: format!("{host} returned {status} {code} {message}").trim_end().to_owned(),
+        is_transient,
     })
 }
 
-fn read(file: &str) -> Result<String, Trouble> {
+fn read_token_file(file: &str) -> Result<String, RequestError> {
     let text = std::fs::read_to_string(file);
-    text.map(|text| text.trim().to_owned()).map_err(|error| Trouble::lasts(format!("{file}: {error}")))
+    text.map(|text| text.trim().to_owned())
+        .map_err(|error| RequestError::permanent(format!("{file}: {error}")))
 }
 
-fn document(text: &[u8]) -> Result<Lent, Trouble> {
+fn parse_document(text: &[u8]) -> Result<ExpiringCredentials, RequestError> {
     // Discard the parse error, because it could quote a secret.
-    lent(
+    from_document(
         serde_json::from_slice(text)
-            .map_err(|_| Trouble::lasts("the response contains no valid credentials"))?,
+            .map_err(|_| RequestError::permanent("the response contains no valid credentials"))?,
     )
 }
 
-fn lent(document: Document) -> Result<Lent, Trouble> {
-    let until = humantime::parse_rfc3339(document.expiration.trim()).ok();
-    let until = until.and_then(|until| until.duration_since(UNIX_EPOCH).ok());
-    let until = until.ok_or_else(|| Trouble::lasts("the credentials have no valid expiration time"))?;
-    let Document { access_key_id: key, secret_access_key: secret, token, .. } = document;
-    Ok(Lent {
+fn from_document(document: CredentialsDocument) -> Result<ExpiringCredentials, RequestError> {
+    let expiration = humantime::parse_rfc3339(document.expiration.trim()).ok();
+    let expiration = expiration.and_then(|expiration| expiration.duration_since(UNIX_EPOCH).ok());
+    let expiration =
+        expiration.ok_or_else(|| RequestError::permanent("the credentials have no valid expiration time"))?;
+    let CredentialsDocument { access_key_id: key, secret_access_key: secret, token, .. } = document;
+    Ok(ExpiringCredentials {
         credentials: Credentials { key, secret, token: Some(token) },
-        until_ms: i64::try_from(until.as_millis()).unwrap_or(i64::MAX),
+        expires_at_ms: i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX),
     })
 }
 

@@ -7,73 +7,73 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::store::{Store, StoreError, Stored};
+use crate::store::{BackupStore, FileEntry, StoreError};
 
 /// Suffix of the temporary name under which a file is written before it is renamed.
-const UNFINISHED: &str = ".part";
+const TEMP_SUFFIX: &str = ".part";
 
 /// A backup store in a local or mounted directory.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct LocalStore {
     root: PathBuf,
 }
 
-impl Folder {
+impl LocalStore {
     pub(super) fn new(root: PathBuf) -> Self {
         Self { root }
     }
 
     /// Runs a file system operation on the blocking thread pool and converts its error.
-    fn work<T: Send + 'static>(
+    fn run_blocking<T: Send + 'static>(
         &self,
-        (does, name): (&'static str, String),
-        work: impl FnOnce(&Path, &str) -> io::Result<T> + Send + 'static,
+        (verb, name): (&'static str, String),
+        operation: impl FnOnce(&Path, &str) -> io::Result<T> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, StoreError>> {
         let root = self.root.clone();
         async move {
-            let worked = tokio::task::spawn_blocking(move || {
+            let result = tokio::task::spawn_blocking(move || {
                 let path = if name.is_empty() { root.clone() } else { root.join(&name) };
-                work(&root, &name).map_err(|error| match error.kind() {
+                operation(&root, &name).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => StoreError::Missing(path.display().to_string()),
                     _ => StoreError::Failed {
-                        what: format!("cannot {does} {}", path.display()),
+                        what: format!("cannot {verb} {}", path.display()),
                         reason: error.to_string(),
                     },
                 })
             });
-            worked.await.unwrap_or_else(|error| {
-                Err(StoreError::Failed { what: format!("cannot {does}"), reason: error.to_string() })
+            result.await.unwrap_or_else(|error| {
+                Err(StoreError::Failed { what: format!("cannot {verb}"), reason: error.to_string() })
             })
         }
         .boxed()
     }
 }
 
-impl Store for Folder {
-    fn place(&self) -> String {
+impl BackupStore for LocalStore {
+    fn location(&self) -> String {
         self.root.display().to_string()
     }
 
     fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.work(("write", name), move |root, name| put(root, name, &content))
+        self.run_blocking(("write", name), move |root, name| write_atomically(root, name, &content))
     }
 
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
-        self.work(("read", name), |root, name| std::fs::read(root.join(name)).map(Bytes::from))
+        self.run_blocking(("read", name), |root, name| std::fs::read(root.join(name)).map(Bytes::from))
     }
 
-    fn files(&self, below: String) -> BoxFuture<'_, Result<Vec<Stored>, StoreError>> {
-        self.work(("list", below), |root, below| {
+    fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>> {
+        self.run_blocking(("list", dir), |root, dir| {
             let mut found = Vec::new();
-            collect(&root.join(below), "", &mut found)?;
+            collect_files(&root.join(dir), "", &mut found)?;
             found.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(found)
         })
     }
 
-    fn folders(&self, below: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.work(("list", below), |root, below| {
-            let mut names: Vec<String> = entries(&root.join(below))?
+    fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.run_blocking(("list", dir), |root, dir| {
+            let mut names: Vec<String> = list_entries(&root.join(dir))?
                 .into_iter()
                 .filter(|(_, kind)| kind.is_dir())
                 .map(|(name, _)| name)
@@ -84,7 +84,7 @@ impl Store for Folder {
     }
 
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.work(("remove", name), |root, name| match std::fs::remove_file(root.join(name)) {
+        self.run_blocking(("remove", name), |root, name| match std::fs::remove_file(root.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         })
@@ -97,32 +97,32 @@ impl Store for Folder {
     clippy::disallowed_types,
     reason = "writes to the operator's backup directory; the Disk abstraction is only for broker data"
 )]
-fn put(root: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+fn write_atomically(root: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let path = root.join(name);
-    let folder = path.parent().unwrap_or(root);
-    std::fs::create_dir_all(folder)?;
+    let dir = path.parent().unwrap_or(root);
+    std::fs::create_dir_all(dir)?;
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
-    let unfinished = folder.join(format!(".{file_name}{UNFINISHED}"));
-    let written = std::fs::File::create(&unfinished).and_then(|mut file| {
+    let temp_path = dir.join(format!(".{file_name}{TEMP_SUFFIX}"));
+    let written = std::fs::File::create(&temp_path).and_then(|mut file| {
         file.write_all(content)?;
         file.sync_all()
     });
-    if let Err(error) = written.and_then(|()| std::fs::rename(&unfinished, &path)) {
+    if let Err(error) = written.and_then(|()| std::fs::rename(&temp_path, &path)) {
         // Report the original error. The cleanup is best effort.
-        let _ = std::fs::remove_file(&unfinished);
+        let _ = std::fs::remove_file(&temp_path);
         return Err(error);
     }
     // Sync the parent directories too, because they may have just been created.
-    for folder in folder.ancestors().take_while(|folder| folder.starts_with(root)) {
-        std::fs::File::open(folder)?.sync_all()?;
+    for dir in dir.ancestors().take_while(|dir| dir.starts_with(root)) {
+        std::fs::File::open(dir)?.sync_all()?;
     }
     Ok(())
 }
 
 /// Lists a directory, skipping hidden entries, which are not backup files. A missing directory is treated as
 /// empty.
-fn entries(folder: &Path) -> io::Result<Vec<(String, std::fs::FileType)>> {
-    let listed = match std::fs::read_dir(folder) {
+fn list_entries(dir: &Path) -> io::Result<Vec<(String, std::fs::FileType)>> {
+    let listed = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         listed => listed?,
     };
@@ -138,14 +138,14 @@ fn entries(folder: &Path) -> io::Result<Vec<(String, std::fs::FileType)>> {
     Ok(found)
 }
 
-fn collect(folder: &Path, before: &str, found: &mut Vec<Stored>) -> io::Result<()> {
-    for (name, kind) in entries(folder)? {
-        let path = folder.join(&name);
-        let name = format!("{before}{name}");
+fn collect_files(dir: &Path, prefix: &str, found: &mut Vec<FileEntry>) -> io::Result<()> {
+    for (name, kind) in list_entries(dir)? {
+        let path = dir.join(&name);
+        let name = format!("{prefix}{name}");
         if kind.is_dir() {
-            collect(&path, &format!("{name}/"), found)?;
+            collect_files(&path, &format!("{name}/"), found)?;
         } else {
-            found.push(Stored { name, bytes: std::fs::metadata(&path)?.len() });
+            found.push(FileEntry { name, bytes: std::fs::metadata(&path)?.len() });
         }
     }
     Ok(())
@@ -156,18 +156,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn files_are_found_by_folder_and_unfinished_ones_are_not() {
+    async fn listing_finds_files_and_skips_temporary_ones() {
         let root = tempfile::tempdir().unwrap();
-        let store = Folder::new(root.path().join("not/yet"));
-        assert_eq!(store.folders(String::new()).await, Ok(Vec::new()));
+        let store = LocalStore::new(root.path().join("not/yet"));
+        assert_eq!(store.list_dirs(String::new()).await, Ok(Vec::new()));
         for name in ["a/x/2", "a/x/1", "a/y/3", "b/4"] {
             store.put(name.to_owned(), Bytes::copy_from_slice(name.as_bytes())).await.unwrap();
         }
         std::fs::write(root.path().join("not/yet/a/x/.5.part"), "half").unwrap();
-        let names = |files: Vec<Stored>| files.into_iter().map(|file| file.name).collect::<Vec<_>>();
-        assert_eq!(names(store.files("a".into()).await.unwrap()), ["x/1", "x/2", "y/3"]);
-        assert_eq!(store.files("a/x".into()).await.unwrap()[0], Stored { name: "1".into(), bytes: 5 });
-        assert_eq!(store.folders(String::new()).await.unwrap(), ["a", "b"]);
+        let names = |files: Vec<FileEntry>| files.into_iter().map(|file| file.name).collect::<Vec<_>>();
+        assert_eq!(names(store.list_files("a".into()).await.unwrap()), ["x/1", "x/2", "y/3"]);
+        assert_eq!(
+            store.list_files("a/x".into()).await.unwrap()[0],
+            FileEntry { name: "1".into(), bytes: 5 }
+        );
+        assert_eq!(store.list_dirs(String::new()).await.unwrap(), ["a", "b"]);
         assert_eq!(store.get("a/y/3".into()).await.unwrap(), "a/y/3");
         store.remove("a/y/3".into()).await.unwrap();
         store.remove("a/y/3".into()).await.unwrap();

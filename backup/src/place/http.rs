@@ -20,9 +20,9 @@ use super::proxy::Proxy;
 
 /// Maximum size of a response body. It must fit a record file, including the batch that took it over the
 /// target size.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Maximum number of characters of a server's error message to display.
-const WORDS_MAX: usize = 300;
+const MAX_ERROR_CHARS: usize = 300;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Upload progress is not observable, so the timeout is extended by the time that the upload would take at
 /// this rate.
@@ -30,24 +30,24 @@ const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// The error of one request attempt.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct RequestError {
     pub(super) reason: String,
-    pub(super) may_pass: bool,
+    pub(super) is_transient: bool,
 }
 
-impl Trouble {
-    pub(super) fn lasts(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), may_pass: false }
+impl RequestError {
+    pub(super) fn permanent(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), is_transient: false }
     }
 
-    pub(super) fn passes(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), may_pass: true }
+    pub(super) fn transient(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), is_transient: true }
     }
 }
 
 /// An HTTP client with connection pools for direct and proxied requests.
 #[derive(Clone)]
-pub(super) struct Http {
+pub(super) struct HttpClient {
     direct: HttpsClient<HttpConnector>,
     proxied: Option<(Proxy, HttpsClient<Tunnel<HttpConnector>>)>,
     /// Limits the wait for a response, and for each chunk of its body.
@@ -56,7 +56,7 @@ pub(super) struct Http {
 
 type HttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
-impl Http {
+impl HttpClient {
     /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
     /// HTTP servers.
     pub(super) fn new(proxy: Option<Proxy>, timeout: Duration) -> Result<Self, ApiError> {
@@ -82,8 +82,11 @@ impl Http {
     }
 
     /// Sends a request and reads the complete response, whatever its status.
-    pub(super) async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Trouble> {
-        let timed_out = |_| Trouble::passes("the request timed out");
+    pub(super) async fn exchange(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let timed_out = |_| RequestError::transient("the request timed out");
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
         let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();
         let upload = Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
@@ -92,10 +95,12 @@ impl Http {
             _ => self.direct.request(request),
         };
         let response = timeout(self.timeout + upload, pending).await.map_err(timed_out)?;
-        let (head, body) = response.map_err(|error| Trouble::passes(cause(&error)))?.into_parts();
-        let (mut body, mut content) = (Limited::new(body, ANSWER_BYTES_MAX), BytesMut::new());
+        let (head, body) =
+            response.map_err(|error| RequestError::transient(root_cause(&error)))?.into_parts();
+        let (mut body, mut content) = (Limited::new(body, MAX_RESPONSE_BYTES), BytesMut::new());
         while let Some(frame) = timeout(self.timeout, body.frame()).await.map_err(timed_out)? {
-            let frame = frame.map_err(|_| Trouble::passes("failed to read the complete response body"))?;
+            let frame =
+                frame.map_err(|_| RequestError::transient("failed to read the complete response body"))?;
             content.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
         Ok(Response::from_parts(head, content.freeze()))
@@ -103,26 +108,26 @@ impl Http {
 }
 
 /// Returns the message of the innermost error, which is the most specific one.
-fn cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
+fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut root_cause = error;
+    while let Some(inner) = root_cause.source() {
+        root_cause = inner;
     }
-    cause.to_string()
+    root_cause.to_string()
 }
 
 /// Extracts the code and message from the XML error response of an AWS service.
-pub(super) fn words(body: &[u8]) -> (String, String) {
+pub(super) fn parse_error_body(body: &[u8]) -> (String, String) {
     let text = String::from_utf8_lossy(body);
-    let shown = |name: &str| {
-        let words = element(&text, name).unwrap_or_default();
-        words.chars().filter(|letter| !letter.is_control()).take(WORDS_MAX).collect::<String>()
+    let sanitized = |name: &str| {
+        let value = xml_text(&text, name).unwrap_or_default();
+        value.chars().filter(|character| !character.is_control()).take(MAX_ERROR_CHARS).collect::<String>()
     };
-    (shown("Code"), shown("Message"))
+    (sanitized("Code"), sanitized("Message"))
 }
 
 /// Returns the contents of all XML elements with this name. They must not be nested in each other.
-pub(super) fn parts<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
+pub(super) fn xml_elements<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
     let (begin, end) = (format!("<{name}>"), format!("</{name}>"));
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -134,9 +139,9 @@ pub(super) fn parts<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t s
 }
 
 /// Returns the unescaped text of the first XML element with this name.
-pub(super) fn element(text: &str, name: &str) -> Option<String> {
-    let part = parts(text, name).next()?;
-    let plain = [
+pub(super) fn xml_text(text: &str, name: &str) -> Option<String> {
+    let part = xml_elements(text, name).next()?;
+    let entities = [
         ("&lt;", "<"),
         ("&gt;", ">"),
         ("&quot;", "\""),
@@ -145,7 +150,7 @@ pub(super) fn element(text: &str, name: &str) -> Option<String> {
         ("&#39;", "'"),
         ("&#43;", "+"),
     ];
-    let text = plain.iter().fold(part.to_owned(), |text, (escaped, plain)| text.replace(escaped, plain));
+    let text = entities.iter().fold(part.to_owned(), |text, (escaped, plain)| text.replace(escaped, plain));
     // Replace `&amp;` last, so that the resulting `&` is not unescaped again.
     Some(text.replace("&amp;", "&"))
 }
@@ -155,9 +160,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_servers_words_are_found_in_its_answer() {
-        let answer = b"<?xml?><Error><Code>NoSuchBucket</Code><Message>none\x1b here</Message></Error>";
-        assert_eq!(words(answer), ("NoSuchBucket".to_owned(), "none here".to_owned()));
-        assert_eq!(words(b"\xff<Code>"), (String::new(), String::new()));
+    fn error_code_and_message_are_parsed_from_xml() {
+        let body = b"<?xml?><Error><Code>NoSuchBucket</Code><Message>none\x1b here</Message></Error>";
+        assert_eq!(parse_error_body(body), ("NoSuchBucket".to_owned(), "none here".to_owned()));
+        assert_eq!(parse_error_body(b"\xff<Code>"), (String::new(), String::new()));
     }
 }

@@ -6,16 +6,16 @@ use std::sync::mpsc::{Receiver, channel};
 
 /// Starts a server that passes each raw request (head and body) to `handler` and responds with the returned
 /// status and body. Returns the server's URL and a channel of the received requests.
-pub(super) fn serve(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
+pub(super) fn serve(handler: impl Fn(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let (tell, asked) = channel();
+    let (sender, requests) = channel();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let request = read(&stream);
-            let (status, body) = answer(&request);
+            let request = read_request(&stream);
+            let (status, body) = handler(&request);
             // The test may already have dropped the receiver.
-            let _ = tell.send(request);
+            let _ = sender.send(request);
             let length = body.len();
             let _ = write!(
                 stream,
@@ -23,10 +23,10 @@ pub(super) fn serve(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> 
             );
         }
     });
-    (url, asked)
+    (url, requests)
 }
 
-fn read(stream: &TcpStream) -> String {
+fn read_request(stream: &TcpStream) -> String {
     let (mut stream, mut request, mut length) = (BufReader::new(stream), String::new(), 0);
     while !request.ends_with("\r\n\r\n") {
         let mut line = String::new();

@@ -23,8 +23,8 @@ impl Proxy {
     ///
     /// # Errors
     /// `InvalidRequest` if the proxy's address is invalid. The message omits the address, which may contain a password.
-    pub(super) fn from_env(variable: &dyn Fn(&[&str]) -> Option<String>) -> Result<Option<Self>, ApiError> {
-        let Some(address) = variable(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
+    pub(super) fn from_env(env_var: &dyn Fn(&[&str]) -> Option<String>) -> Result<Option<Self>, ApiError> {
+        let Some(address) = env_var(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
         let invalid = || {
             ApiError::new(ErrorCode::InvalidRequest, "HTTPS_PROXY is not a valid proxy address")
                 .hint("use a URL such as http://proxy.example:3128")
@@ -40,7 +40,7 @@ impl Proxy {
         let authorization =
             user.map(|user| format!("Basic {}", BASE64_STANDARD.encode(percent_decode(user))));
         let authorization = authorization.map(HeaderValue::try_from).transpose().map_err(|_| invalid())?;
-        let bypass = variable(&["no_proxy", "NO_PROXY"]).unwrap_or_default().to_ascii_lowercase();
+        let bypass = env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default().to_ascii_lowercase();
         let bypass =
             bypass.split([',', ' ']).map(|entry| entry.trim_start_matches("*.").trim_start_matches('.'));
         Ok(Some(Self { uri, authorization, bypass: bypass.map(str::to_owned).collect() }))
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_proxy_applies_to_remote_https_hosts_outside_no_proxy() {
+    fn proxy_applies_to_remote_https_hosts_outside_no_proxy() {
         let proxy = proxy("proxy.test:3128", ".Shop.test, 10.0.0.0/8,").unwrap().unwrap();
         for (uri, applies) in [
             ("https://s3.test", true),
@@ -112,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn the_scheme_is_case_insensitive() {
+    fn proxy_scheme_is_case_insensitive() {
         assert_eq!(proxy("HTTP://proxy.test:3128", "").unwrap().unwrap().uri.host(), Some("proxy.test"));
     }
 
     #[test]
-    fn an_invalid_address_is_rejected_without_showing_its_password() {
+    fn invalid_proxy_address_is_rejected_without_showing_its_password() {
         let error = proxy("socks5://user:planted@proxy.test", "").err().unwrap();
         assert!(!format!("{error:?}").contains("planted"));
     }

@@ -27,7 +27,7 @@ impl fmt::Debug for Credentials {
 
 /// A request before it is signed.
 #[derive(Debug)]
-pub(super) struct Unsigned<'a> {
+pub(super) struct UnsignedRequest<'a> {
     pub(super) method: &'a str,
     pub(super) host: &'a str,
     /// The percent-encoded path, exactly as it is sent.
@@ -43,11 +43,11 @@ pub(super) struct Unsigned<'a> {
 }
 
 /// Returns the signature and body digest headers of a request. Without credentials, the signature is omitted.
-pub(super) fn headers(
-    request: &Unsigned<'_>,
+pub(super) fn signed_headers(
+    request: &UnsignedRequest<'_>,
     credentials: Option<&Credentials>,
 ) -> Vec<(&'static str, String)> {
-    let time = time(request.time_ms);
+    let time = format_amz_date(request.time_ms);
     let digest = digest::digest(&digest::SHA256, request.body);
     let body = hex(digest.as_ref());
     // Signing requires the headers to be sorted by name.
@@ -58,7 +58,7 @@ pub(super) fn headers(
     signed.extend(token.clone().map(|token| ("x-amz-security-token", token)));
     let names: Vec<&str> = signed.iter().map(|(name, _)| *name).collect();
     let names = names.join(";");
-    let Unsigned { method, path, query, region, .. } = request;
+    let UnsignedRequest { method, path, query, region, .. } = request;
     let mut canonical = format!("{method}\n{path}\n{query}\n");
     for (name, value) in &signed {
         // Writing to a `String` cannot fail.
@@ -68,12 +68,12 @@ pub(super) fn headers(
     let day = time.get(..8).unwrap_or_default();
     let scope = format!("{day}/{region}/{SERVICE}/aws4_request");
     let canonical = hex(digest::digest(&digest::SHA256, canonical.as_bytes()).as_ref());
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical}");
-    let mut signing = format!("AWS4{secret}").into_bytes();
+    let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical}");
+    let mut signing_key = format!("AWS4{secret}").into_bytes();
     for part in [day, region, SERVICE, "aws4_request"] {
-        signing = mac(&signing, part);
+        signing_key = hmac_sha256(&signing_key, part);
     }
-    let signature = hex(&mac(&signing, &text));
+    let signature = hex(&hmac_sha256(&signing_key, &string_to_sign));
     signed.push((
         "authorization",
         format!("AWS4-HMAC-SHA256 Credential={key}/{scope},SignedHeaders={names},Signature={signature}"),
@@ -82,7 +82,7 @@ pub(super) fn headers(
 }
 
 /// Percent-encodes text for a URL. If `keeps_slash` is true, `/` is preserved as a path separator.
-pub(super) fn encoded(text: &str, keeps_slash: bool) -> String {
+pub(super) fn percent_encode(text: &str, keeps_slash: bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -95,12 +95,12 @@ pub(super) fn encoded(text: &str, keeps_slash: bool) -> String {
 }
 
 /// Formats a time for `x-amz-date`, such as `20130524T000000Z`.
-fn time(time_ms: i64) -> String {
-    let since = Duration::from_millis(u64::try_from(time_ms).unwrap_or_default());
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string().replace(['-', ':'], "")
+fn format_amz_date(time_ms: i64) -> String {
+    let since_epoch = Duration::from_millis(u64::try_from(time_ms).unwrap_or_default());
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string().replace(['-', ':'], "")
 }
 
-fn mac(key: &[u8], text: &str) -> Vec<u8> {
+fn hmac_sha256(key: &[u8], text: &str) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes()).as_ref().to_vec()
 }
 
@@ -118,13 +118,13 @@ mod tests {
     /// Uses the "GET Bucket (List Objects)" example and its credentials from the AWS page linked in the
     /// module documentation.
     #[test]
-    fn the_published_example_has_its_signature() {
+    fn signature_matches_aws_example() {
         let credentials = Credentials {
             key: "AKIAIOSFODNN7EXAMPLE".to_owned(),
             secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_owned(),
             token: None,
         };
-        let request = Unsigned {
+        let request = UnsignedRequest {
             method: "GET",
             host: "examplebucket.s3.amazonaws.com",
             path: "/",
@@ -134,7 +134,7 @@ mod tests {
             has_checksum: false,
             time_ms: 1_369_353_600_000,
         };
-        let headers = headers(&request, Some(&credentials));
+        let headers = signed_headers(&request, Some(&credentials));
         let (_, authorization) = headers.last().unwrap();
         assert_eq!(
             authorization,
@@ -145,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn what_an_address_cannot_hold_is_encoded() {
-        assert_eq!(encoded("a/b c+ä~", true), "a/b%20c%2B%C3%A4~");
-        assert_eq!(encoded("a/b=", false), "a%2Fb%3D");
+    fn reserved_characters_are_percent_encoded() {
+        assert_eq!(percent_encode("a/b c+ä~", true), "a/b%20c%2B%C3%A4~");
+        assert_eq!(percent_encode("a/b=", false), "a%2Fb%3D");
     }
 }

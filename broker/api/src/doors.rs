@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::runtime::{AcceptLoop, Accepted, BoxStream, Listener, Net, Tasks, Tls};
+use engine::runtime::{AcceptLoop, AcceptedConnection, BoxStream, Listener, Net, Tasks, Tls};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -24,54 +24,54 @@ use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
 
 use crate::Api;
-use crate::access::connections::{Admission, Connections};
+use crate::access::connections::{ConnectionLimiter, ConnectionPermit};
 
 /// Maximum number of rejection responses in progress per frontend. Further clients are disconnected without a
 /// response, so that rejecting stays cheap.
-const REFUSALS_MAX: usize = 64;
+const MAX_CONCURRENT_REJECTIONS: usize = 64;
 /// Time that a rejected client has to send its request and read the response.
-const REFUSAL_WITHIN: Duration = Duration::from_secs(2);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error returned when a frontend fails to start.
-pub type DoorError = Box<dyn Error + Send + Sync>;
+pub type FrontendError = Box<dyn Error + Send + Sync>;
 
 /// Serves the client connections of a frontend. Extension point: each protocol has one implementation.
-pub trait Serve: Send + Sync + 'static {
+pub trait ConnectionHandler: Send + Sync + 'static {
     /// Serves a client until it disconnects. After the task scope is cancelled, only in-flight requests
     /// continue.
-    fn serve(&self, client: Client) -> BoxFuture<'static, ()>;
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()>;
 
     /// The ALPN protocol ID to negotiate in the TLS handshake.
-    fn protocol(&self) -> &'static str {
+    fn alpn_protocol(&self) -> &'static str {
         "http/1.1"
     }
 
     /// The response sent to a rejected client after its first bytes arrive. If it is empty, the connection is
     /// closed immediately.
-    fn refusal(&self, _why: &ApiError) -> Bytes {
+    fn rejection_response(&self, _error: &ApiError) -> Bytes {
         Bytes::new()
     }
 }
 
 /// A client connection that was admitted under the connection limits.
-pub struct Client {
+pub struct AcceptedClient {
     /// The byte stream to and from the client.
     pub stream: BoxStream,
     /// The client's socket address.
-    pub from: SocketAddr,
+    pub peer_addr: SocketAddr,
     /// Name of the listener that accepted the connection.
     pub listener: &'static str,
     /// The connection permit, which must be held until the connection closes.
-    pub admission: Admission,
+    pub admission: ConnectionPermit,
     /// The frontend's task scope, in which all tasks for this client are spawned.
     pub tasks: Tasks,
     /// Whether the connection is encrypted, and the user that its client certificate identifies.
-    pub safety: Safety,
+    pub tls_info: TlsInfo,
 }
 
 /// The TLS properties of a connection.
 #[derive(Debug, Clone, Default)]
-pub struct Safety {
+pub struct TlsInfo {
     /// True if third parties cannot read the connection.
     pub is_private: bool,
     /// The user named in the client certificate.
@@ -79,24 +79,25 @@ pub struct Safety {
 }
 
 /// Builds the connection handler once the broker has started.
-type Build = Box<dyn FnOnce(&Api, &Tasks) -> Result<Arc<dyn Serve>, DoorError> + Send>;
+type HandlerFactory =
+    Box<dyn FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send>;
 
 /// A protocol frontend that is configured but not yet listening.
-pub struct Door {
+pub struct Frontend {
     name: &'static str,
     address: SocketAddr,
     advertise: String,
     is_optional: bool,
-    build: Build,
+    build: HandlerFactory,
 }
 
-impl Door {
+impl Frontend {
     /// Creates a frontend called `name` that will listen on `address`. `build` creates its connection
     /// handler.
     pub fn new(
         name: &'static str,
         address: SocketAddr,
-        build: impl FnOnce(&Api, &Tasks) -> Result<Arc<dyn Serve>, DoorError> + Send + 'static,
+        build: impl FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send + 'static,
     ) -> Self {
         Self { name, address, advertise: String::new(), is_optional: false, build: Box::new(build) }
     }
@@ -134,26 +135,32 @@ impl Door {
     ///
     /// # Errors
     /// Returns the operating system's error, for example if the port is in use.
-    pub fn bind(self, net: &dyn Net) -> BoxFuture<'_, io::Result<BoundDoor>> {
+    pub fn bind(self, net: &dyn Net) -> BoxFuture<'_, io::Result<BoundFrontend>> {
         async move {
             let listener = net.listen(self.address).await?;
             let address = listener.local_addr()?;
-            Ok(BoundDoor { name: self.name, address, advertise: self.advertise, listener, build: self.build })
+            Ok(BoundFrontend {
+                name: self.name,
+                address,
+                advertise: self.advertise,
+                listener,
+                build: self.build,
+            })
         }
         .boxed()
     }
 }
 
 /// A frontend that has bound its address but is not serving clients yet.
-pub struct BoundDoor {
+pub struct BoundFrontend {
     name: &'static str,
     address: SocketAddr,
     advertise: String,
     listener: Box<dyn Listener>,
-    build: Build,
+    build: HandlerFactory,
 }
 
-impl BoundDoor {
+impl BoundFrontend {
     /// Name of the listener.
     pub fn name(&self) -> &'static str {
         self.name
@@ -174,36 +181,47 @@ impl BoundDoor {
     ///
     /// # Errors
     /// Fails if the connection handler cannot be built or the listener's address cannot be read.
-    pub fn open(self, api: &Api, tls: Option<Arc<Tls>>, tasks: Tasks) -> Result<OpenDoor, DoorError> {
-        let serve = (self.build)(api, &tasks)?;
-        Ok(OpenDoor::start((self.name, self.listener), (serve, tls), api.connections().clone(), tasks)?)
+    pub fn open(
+        self,
+        api: &Api,
+        tls: Option<Arc<Tls>>,
+        tasks: Tasks,
+    ) -> Result<RunningFrontend, FrontendError> {
+        let handler = (self.build)(api, &tasks)?;
+        Ok(RunningFrontend::start(
+            (self.name, self.listener),
+            (handler, tls),
+            api.connections().clone(),
+            tasks,
+        )?)
     }
 }
 
 /// A frontend that is accepting clients.
 #[derive(Debug)]
-pub struct OpenDoor {
+pub struct RunningFrontend {
     name: &'static str,
     address: SocketAddr,
     tasks: Tasks,
 }
 
-impl OpenDoor {
+impl RunningFrontend {
     /// Starts accepting clients on a named listener, within the limits of `connections`.
     ///
     /// # Errors
     /// Fails if the listener's local address cannot be read.
     pub fn start(
         (name, listener): (&'static str, Box<dyn Listener>),
-        (serve, tls): (Arc<dyn Serve>, Option<Arc<Tls>>),
-        connections: Connections,
+        (handler, tls): (Arc<dyn ConnectionHandler>, Option<Arc<Tls>>),
+        connections: ConnectionLimiter,
         tasks: Tasks,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        let accepting = AcceptLoop::new(listener, name, tasks.token(), connections.errors());
-        let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
-        let entrance = Entrance { name, serve, tls, connections, tasks: tasks.clone(), refusals };
-        tasks.spawn("accept", 0, entrance.take_clients(accepting));
+        let accept_loop = AcceptLoop::new(listener, name, tasks.token(), connections.error_counter());
+        let rejection_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REJECTIONS));
+        let acceptor =
+            ClientAcceptor { name, handler, tls, connections, tasks: tasks.clone(), rejection_permits };
+        tasks.spawn("accept", 0, acceptor.run(accept_loop));
         Ok(Self { name, address, tasks })
     }
 
@@ -226,83 +244,83 @@ impl OpenDoor {
 
 /// Accepts connections from a listener, applies the connection limits and TLS, and passes them to the
 /// handler.
-struct Entrance {
+struct ClientAcceptor {
     name: &'static str,
-    serve: Arc<dyn Serve>,
+    handler: Arc<dyn ConnectionHandler>,
     /// The TLS configuration, or `None` for plaintext.
     tls: Option<Arc<Tls>>,
-    connections: Connections,
+    connections: ConnectionLimiter,
     tasks: Tasks,
-    refusals: Arc<Semaphore>,
+    rejection_permits: Arc<Semaphore>,
 }
 
-impl Entrance {
-    async fn take_clients(self, mut accepting: AcceptLoop) {
-        while let Some((stream, from)) = accepting.next().await {
-            match self.connections.admit(from.ip()) {
-                Ok(admission) => self.admit(stream, from, admission),
-                Err(why) => self.refuse(stream, from, &why),
+impl ClientAcceptor {
+    async fn run(self, mut accept_loop: AcceptLoop) {
+        while let Some((stream, peer_addr)) = accept_loop.next().await {
+            match self.connections.admit(peer_addr.ip()) {
+                Ok(admission) => self.spawn_connection(stream, peer_addr, admission),
+                Err(error) => self.reject(stream, peer_addr, &error),
             }
         }
     }
 
-    fn admit(&self, stream: BoxStream, from: SocketAddr, admission: Admission) {
-        let (serve, tasks, listener) = (self.serve.clone(), self.tasks.clone(), self.name);
+    fn spawn_connection(&self, stream: BoxStream, peer_addr: SocketAddr, admission: ConnectionPermit) {
+        let (handler, tasks, listener) = (self.handler.clone(), self.tasks.clone(), self.name);
         let (tls, stop) = (self.tls.clone(), self.tasks.token());
         self.tasks.spawn("connection", 0, async move {
             // The handshake runs in the connection's own task and under its permit, before the handler reads
             // the first byte.
-            let (stream, safety) = match tls {
-                None => (stream, Safety::default()),
+            let (stream, tls_info) = match tls {
+                None => (stream, TlsInfo::default()),
                 Some(tls) => {
                     let accepted = tokio::select! {
                         () = stop.cancelled() => return,
-                        accepted = tls.accept(stream, serve.protocol()) => accepted,
+                        accepted = tls.accept(stream, handler.alpn_protocol()) => accepted,
                     };
                     match accepted {
-                        Ok(Accepted { stream, is_private, user }) => (stream, Safety { is_private, user }),
+                        Ok(AcceptedConnection { stream, is_encrypted: is_private, user }) => (stream, TlsInfo { is_private, user }),
                         Err(error) => {
-                            return tracing::debug!(listener, %from, %error, "TLS handshake failed");
+                            return tracing::debug!(listener, from = %peer_addr, %error, "TLS handshake failed");
                         }
                     }
                 }
             };
-            let ended = admission.connection().ended();
+            let revoked = admission.connection().revocation_token();
             tokio::select! {
-                () = serve.serve(Client { stream, from, listener, admission, tasks, safety }) => {}
-                () = ended.cancelled() => {
-                    tracing::debug!(listener, %from, "closed connection because its credentials expired or were revoked");
+                () = handler.serve(AcceptedClient { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
+                () = revoked.cancelled() => {
+                    tracing::debug!(listener, from = %peer_addr, "closed connection because its credentials expired or were revoked");
                 }
             }
         });
     }
 
-    fn refuse(&self, stream: BoxStream, from: SocketAddr, why: &ApiError) {
-        tracing::debug!(listener = self.name, %from, error = %format_args!("{why:#}"), "rejected connection");
-        let answer = self.serve.refusal(why);
-        if answer.is_empty() {
+    fn reject(&self, stream: BoxStream, peer_addr: SocketAddr, error: &ApiError) {
+        tracing::debug!(listener = self.name, from = %peer_addr, error = %format_args!("{error:#}"), "rejected connection");
+        let response = self.handler.rejection_response(error);
+        if response.is_empty() {
             return;
         }
-        let Ok(turn) = self.refusals.clone().try_acquire_owned() else { return };
+        let Ok(permit) = self.rejection_permits.clone().try_acquire_owned() else { return };
         self.tasks.spawn("refusal", 0, async move {
             // Best effort: it does not matter whether the client receives the response.
-            let _ = tokio::time::timeout(REFUSAL_WITHIN, tell(stream, answer)).await;
-            drop(turn);
+            let _ = tokio::time::timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await;
+            drop(permit);
         });
     }
 }
 
 /// Waits for the client's first bytes, sends `response` and closes the connection.
-async fn tell(mut stream: BoxStream, answer: Bytes) -> io::Result<()> {
-    let mut heard = [0; 1024];
+async fn respond_and_close(mut stream: BoxStream, response: Bytes) -> io::Result<()> {
+    let mut buffer = [0; 1024];
     // Most clients ignore a response that arrives before they have sent a request.
-    if stream.read(&mut heard).await? == 0 {
+    if stream.read(&mut buffer).await? == 0 {
         return Ok(());
     }
-    stream.write_all(&answer).await?;
+    stream.write_all(&response).await?;
     stream.shutdown().await?;
     // Drain the socket: closing it with unread bytes resets the connection, and the client would lose the
     // response.
-    while stream.read(&mut heard).await? > 0 {}
+    while stream.read(&mut buffer).await? > 0 {}
     Ok(())
 }

@@ -13,7 +13,7 @@
 //! 3. calls the method and encodes the response. An error that affects the whole request is returned as
 //!    `Err`. If a request names several topics, partitions or groups, each has its own result. An error that
 //!    redirects the client to a leader names the broker, whose address for this listener is in the
-//!    [`ClusterMap`].
+//!    [`ClusterMetadata`].
 //!
 //! To add a request type, add a method to the appropriate layer and a row to the [`Operation`] table.
 //!
@@ -35,82 +35,91 @@ mod routes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-pub use access::connection::Connection;
-pub use access::connections::{Admission, Connections, InFlight, RequestGuard};
-pub use access::context::{Login, NoTraceParent, Principal, Proof, Reach, RequestContext, TraceParent};
-pub use access::keys::{CreateKeyRequest, KeyDescription};
-pub use access::login::{Credentials, LoginByPassword, LoginReply, LoginRequest};
+pub use access::connection::ConnectionAuth;
+pub use access::connections::{ConnectionLimiter, ConnectionPermit, InFlightLimiter, RequestGuard};
+pub use access::context::{
+    AuthMethod, AuthenticatedUser, InvalidTraceParent, Principal, RequestContext, RoutingScope, TraceParent,
+};
+pub use access::keys::{ApiKeyDescription, CreateApiKeyRequest};
+pub use access::login::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
 pub use access::operations::Operation;
-pub use access::spans::{Begun, Deed, Span, SpanFacts, Spans, TRACEPARENT, TRACESTATE, header, trace_of};
+pub use access::spans::{
+    ActiveSpan, Span, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE, header_text,
+    trace_from_headers,
+};
 pub use access::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
-pub use access::usage::Debt;
-pub use access::users::{CheckRightRequest, PutUserRequest, UserDescription};
-pub use access::{Access, ApiParts, METADATA_DEADLINE};
+pub use access::usage::ThrottleDelay;
+pub use access::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
+pub use access::{Access, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
 pub use classic::{
-    AssignedMember, AssignedMemberRequest, ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase,
-    ClassicProtocol, JoinClassicReply, JoinClassicRequest, Joined, JoinedMember, KafkaCommitRequest,
-    KafkaGroup, KafkaGroupDescription, LeaveClassicRequest, LeavingMember, SyncClassicRequest, SyncedMember,
-    TopicPartitions,
+    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
+    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
+    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
+    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
 };
 pub use cluster::{
-    Api, BrokerInspection, ClusterStatus, ComponentHealth, DescribePartitionsRequest, Event, Explained,
-    Foreseen, ForeseenStep, Health, HealthChange, HealthReport, HourOf, JobDescription, JobOrder, JobState,
-    KnownSetting, LastHour, PartitionLeader, PartitionRecovery, Process, RaftPosition, RecoverClusterRequest,
-    RecoverPartitionRequest, ReplicaDescription, ReplicaRole, Series, StartJobRequest, StartedJob,
-    TopicTraffic, Traffic, TrafficSample, TransferLeaderRequest, certificate_trouble, replica_status,
-    transfer_within,
+    Api, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
+    Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription, JobEstimate, JobState,
+    LastHour, PartitionLeader, PartitionRecovery, ProcessInfo, RaftPosition, ReassignmentStep,
+    RecoverClusterRequest, RecoverPartitionRequest, ReplicaDescription, ReplicaRole, SeriesScope,
+    StartJobRequest, StartedJob, TimeSeries, TimelineEvent, TopicTraffic, Traffic, TrafficSample,
+    TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout, replica_to_proto,
 };
-pub use doors::{BoundDoor, Client, Door, DoorError, OpenDoor, Safety, Serve};
+pub use doors::{
+    AcceptedClient, BoundFrontend, ConnectionHandler, Frontend, FrontendError, RunningFrontend, TlsInfo,
+};
 pub use groups::{
-    AssignedPartition, BeginProducerRequest, CommitOffsetsRequest, CommittedOffset, ConsumerGroups,
-    DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
+    AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroups, DeleteGroupRequest,
+    DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
     GroupDescriptions, GroupMember, GroupPartition, GroupPosition, GroupSnapshot, GroupSummary,
-    HeartbeatReply, HeartbeatRequest, JoinGroupRequest, JoinedGroup, Lag, LeaveGroupRequest,
-    MemberAssignment, MemberIdentity, NamedGroup, PartitionChunk, PartitionCommit, PauseGroupRequest,
-    ReadPartitionRequest, RefusedCommit, ResetOffset, ResetOffsetsRequest, ResetScope, ResetTarget,
-    TransactionDescription, TransactionSnapshot, WantedTopics,
+    HeartbeatReply, HeartbeatRequest, InitTransactionalProducerRequest, JoinGroupRequest, JoinedGroup, Lag,
+    LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionChunk, PartitionCommit, PartitionReset,
+    PauseGroupRequest, ReadPartitionRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
+    ResetScope, ResetTarget, TransactionDescription, TransactionSnapshot,
 };
 pub use metrics::ApiMetrics;
 pub use queues::{
-    Attempt, Backoff, DeadLetter, DeadLetterTopic, DeadLetters, EndpointReport, LeasedRecord, LetterQuery,
-    ListQueuesRequest, Mode, NamedQueue, Outcome, PartitionProgress, PauseQueueRequest, Paused, PushSettings,
-    PushStanding, PushTerms, PushWishes, Pusher, PutQueueRequest, Queue, QueueDescription, QueueId,
-    QueuePartition, QueueSettings, QueueStanding, QueueWishes, Queues, ReceiveRequest, RotateSecretRequest,
-    ScheduledQuery, ScheduledRecord, ScheduledRecords, Secret, SeekQueueRequest, SetProgressRequest,
-    SettleLettersRequest, SettleRequest, Settlement, SigningSecret, SoughtPartition, Start, TraceStep,
-    TracedRecord,
+    Backoff, DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, DeleteQueueRequest, EndpointReport,
+    LeasedRecord, ListQueuesRequest, PartitionProgress, PartitionSeekResult, PauseInfo, PauseQueueRequest,
+    PushConnectionOptions, PushSettings, PushStats, PushUpdate, Pusher, PutQueueRequest, Queue,
+    QueueDescription, QueueId, QueueMode, QueuePartition, QueuePartitionStatus, QueueSettings, QueueStart,
+    QueueUpdate, Queues, ReceiveRequest, RotateSecretRequest, ScheduledQuery, ScheduledRecord,
+    ScheduledRecords, Secret, SeekQueueRequest, SetProgressRequest, SettleDeadLettersRequest, SettleOutcome,
+    SettleRequest, Settlement, SigningSecret, TraceStep, TracedRecord, WebhookAttempt,
 };
 pub use records::Records;
-pub use records::backup::{BeginPartitionRequest, RestoreRecordsRequest};
-pub use records::cluster_map::ClusterMap;
+pub use records::backup::{RestoreRecordsRequest, SetStartOffsetRequest};
+pub use records::cluster_map::ClusterMetadata;
 pub use records::fetch::{FetchItem, FetchRequest, FetchedItem};
-pub use records::filtered::filter_of;
+pub use records::filtered::parse_filter;
 pub use records::history::EpochQuery;
 pub use records::item::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
-pub use records::messages::produce_result;
-pub use records::offsets::{FoundOffset, ListOffsetsRequest, OffsetItem, OffsetQuery};
+pub use records::messages::receipt_to_proto;
+pub use records::offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
 pub use records::producer_access::is_producer_denial;
 pub use records::topics::{
-    CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DeletedTopicDescription, NamedTopic,
-    PartitionDescription, TopicChanges, TopicDescription, UndeleteTopicRequest, UpdateTopicRequest,
+    CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DeletedTopicDescription,
+    DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher, UndeleteTopicRequest,
+    UpdateTopicRequest,
 };
-pub use routes::Routes;
+pub use routes::Routing;
 pub use routes::brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
 
-pub use engine::group::{Assignor, Committed, Member, Phase, Rebalance, TopicShape};
+pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, Rebalance};
 pub use engine::metadata::image::BrokerState;
 pub use engine::metadata::secret_text::SecretText;
-pub use engine::metadata::{ClusterRecovery, Loss};
-pub use engine::partition::{Acks, Fetched, Isolation, OffsetSpec, ProducerDescription, Receipt};
+pub use engine::metadata::{ClusterRecovery, RecoveryLoss};
+pub use engine::partition::{Acks, FetchResult, Isolation, OffsetSpec, ProducerDescription, Receipt};
 pub use engine::security::{
-    ADMIN, ANY, Decision, Hosts, Issuer, IssuerConfig, Meter, Quota, QuotaKind, ROLE, ResourceKind, Right,
-    Rule, is_user,
+    ADMIN_ROLE, AclOperation, AclRule, AuthorizationDecision, HostPattern, OidcIssuer, OidcIssuerConfig,
+    Quota, QuotaKind, QuotaMetric, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
 };
 pub use engine::transaction::{
-    Identity, Outcome as TransactionOutcome, State as TransactionState, TIMEOUT_MAX_MS, TransactionError,
+    ProducerIdentity, TIMEOUT_MAX_MS, TransactionError, TxnOutcome as TransactionOutcome,
+    TxnState as TransactionState,
 };
 
-pub use why::{Answer, Cause, Kind, Subject, Thing};
+pub use why::{Cause, Diagnosis, Subject, SubjectKind, SubjectSummary};
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)

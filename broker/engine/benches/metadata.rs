@@ -8,7 +8,7 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use engine::metadata::command::{BrokerRegistration, Command, CreateTopic, LeaderReport};
 use engine::metadata::state::MetadataState;
 use engine::metadata::topic_config::TopicConfig;
-use engine::raft::{GRPC, HTTP};
+use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use uuid::Uuid;
 use wire::ids::{BrokerId, LeaderEpoch, ReplicaId, TopicId};
 
@@ -21,14 +21,16 @@ fn registration(id: u32) -> BrokerRegistration {
         id: BrokerId(id),
         incarnation: Uuid::from_u128(u128::from(id)),
         metadata_replica: ReplicaId(u64::from(id) * 1_000),
-        listeners: [(GRPC, format!("b{id}:7400")), (HTTP, format!("b{id}:8080"))].into_iter().collect(),
+        listeners: [(GRPC_LISTENER, format!("b{id}:7400")), (HTTP_LISTENER, format!("b{id}:8080"))]
+            .into_iter()
+            .collect(),
         peer: format!("b{id}:7500"),
         rack: String::new(),
         version: "0.1.0".into(),
     }
 }
 
-fn create(id: u128, partitions: u32) -> Command {
+fn create_topic(id: u128, partitions: u32) -> Command {
     Command::CreateTopic(CreateTopic {
         id: TopicId(Uuid::from_u128(id)),
         name: format!("topic-{id}"),
@@ -42,21 +44,21 @@ fn create(id: u128, partitions: u32) -> Command {
 
 /// Builds a cluster with one topic of 1,000 partitions. Returns its state and the index of the last applied
 /// entry.
-fn cluster() -> (MetadataState, u64) {
+fn build_cluster() -> (MetadataState, u64) {
     let (mut state, mut index) = (MetadataState::default(), 0);
-    let form = Command::FormCluster { cluster_id: Uuid::from_u128(77), name: "altair".into() };
+    let form_cluster = Command::FormCluster { cluster_id: Uuid::from_u128(77), name: "altair".into() };
     let brokers = (1..=BROKERS).map(|id| Command::RegisterBroker { broker: registration(id), time_ms: 1 });
-    for command in std::iter::once(form).chain(brokers).chain([create(1, PARTITIONS)]) {
+    for command in std::iter::once(form_cluster).chain(brokers).chain([create_topic(1, PARTITIONS)]) {
         index += 1;
         state.apply(index, &command).unwrap();
     }
     (state, index)
 }
 
-fn metadata(criterion: &mut Criterion) {
-    let (state, index) = cluster();
+fn bench_metadata_apply(criterion: &mut Criterion) {
+    let (state, index) = build_cluster();
     let mut group = criterion.benchmark_group("metadata with 1,000 partitions, apply");
-    let mut measured = |name: &str, command: Command| {
+    let mut bench_command = |name: &str, command: Command| {
         group.bench_function(name, |bench| {
             bench.iter_batched_ref(
                 || state.clone(),
@@ -65,8 +67,8 @@ fn metadata(criterion: &mut Criterion) {
             );
         });
     };
-    measured("a topic of 12 partitions", create(2, 12));
-    let lead = |epoch| {
+    bench_command("a topic of 12 partitions", create_topic(2, 12));
+    let report_leaders = |epoch| {
         let topic = state.image().topic("topic-1").unwrap();
         let report = |partition: &std::sync::Arc<engine::metadata::image::Partition>| LeaderReport {
             group: partition.group,
@@ -75,10 +77,10 @@ fn metadata(criterion: &mut Criterion) {
         };
         Command::ReportLeaders(topic.partitions.iter().map(report).collect())
     };
-    measured("leaders of all 1,000 partitions", lead(1));
-    measured("producer ids", Command::AllocateProducerIds { count: 1 });
+    bench_command("leaders of all 1,000 partitions", report_leaders(1));
+    bench_command("producer ids", Command::AllocateProducerIds { count: 1 });
     group.finish();
 }
 
-criterion_group!(benches, metadata);
+criterion_group!(benches, bench_metadata_apply);
 criterion_main!(benches);

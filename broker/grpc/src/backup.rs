@@ -8,62 +8,62 @@ use wire::pb;
 use wire::pb::backup_server::Backup;
 
 use super::calls::calls;
-use super::convert::{invalid, place, queues};
+use super::convert::{invalid, queues, topic_partition};
 use api::{
-    BeginPartitionRequest, GroupSnapshot, METADATA_DEADLINE, PartitionChunk, PartitionProgress,
-    ReadPartitionRequest, RestoreRecordsRequest, SetProgressRequest, TransactionSnapshot,
+    DEFAULT_METADATA_TIMEOUT, GroupSnapshot, PartitionChunk, PartitionProgress, ReadPartitionRequest,
+    RestoreRecordsRequest, SetProgressRequest, SetStartOffsetRequest, TransactionSnapshot,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 calls! {
     Backup, |api, context|
 
     restore_records(pb::RestoreRecordsRequest { topic, partition, batches })
-        -> pb::RestoreRecordsResponse within WRITTEN_WITHIN {
-        let restore = RestoreRecordsRequest { of: place(topic, partition), batches };
+        -> pb::RestoreRecordsResponse within WRITE_TIMEOUT {
+        let restore = RestoreRecordsRequest { topic_partition: topic_partition(topic, partition), batches };
         let receipt = api.restore_records(&context, restore).await?;
         pb::RestoreRecordsResponse { base_offset: receipt.base_offset.map_or(0, |offset| offset.0) }
     }
     begin_partition(pb::BeginPartitionRequest { topic, partition, offset })
-        -> pb::BeginPartitionResponse within METADATA_DEADLINE {
-        let begin = BeginPartitionRequest { of: place(topic, partition), at: Offset(offset) };
-        api.begin_partition(&context, begin).await?;
+        -> pb::BeginPartitionResponse within DEFAULT_METADATA_TIMEOUT {
+        let begin = SetStartOffsetRequest { topic_partition: topic_partition(topic, partition), start_offset: Offset(offset) };
+        api.set_start_offset(&context, begin).await?;
         pb::BeginPartitionResponse {}
     }
     snapshot_transactions(pb::SnapshotTransactionsRequest { topics })
-        -> pb::SnapshotTransactionsResponse within METADATA_DEADLINE {
-        snapshot_out(api.snapshot_transactions(&context, topics).await?)
+        -> pb::SnapshotTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
+        snapshot_to_proto(api.snapshot_transactions(&context, topics).await?)
     }
     read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
         -> pb::ReadPartitionResponse within READ_TIMEOUT {
         let (partition, offset) = (PartitionIndex(partition), Offset(offset));
         let request = ReadPartitionRequest { topic, partition, offset, max_bytes };
-        chunk_out(api.read_partition(&context, request).await?)
+        chunk_to_proto(api.read_partition(&context, request).await?)
     }
-    queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within METADATA_DEADLINE {
-        progress_out(api.queue_progress(&context, name).await?)
+    queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within DEFAULT_METADATA_TIMEOUT {
+        progress_to_proto(api.queue_progress(&context, name).await?)
     }
     create_paused_queue(pb::CreateQueueRequest { name, settings, dry_run })
-        -> pb::QueueDescription within METADATA_DEADLINE {
-        let created = api.create_paused_queue(&context, queues::put(name, settings, dry_run)).await?;
-        queues::described(created)
+        -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
+        let created = api.create_paused_queue(&context, queues::put_request(name, settings, dry_run)).await?;
+        queues::description_to_proto(created)
     }
     set_queue_progress(pb::SetQueueProgressRequest as request)
-        -> pb::SetQueueProgressResponse within METADATA_DEADLINE {
-        api.set_queue_progress(&context, progress_in(request)?).await?;
+        -> pb::SetQueueProgressResponse within DEFAULT_METADATA_TIMEOUT {
+        api.set_queue_progress(&context, progress_from_proto(request)?).await?;
         pb::SetQueueProgressResponse {}
     }
 }
 
 /// Converts a snapshot of open transactions and group offsets to its protobuf response.
-fn snapshot_out(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsResponse {
+fn snapshot_to_proto(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsResponse {
     let group = |GroupSnapshot { group_id, paused, offsets }| {
-        let offsets = offsets.into_iter().map(|(at, committed)| pb::CommittedOffset {
-            topic: at.topic,
-            partition: at.partition.0,
+        let offsets = offsets.into_iter().map(|(partition, committed)| pb::CommittedOffset {
+            topic: partition.topic,
+            partition: partition.partition.0,
             offset: Some(committed.offset.0),
             metadata: committed.metadata,
             time_ms: committed.time_ms,
@@ -75,7 +75,7 @@ fn snapshot_out(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsRespon
     pb::SnapshotTransactionsResponse { next_number, open, groups: groups.into_iter().map(group).collect() }
 }
 
-fn chunk_out(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
+fn chunk_to_proto(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
     pb::ReadPartitionResponse {
         topic_id: chunk.topic_id.to_string(),
         batches: chunk.batches,
@@ -87,17 +87,17 @@ fn chunk_out(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
     }
 }
 
-fn progress_out(partitions: Vec<PartitionProgress>) -> pb::QueueProgressResponse {
-    let one = |PartitionProgress { of, floor, done }| pb::PartitionProgress {
+fn progress_to_proto(partitions: Vec<PartitionProgress>) -> pb::QueueProgressResponse {
+    let to_proto = |PartitionProgress { topic_partition: of, floor, acked: done }| pb::PartitionProgress {
         topic: of.topic,
         partition: of.partition.0,
         floor,
         done: done.into_iter().flat_map(|(first, end)| [first, end]).collect(),
     };
-    pb::QueueProgressResponse { partitions: partitions.into_iter().map(one).collect() }
+    pb::QueueProgressResponse { partitions: partitions.into_iter().map(to_proto).collect() }
 }
 
-fn progress_in(request: pb::SetQueueProgressRequest) -> Result<SetProgressRequest, ApiError> {
+fn progress_from_proto(request: pb::SetQueueProgressRequest) -> Result<SetProgressRequest, ApiError> {
     let pb::SetQueueProgressRequest { name, progress, add } = request;
     let progress = progress
         .ok_or_else(|| invalid("missing progress: specify a partition and its acknowledged offsets"))?;
@@ -108,6 +108,10 @@ fn progress_in(request: pb::SetQueueProgressRequest) -> Result<SetProgressReques
         ));
     }
     let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
-    let of = place(progress.topic, progress.partition);
-    Ok(SetProgressRequest { name, progress: PartitionProgress { of, floor: progress.floor, done }, add })
+    let of = topic_partition(progress.topic, progress.partition);
+    Ok(SetProgressRequest {
+        name,
+        progress: PartitionProgress { topic_partition: of, floor: progress.floor, acked: done },
+        add,
+    })
 }

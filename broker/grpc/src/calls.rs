@@ -4,13 +4,13 @@
 use api::Api;
 use engine::runtime::Tasks;
 
-use super::with_workers::WithWorkers;
+use super::with_workers::DeliveryTracker;
 
 /// Implements the RPCs of all services.
-pub(super) struct Service {
+pub(super) struct GrpcService {
     pub(super) api: Api,
     pub(super) tasks: Tasks,
-    pub(super) with_workers: WithWorkers,
+    pub(super) deliveries: DeliveryTracker,
 }
 
 /// Implements a service from a list of RPCs, each with its request type, response type, timeout and body.

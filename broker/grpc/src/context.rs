@@ -9,7 +9,7 @@ use tonic::Request;
 use tonic::metadata::MetadataMap;
 
 use super::deadline::deadline;
-use api::{Principal, Reach, RequestContext, TRACEPARENT, TRACESTATE};
+use api::{Principal, RequestContext, RoutingScope, TRACEPARENT, TRACESTATE};
 use engine::group::NAME_BYTES_MAX;
 
 /// The client's address, attached to every request as an extension.
@@ -29,26 +29,26 @@ static LISTENER_NAME: LazyLock<Arc<str>> = LazyLock::new(|| LISTENER.into());
 
 /// Builds the context of a request. Its deadline is `timeout` from now, or the client's `grpc-timeout` if
 /// that is shorter.
-pub(super) fn context<T>(request: &Request<T>, within: Duration) -> RequestContext {
+pub(super) fn request_context<T>(request: &Request<T>, timeout: Duration) -> RequestContext {
     let metadata = request.metadata();
     RequestContext {
         principal: request.extensions().get::<Principal>().cloned().unwrap_or_default(),
-        client_id: client_id(text(metadata, "user-agent")).into(),
+        client_id: client_id(metadata_str(metadata, "user-agent")).into(),
         host: request.extensions().get::<ClientAddress>().map(|address| address.0.ip()),
         listener: LISTENER_NAME.clone(),
-        deadline: deadline(metadata, within),
-        trace: text(metadata, TRACEPARENT).parse().ok(),
+        deadline: deadline(metadata, timeout),
+        trace: metadata_str(metadata, TRACEPARENT).parse().ok(),
         trace_state: trace_state(metadata).into(),
         // The SDK routes requests to partition leaders itself.
-        reach: Reach::Broker,
-        debt: None,
+        routing_scope: RoutingScope::Broker,
+        throttle_delay: None,
     }
 }
 
 /// Extracts the client ID from a user agent. The SDK sends its `client_id` there, and tonic appends its own
 /// name.
-pub(super) fn client_id(agent: &str) -> &str {
-    let name = agent.split_once(" tonic/").map_or(agent, |(name, _)| name);
+pub(super) fn client_id(user_agent: &str) -> &str {
+    let name = user_agent.split_once(" tonic/").map_or(user_agent, |(name, _)| name);
     if name.len() > NAME_BYTES_MAX { "" } else { name }
 }
 
@@ -65,7 +65,7 @@ fn trace_state(metadata: &MetadataMap) -> String {
     fields.filter(|field| !field.is_empty()).collect::<Vec<_>>().join(",")
 }
 
-fn text<'a>(metadata: &'a MetadataMap, key: &str) -> &'a str {
+fn metadata_str<'a>(metadata: &'a MetadataMap, key: &str) -> &'a str {
     metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_brings_its_client_its_address_its_trace_and_its_deadline() {
+    fn context_contains_client_id_address_trace_and_deadline() {
         let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let mut request = Request::new(());
         let headers =
@@ -86,7 +86,7 @@ mod tests {
         }
         request.extensions_mut().insert(ClientAddress(([10, 0, 0, 7], 4711).into()));
         let before = Instant::now();
-        let context = context(&request, Duration::from_secs(30));
+        let context = request_context(&request, Duration::from_secs(30));
         assert_eq!(&*context.client_id, "billing");
         assert_eq!(context.host, Some([10, 0, 0, 7].into()));
         assert_eq!(context.trace.map(|trace| trace.to_string()).as_deref(), Some(trace));
@@ -94,15 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_says_nothing_or_nonsense_is_taken_all_the_same() {
+    fn missing_or_invalid_metadata_is_ignored() {
         let mut request = Request::new(());
-        let silent = context(&request, Duration::from_secs(1));
-        assert_eq!((&*silent.client_id, silent.host, silent.trace), ("", None, None));
+        let empty = request_context(&request, Duration::from_secs(1));
+        assert_eq!((&*empty.client_id, empty.host, empty.trace), ("", None, None));
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         for (name, value) in [("user-agent", long.as_str()), ("traceparent", "00-12")] {
             request.metadata_mut().insert(name, value.parse().expect("valid metadata value"));
         }
-        let odd = context(&request, Duration::from_secs(1));
-        assert_eq!((&*odd.client_id, odd.trace), ("", None));
+        let invalid = request_context(&request, Duration::from_secs(1));
+        assert_eq!((&*invalid.client_id, invalid.trace), ("", None));
     }
 }

@@ -8,32 +8,32 @@ use tonic::metadata::MetadataMap;
 
 /// Part of the client's timeout that is reserved for the response to arrive, so that the client sees the
 /// broker's error instead of timing out.
-const WAY_BACK: Duration = Duration::from_millis(20);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(20);
 
 /// Returns the deadline of a request: `requested` from now, or shortly before the client's own timeout if
 /// that is earlier.
-pub(super) fn deadline(metadata: &MetadataMap, asked: Duration) -> Instant {
-    Instant::now() + allowed(metadata, asked)
+pub(super) fn deadline(metadata: &MetadataMap, requested: Duration) -> Instant {
+    Instant::now() + effective_timeout(metadata, requested)
 }
 
-fn allowed(metadata: &MetadataMap, asked: Duration) -> Duration {
-    match of_client(metadata.as_ref()) {
-        Some(patience) => asked.min(patience.saturating_sub(WAY_BACK.min(patience / 4))),
-        None => asked,
+fn effective_timeout(metadata: &MetadataMap, requested: Duration) -> Duration {
+    match client_timeout(metadata.as_ref()) {
+        Some(timeout) => requested.min(timeout.saturating_sub(RESPONSE_MARGIN.min(timeout / 4))),
+        None => requested,
     }
 }
 
 /// Returns the timeout of a whole RPC: the client's `grpc-timeout`, capped at `limit`.
-pub(super) fn patience(headers: &http::HeaderMap, bound: Duration) -> Duration {
-    of_client(headers).map_or(bound, |patience| patience.min(bound))
+pub(super) fn call_timeout(headers: &http::HeaderMap, limit: Duration) -> Duration {
+    client_timeout(headers).map_or(limit, |timeout| timeout.min(limit))
 }
 
-fn of_client(headers: &http::HeaderMap) -> Option<Duration> {
-    headers.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse)
+fn client_timeout(headers: &http::HeaderMap) -> Option<Duration> {
+    headers.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(parse_timeout)
 }
 
 /// Parses `TimeoutValue TimeoutUnit` of the gRPC protocol: at most 8 digits and one of `HMSmun`.
-fn parse(text: &str) -> Option<Duration> {
+fn parse_timeout(text: &str) -> Option<Duration> {
     let unit = text.chars().next_back()?;
     let digits = text.strip_suffix(unit)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unit_is_understood_and_garbage_is_not() {
+    fn timeout_parser_accepts_all_units_and_rejects_invalid_input() {
         let cases = [
             ("1H", Some(Duration::from_secs(3_600))),
             ("2M", Some(Duration::from_secs(120))),
@@ -72,19 +72,19 @@ mod tests {
             ("1\u{fc}", None),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse(text), expected, "{text:?}");
+            assert_eq!(parse_timeout(text), expected, "{text:?}");
         }
     }
 
     #[test]
-    fn the_earlier_of_both_bounds_holds() {
+    fn shorter_timeout_wins() {
         let mut metadata = MetadataMap::new();
-        assert_eq!(allowed(&metadata, Duration::from_secs(5)), Duration::from_secs(5));
+        assert_eq!(effective_timeout(&metadata, Duration::from_secs(5)), Duration::from_secs(5));
         metadata.insert("grpc-timeout", "1S".parse().expect("valid metadata value"));
-        assert_eq!(allowed(&metadata, Duration::from_secs(5)), Duration::from_millis(980));
-        assert_eq!(allowed(&metadata, Duration::from_millis(10)), Duration::from_millis(10));
-        assert_eq!(patience(metadata.as_ref(), Duration::from_secs(150)), Duration::from_secs(1));
-        assert_eq!(patience(metadata.as_ref(), Duration::from_millis(10)), Duration::from_millis(10));
-        assert_eq!(patience(&http::HeaderMap::new(), Duration::from_secs(150)), Duration::from_secs(150));
+        assert_eq!(effective_timeout(&metadata, Duration::from_secs(5)), Duration::from_millis(980));
+        assert_eq!(effective_timeout(&metadata, Duration::from_millis(10)), Duration::from_millis(10));
+        assert_eq!(call_timeout(metadata.as_ref(), Duration::from_secs(150)), Duration::from_secs(1));
+        assert_eq!(call_timeout(metadata.as_ref(), Duration::from_millis(10)), Duration::from_millis(10));
+        assert_eq!(call_timeout(&http::HeaderMap::new(), Duration::from_secs(150)), Duration::from_secs(150));
     }
 }

@@ -19,4 +19,4 @@ mod transactions;
 mod with_workers;
 
 pub use config::GrpcConfig;
-pub use server::door;
+pub use server::frontend;

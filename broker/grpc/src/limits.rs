@@ -20,18 +20,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::context::{ClientAddress, LISTENER, client_id};
-use super::deadline::patience;
-use api::{Api, Connection, Credentials, InFlight, Principal, RequestGuard, Safety};
+use super::deadline::call_timeout;
+use api::{Api, ConnectionAuth, Credentials, InFlightLimiter, Principal, RequestGuard, TlsInfo};
 
 /// Maximum time until the response to any RPC starts. The longest wait that a client may request is 60 s.
-const CALL_DEADLINE: Duration = Duration::from_secs(150);
+const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// The `grpc-status` header value for an unknown RPC.
 const UNIMPLEMENTED: &str = "12";
 
 /// Client-streaming RPCs. They account for the bytes of each message themselves as they read it from the
 /// stream.
-const STREAMED_REQUESTS: [&str; 3] = [
+const CLIENT_STREAMING_RPCS: [&str; 3] = [
     "/altair.v1.Broker/ProduceStream",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -39,9 +39,9 @@ const STREAMED_REQUESTS: [&str; 3] = [
 
 /// Wraps the gRPC services for one connection, authenticating its requests and enforcing its limits.
 #[derive(Debug, Clone)]
-pub(super) struct Limited {
+pub(super) struct LimitedService {
     services: Routes,
-    in_flight: InFlight,
+    in_flight: InFlightLimiter,
     caller: Caller,
 }
 
@@ -49,29 +49,31 @@ pub(super) struct Limited {
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     pub(super) api: Api,
-    pub(super) from: SocketAddr,
-    pub(super) safety: Safety,
-    pub(super) connection: Arc<Connection>,
+    pub(super) peer_addr: SocketAddr,
+    pub(super) tls: TlsInfo,
+    pub(super) connection: Arc<ConnectionAuth>,
 }
 
 impl Caller {
     /// Returns the client's address, honoring `x-forwarded-for` from a trusted proxy.
     fn address(&self, headers: &http::HeaderMap) -> SocketAddr {
         let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
-        let client = self.connection.client(self.from.ip(), &forwarded.collect::<Vec<_>>().join(","));
-        SocketAddr::new(client, self.from.port())
+        let client =
+            self.connection.client_address(self.peer_addr.ip(), &forwarded.collect::<Vec<_>>().join(","));
+        SocketAddr::new(client, self.peer_addr.port())
     }
 
     /// Authenticates a request.
-    fn identify(&self, headers: &http::HeaderMap) -> BoxFuture<'static, Result<Principal, ApiError>> {
-        let agent = headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-        self.api.identify(Credentials {
+    fn authenticate(&self, headers: &http::HeaderMap) -> BoxFuture<'static, Result<Principal, ApiError>> {
+        let user_agent =
+            headers.get(http::header::USER_AGENT).and_then(|user_agent| user_agent.to_str().ok());
+        self.api.authenticate(Credentials {
             authorization: headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes),
-            certificate: self.safety.user.as_deref(),
-            is_private: self.safety.is_private || self.from.ip().to_canonical().is_loopback(),
+            certificate: self.tls.user.as_deref(),
+            is_private: self.tls.is_private || self.peer_addr.ip().to_canonical().is_loopback(),
             host: Some(self.address(headers).ip()),
-            client: client_id(agent.unwrap_or_default()),
-            door: LISTENER,
+            client_id: client_id(user_agent.unwrap_or_default()),
+            listener: LISTENER,
             connection: Some(&self.connection),
         })
     }
@@ -80,17 +82,17 @@ impl Caller {
 /// Request extension that is set when the connection has many requests in flight. Such requests should avoid
 /// long polling.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Crowded;
+pub(super) struct ConnectionBusy;
 
-impl Limited {
-    pub(super) fn new(services: Routes, in_flight: InFlight, caller: Caller) -> Self {
+impl LimitedService {
+    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: Caller) -> Self {
         Self { services, in_flight, caller }
     }
 }
 
 type Response = http::Response<Body>;
 
-impl Service<http::Request<hyper::body::Incoming>> for Limited {
+impl Service<http::Request<hyper::body::Incoming>> for LimitedService {
     type Response = Response;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
@@ -100,38 +102,38 @@ impl Service<http::Request<hyper::body::Incoming>> for Limited {
     }
 
     fn call(&mut self, request: http::Request<hyper::body::Incoming>) -> Self::Future {
-        let is_crowded = self.in_flight.is_crowded();
+        let is_busy = self.in_flight.is_congested();
         let guard = match self.in_flight.begin() {
             Ok(guard) => Arc::new(guard),
-            Err(error) => return refuse(error),
+            Err(error) => return reject(error),
         };
         let mut request = request.map(Body::new);
         let address = self.caller.address(request.headers());
         request.extensions_mut().insert(ClientAddress(address));
-        if is_crowded {
-            request.extensions_mut().insert(Crowded);
+        if is_busy {
+            request.extensions_mut().insert(ConnectionBusy);
         }
-        let counted = if STREAMED_REQUESTS.contains(&request.uri().path()) {
+        let counted = if CLIENT_STREAMING_RPCS.contains(&request.uri().path()) {
             request
         } else {
             request.map(|body| count_bytes(body, guard.clone()))
         };
-        let called = counted.uri().clone();
-        let patience = patience(counted.headers(), CALL_DEADLINE);
+        let uri = counted.uri().clone();
+        let timeout = call_timeout(counted.headers(), MAX_CALL_TIMEOUT);
         let mut counted = counted;
-        let mut identified = self.caller.identify(counted.headers());
-        let answered: BoxFuture<'static, _> = match (&mut identified).now_or_never() {
+        let mut authentication = self.caller.authenticate(counted.headers());
+        let response_future: BoxFuture<'static, _> = match (&mut authentication).now_or_never() {
             // Call the service synchronously, so that the requests of a connection are submitted in the order
             // in which they were sent.
             Some(Ok(principal)) => {
                 counted.extensions_mut().insert(principal);
-                Box::pin(tokio::time::timeout(patience, self.services.call(counted)))
+                Box::pin(tokio::time::timeout(timeout, self.services.call(counted)))
             }
-            Some(Err(error)) => return refuse(error),
+            Some(Err(error)) => return reject(error),
             None => {
                 let mut services = self.services.clone();
-                Box::pin(tokio::time::timeout(patience, async move {
-                    match identified.await {
+                Box::pin(tokio::time::timeout(timeout, async move {
+                    match authentication.await {
                         Ok(principal) => {
                             counted.extensions_mut().insert(principal);
                             services.call(counted).await
@@ -142,18 +144,20 @@ impl Service<http::Request<hyper::body::Incoming>> for Limited {
             }
         };
         Box::pin(async move {
-            match answered.await {
-                Ok(answer) => Ok(explained(answer?, &called).map(|body| hold(body, guard))),
+            match response_future.await {
+                Ok(response) => {
+                    Ok(explain_unknown_rpc(response?, &uri).map(|body| attach_guard(body, guard)))
+                }
                 Err(_elapsed) => {
-                    let text = format!("the request timed out after {} ms", patience.as_millis());
-                    Ok(Status::deadline_exceeded(text).into_http())
+                    let message = format!("the request timed out after {} ms", timeout.as_millis());
+                    Ok(Status::deadline_exceeded(message).into_http())
                 }
             }
         })
     }
 }
 
-fn refuse(error: ApiError) -> BoxFuture<'static, Result<Response, Infallible>> {
+fn reject(error: ApiError) -> BoxFuture<'static, Result<Response, Infallible>> {
     Box::pin(std::future::ready(Ok(Status::from(error).into_http())))
 }
 
@@ -170,7 +174,7 @@ fn count_bytes(body: Body, guard: Arc<RequestGuard>) -> Body {
 
 /// Keeps the request counted as in flight until its response is fully sent. An empty body must stay empty,
 /// because most gRPC clients only read an error from headers that also end the stream.
-fn hold(body: Body, guard: Arc<RequestGuard>) -> Body {
+fn attach_guard(body: Body, guard: Arc<RequestGuard>) -> Body {
     if body.is_end_stream() {
         return body;
     }
@@ -182,13 +186,13 @@ fn hold(body: Body, guard: Arc<RequestGuard>) -> Body {
 }
 
 /// Adds an error message to the response for an unknown RPC, which tonic rejects without one.
-fn explained(answer: Response, call: &http::Uri) -> Response {
-    let headers = answer.headers();
+fn explain_unknown_rpc(response: Response, uri: &http::Uri) -> Response {
+    let headers = response.headers();
     let is_unknown = headers.get(Status::GRPC_STATUS).is_some_and(|status| status == UNIMPLEMENTED);
     if !is_unknown || headers.contains_key(Status::GRPC_MESSAGE) {
-        return answer;
+        return response;
     }
-    let message = format!("this broker does not support the RPC {}", call.path());
+    let message = format!("this broker does not support the RPC {}", uri.path());
     Status::from(ApiError::new(ErrorCode::UnsupportedVersion, message)).into_http()
 }
 
@@ -197,20 +201,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_no_service_has_is_named_and_other_refusals_stay() {
-        let call = http::Uri::from_static("http://x/altair.v1.Admin/Unheard");
-        let told = |status: Status| {
-            let answer = explained(status.into_http(), &call);
+    fn unknown_rpc_error_names_the_rpc_and_other_errors_are_unchanged() {
+        let uri = http::Uri::from_static("http://x/altair.v1.Admin/Unheard");
+        let client_error = |status: Status| {
+            let response = explain_unknown_rpc(status.into_http(), &uri);
             ApiError::from_status(
-                &Status::from_header_map(answer.headers()).expect("response has a gRPC status"),
+                &Status::from_header_map(response.headers()).expect("response has a gRPC status"),
             )
         };
-        let unknown = told(Status::unimplemented(""));
+        let unknown = client_error(Status::unimplemented(""));
         assert_eq!(unknown.code, ErrorCode::UnsupportedVersion);
         assert!(unknown.message.ends_with("the RPC /altair.v1.Admin/Unheard"), "{unknown}");
         for status in [Status::unimplemented("no gzip"), Status::not_found("")] {
-            let as_it_is = ApiError::from_status(&status);
-            assert_eq!(told(status), as_it_is);
+            let unchanged = ApiError::from_status(&status);
+            assert_eq!(client_error(status), unchanged);
         }
     }
 }

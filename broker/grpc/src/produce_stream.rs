@@ -20,108 +20,114 @@ use super::convert;
 use api::{Api, RequestContext};
 
 /// Maximum number of in-flight requests per stream.
-const REQUESTS_MAX: usize = 64;
+const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// Maximum in-flight bytes per stream. The limit can be exceeded by one request.
-const BYTES_MAX: usize = 16 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 16 << 20;
 /// Maximum number of responses that the client has not read yet. At the limit, no more requests are read.
-const ANSWERS_MAX: usize = REQUESTS_MAX;
+const MAX_BUFFERED_RESPONSES: usize = MAX_IN_FLIGHT_REQUESTS;
 /// Timeout of a request that does not set one.
-pub(super) const PRODUCE_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const DEFAULT_PRODUCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum timeout that a request may set.
-const PRODUCE_WITHIN_MAX: Duration = Duration::from_secs(120);
+const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the timeout of a produce request. Zero selects the default.
-pub(super) fn within(timeout_ms: u32) -> Duration {
+pub(super) fn produce_timeout(timeout_ms: u32) -> Duration {
     match timeout_ms {
-        0 => PRODUCE_WITHIN,
-        ms => Duration::from_millis(u64::from(ms)).min(PRODUCE_WITHIN_MAX),
+        0 => DEFAULT_PRODUCE_TIMEOUT,
+        ms => Duration::from_millis(u64::from(ms)).min(MAX_PRODUCE_TIMEOUT),
     }
 }
 
 /// The response to a request, and the request's size in bytes.
-type Finished = (pb::ProduceResponse, usize);
+type CompletedRequest = (pb::ProduceResponse, usize);
 
 /// The stream of responses sent to the client.
-pub(super) type Answers = std::pin::Pin<Box<dyn Stream<Item = Result<pb::ProduceResponse, Status>> + Send>>;
+pub(super) type ProduceResponses =
+    std::pin::Pin<Box<dyn Stream<Item = Result<pb::ProduceResponse, Status>> + Send>>;
 
 /// Returns the future that processes one request stream, and the stream of its responses.
 pub(super) fn open(
     api: Api,
     caller: RequestContext,
     requests: Streaming<pb::ProduceRequest>,
-) -> (impl Future<Output = ()> + Send, Answers) {
-    let (sender, receiver) = mpsc::channel(ANSWERS_MAX);
-    (pump(api, caller, requests, sender), Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver)))
+) -> (impl Future<Output = ()> + Send, ProduceResponses) {
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_RESPONSES);
+    (
+        process_requests(api, caller, requests, sender),
+        Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver)),
+    )
 }
 
-async fn pump(
+async fn process_requests(
     api: Api,
     caller: RequestContext,
     mut requests: Streaming<pb::ProduceRequest>,
-    answers: mpsc::Sender<Result<pb::ProduceResponse, Status>>,
+    responses: mpsc::Sender<Result<pb::ProduceResponse, Status>>,
 ) {
-    let mut in_progress: FuturesUnordered<BoxFuture<'static, Finished>> = FuturesUnordered::new();
-    let mut bytes = 0_usize;
-    let mut open = true;
-    while open || !in_progress.is_empty() {
-        let room = open && in_progress.len() < REQUESTS_MAX && bytes < BYTES_MAX;
+    let mut in_flight: FuturesUnordered<BoxFuture<'static, CompletedRequest>> = FuturesUnordered::new();
+    let mut in_flight_bytes = 0_usize;
+    let mut is_open = true;
+    while is_open || !in_flight.is_empty() {
+        let has_capacity =
+            is_open && in_flight.len() < MAX_IN_FLIGHT_REQUESTS && in_flight_bytes < MAX_IN_FLIGHT_BYTES;
         tokio::select! {
             biased;
             // The client disconnected. Requests that were already submitted are still written.
-            () = answers.closed() => return,
+            () = responses.closed() => return,
             // Stop reading requests. The stream ends after the in-flight requests have completed.
-            () = api.stopping(), if open => open = false,
-            Some((response, freed)) = in_progress.next() => {
-                bytes = bytes.saturating_sub(freed);
-                if answers.send(Ok(response)).await.is_err() {
+            () = api.stopping(), if is_open => is_open = false,
+            Some((response, freed)) = in_flight.next() => {
+                in_flight_bytes = in_flight_bytes.saturating_sub(freed);
+                if responses.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
-            request = requests.next(), if room => match request {
+            request = requests.next(), if has_capacity => match request {
                 Some(Ok(request)) => {
                     let size = request.encoded_len();
-                    bytes = bytes.saturating_add(size);
-                    in_progress.push(hand_over(&api, &caller, request, size));
+                    in_flight_bytes = in_flight_bytes.saturating_add(size);
+                    in_flight.push(submit(&api, &caller, request, size));
                 }
                 Some(Err(status)) => {
                     // The request stream failed. Still try to send the responses to in-flight requests.
-                    open = false;
-                    if answers.send(Err(status)).await.is_err() {
+                    is_open = false;
+                    if responses.send(Err(status)).await.is_err() {
                         return;
                     }
                 }
-                None => open = false,
+                None => is_open = false,
             },
         }
     }
 }
 
 /// Submits a request to its replicas' queues before returning. The returned future only waits for the result.
-fn hand_over(
+fn submit(
     api: &Api,
     caller: &RequestContext,
     request: pb::ProduceRequest,
     size: usize,
-) -> BoxFuture<'static, Finished> {
+) -> BoxFuture<'static, CompletedRequest> {
     let correlation_id = request.correlation_id;
-    let context = caller.until(Instant::now() + within(request.timeout_ms));
+    let context = caller.with_deadline(Instant::now() + produce_timeout(request.timeout_ms));
     let api = api.clone();
     let mut produce = async move {
-        let names: Vec<_> = request
+        let partitions: Vec<_> = request
             .partitions
             .iter()
             .map(|item| (item.topic.clone(), item.partition.unwrap_or_default()))
             .collect();
         let produced = match convert::produce::request(request) {
             Ok(request) => {
-                let context = RequestContext { reach: convert::produce::reach(&request), ..context };
+                let context =
+                    RequestContext { routing_scope: convert::produce::routing_scope(&request), ..context };
                 api.produce(&context, request).await
             }
             Err(error) => Err(error),
         };
         let results = match produced {
             Ok(outcomes) => outcomes.into_iter().map(convert::produce::outcome).collect(),
-            Err(error) => refused(names, &error),
+            Err(error) => error_results(partitions, &error),
         };
         (pb::ProduceResponse { correlation_id, results }, size)
     }
@@ -136,13 +142,16 @@ fn hand_over(
 
 /// Reports a request-level error as a failure of each of the request's partitions, so that the stream can
 /// stay open.
-fn refused(names: Vec<(String, u32)>, error: &wire::api_error::ApiError) -> Vec<pb::ProduceResult> {
-    let names = if names.is_empty() { vec![(String::new(), 0)] } else { names };
+fn error_results(
+    partitions: Vec<(String, u32)>,
+    error: &wire::api_error::ApiError,
+) -> Vec<pb::ProduceResult> {
+    let partitions = if partitions.is_empty() { vec![(String::new(), 0)] } else { partitions };
     let result = |(topic, partition)| pb::ProduceResult {
         topic,
         partition,
         error: Some(error.clone().into()),
         ..Default::default()
     };
-    names.into_iter().map(result).collect()
+    partitions.into_iter().map(result).collect()
 }

@@ -13,125 +13,125 @@ use wire::pb;
 use wire::pb::queues_server::Queues;
 
 use super::calls::calls;
-use super::context::context;
-use super::convert::{place, queues};
-use super::limits::Crowded;
-use super::with_workers::Tray;
+use super::context::request_context;
+use super::convert::{queues, topic_partition};
+use super::limits::ConnectionBusy;
+use super::with_workers::UnsettledDeliveries;
 use api::{
-    Api, ListQueuesRequest, METADATA_DEADLINE, NamedQueue, PauseQueueRequest, QueuePartition, ReceiveRequest,
-    RequestContext, RotateSecretRequest, ScheduledQuery, SettleRequest, Settlement,
+    Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, PauseQueueRequest, QueuePartition,
+    ReceiveRequest, RequestContext, RotateSecretRequest, ScheduledQuery, SettleRequest, Settlement,
 };
 
 /// Maximum time that one receive request may wait for records.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const MAX_RECEIVE_WAIT: Duration = Duration::from_secs(60);
 /// Maximum receive wait on a connection with many in-flight requests, so that long polls do not use up its
 /// request slots.
-const CROWDED_WAIT_MAX: Duration = Duration::from_secs(1);
+const MAX_BUSY_RECEIVE_WAIT: Duration = Duration::from_secs(1);
 /// How long a stream waits for records before it checks whether the broker is shutting down.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
 /// A worker at its record limit may settle its records through another broker. The stream checks for that
 /// after this delay, which doubles up to `MAX_PROGRESS_POLL_INTERVAL`.
-const LOOK_AFTER: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const MIN_PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for requests to partition leaders, in addition to any long-poll wait.
-const ASK_WITHIN: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for an endpoint test. It covers the longest configurable endpoint timeout and is below the
 /// frontend's limit for all RPCs.
-const TEST_WITHIN: Duration = Duration::from_secs(140);
+const ENDPOINT_TEST_TIMEOUT: Duration = Duration::from_secs(140);
 /// Timeout for redriving dead letters to their original topics.
-const LETTERS_WITHIN: Duration = Duration::from_secs(60);
+const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response stream of `ReceiveStream`.
-type Records = Pin<Box<dyn Stream<Item = Result<pb::ReceiveResponse, Status>> + Send>>;
+type ReceiveResponses = Pin<Box<dyn Stream<Item = Result<pb::ReceiveResponse, Status>> + Send>>;
 
 calls! {
     Queues, |api, context|
 
     create_queue(pb::CreateQueueRequest { name, settings, dry_run })
-        -> pb::QueueDescription within METADATA_DEADLINE {
-        queues::described(api.create_queue(&context, queues::put(name, settings, dry_run)).await?)
+        -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
+        queues::description_to_proto(api.create_queue(&context, queues::put_request(name, settings, dry_run)).await?)
     }
     update_queue(pb::UpdateQueueRequest { name, settings, dry_run })
-        -> pb::QueueDescription within METADATA_DEADLINE {
-        queues::described(api.update_queue(&context, queues::put(name, settings, dry_run)).await?)
+        -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
+        queues::description_to_proto(api.update_queue(&context, queues::put_request(name, settings, dry_run)).await?)
     }
-    delete_queue(pb::DeleteQueueRequest { name, dry_run }) -> pb::DeleteQueueResponse within METADATA_DEADLINE {
-        api.delete_queue(&context, NamedQueue { name, dry_run }).await?;
+    delete_queue(pb::DeleteQueueRequest { name, dry_run }) -> pb::DeleteQueueResponse within DEFAULT_METADATA_TIMEOUT {
+        api.delete_queue(&context, DeleteQueueRequest { name, dry_run }).await?;
         pb::DeleteQueueResponse {}
     }
-    list_queues(pb::ListQueuesRequest { filter, push_only }) -> pb::ListQueuesResponse within ASK_WITHIN {
-        let found = api.list_queues(&context, ListQueuesRequest { filter, push_only }).await?;
-        pb::ListQueuesResponse { queues: found.into_iter().map(queues::described).collect() }
+    list_queues(pb::ListQueuesRequest { filter, push_only }) -> pb::ListQueuesResponse within LEADER_TIMEOUT {
+        let descriptions = api.list_queues(&context, ListQueuesRequest { filter, push_only }).await?;
+        pb::ListQueuesResponse { queues: descriptions.into_iter().map(queues::description_to_proto).collect() }
     }
-    describe_queue(pb::DescribeQueueRequest { name }) -> pb::QueueDescription within ASK_WITHIN {
-        queues::described(api.describe_queue(&context, name).await?)
+    describe_queue(pb::DescribeQueueRequest { name }) -> pb::QueueDescription within LEADER_TIMEOUT {
+        queues::description_to_proto(api.describe_queue(&context, name).await?)
     }
-    pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within METADATA_DEADLINE {
-        queues::described(api.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
+    pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
+        queues::description_to_proto(api.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
     }
-    seek_queue(pb::SeekQueueRequest as request) -> pb::SeekQueueResponse within METADATA_DEADLINE {
-        queues::sought(api.seek_queue(&context, queues::seek(request)?).await?)
+    seek_queue(pb::SeekQueueRequest as request) -> pb::SeekQueueResponse within DEFAULT_METADATA_TIMEOUT {
+        queues::seek_response(api.seek_queue(&context, queues::seek_request(request)?).await?)
     }
     rotate_secret(pb::RotateSecretRequest { name, overlap_ms })
-        -> pb::QueueDescription within METADATA_DEADLINE {
+        -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         let request = RotateSecretRequest { name, overlap: Duration::from_millis(overlap_ms) };
-        queues::described(api.rotate_secret(&context, request).await?)
+        queues::description_to_proto(api.rotate_secret(&context, request).await?)
     }
-    test_endpoint(pb::TestEndpointRequest { name }) -> pb::DeliveryAttempt within TEST_WITHIN {
+    test_endpoint(pb::TestEndpointRequest { name }) -> pb::DeliveryAttempt within ENDPOINT_TEST_TIMEOUT {
         api.test_endpoint(&context, name).await?.into()
     }
     list_dead_letters(pb::ListDeadLettersRequest as request)
-        -> pb::ListDeadLettersResponse within ASK_WITHIN {
-        queues::letters(api.dead_letters(&context, queues::letter_query(request)).await?)
+        -> pb::ListDeadLettersResponse within LEADER_TIMEOUT {
+        queues::dead_letters_response(api.dead_letters(&context, queues::dead_letter_query(request)).await?)
     }
     settle_dead_letters(pb::SettleDeadLettersRequest as request)
-        -> pb::SettleDeadLettersResponse within LETTERS_WITHIN {
-        let letters = api.settle_dead_letters(&context, queues::settle_letters(request)).await?;
+        -> pb::SettleDeadLettersResponse within REDRIVE_TIMEOUT {
+        let letters = api.settle_dead_letters(&context, queues::settle_dead_letters_request(request)).await?;
         pb::SettleDeadLettersResponse { letters }
     }
     list_scheduled(pb::ListScheduledRequest { topic, limit, after })
-        -> pb::ListScheduledResponse within ASK_WITHIN {
+        -> pb::ListScheduledResponse within LEADER_TIMEOUT {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        queues::scheduled(api.scheduled(&context, ScheduledQuery { topic, limit, after }).await?)
+        queues::scheduled_response(api.list_scheduled(&context, ScheduledQuery { topic, limit, after }).await?)
     }
     cancel_scheduled(pb::CancelScheduledRequest { id })
-        -> pb::CancelScheduledResponse within METADATA_DEADLINE {
+        -> pb::CancelScheduledResponse within DEFAULT_METADATA_TIMEOUT {
         api.cancel_scheduled(&context, id).await?;
         pb::CancelScheduledResponse {}
     }
     trace_record(pb::TraceRecordRequest { topic, partition, offset })
-        -> pb::TraceRecordResponse within ASK_WITHIN {
-        queues::traced(api.trace_record(&context, place(topic, partition), Offset(offset)).await?)
+        -> pb::TraceRecordResponse within LEADER_TIMEOUT {
+        queues::trace_response(api.trace_record(&context, topic_partition(topic, partition), Offset(offset)).await?)
     }
     --
     async fn receive(
         &self,
         request: Request<pb::ReceiveRequest>,
     ) -> Result<Response<pb::ReceiveResponse>, Status> {
-        let is_crowded = request.extensions().get::<Crowded>().is_some();
-        let most = if is_crowded { CROWDED_WAIT_MAX } else { WAIT_MAX };
-        let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(most);
-        let context = context(&request, wait + ASK_WITHIN);
-        let bytes = queues::answer_bytes(request.get_ref());
-        let request = queues::receive(request.into_inner(), wait);
+        let is_busy = request.extensions().get::<ConnectionBusy>().is_some();
+        let max_wait = if is_busy { MAX_BUSY_RECEIVE_WAIT } else { MAX_RECEIVE_WAIT };
+        let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(max_wait);
+        let context = request_context(&request, wait + LEADER_TIMEOUT);
+        let max_bytes = queues::max_response_bytes(request.get_ref());
+        let request = queues::receive_request(request.into_inner(), wait);
         let queue = request.queue.clone();
         let records = self.api.receive(&context, request).await?;
-        let (answer, left) = queues::leased(records, bytes);
-        give_back(&self.api, &context, queue, left).await;
-        Ok(Response::new(answer))
+        let (response, unsent) = queues::receive_response(records, max_bytes);
+        release_unsent(&self.api, &context, queue, unsent).await;
+        Ok(Response::new(response))
     }
 
-    type ReceiveStreamStream = Records;
+    type ReceiveStreamStream = ReceiveResponses;
 
     async fn receive_stream(
         &self,
         request: Request<pb::ReceiveRequest>,
     ) -> Result<Response<Self::ReceiveStreamStream>, Status> {
-        let context = context(&request, ASK_WITHIN);
-        let bytes = queues::answer_bytes(request.get_ref());
-        let request = queues::receive(request.into_inner(), STREAM_WAIT);
-        let tray = self.with_workers.tray(request.max_records.max(1));
-        let stream = RecordStream { api: self.api.clone(), context, request, bytes, tray };
+        let context = request_context(&request, LEADER_TIMEOUT);
+        let max_bytes = queues::max_response_bytes(request.get_ref());
+        let request = queues::receive_request(request.into_inner(), STREAM_WAIT);
+        let unsettled = self.deliveries.track_stream(request.max_records.max(1));
+        let stream = RecordStream { api: self.api.clone(), context, request, max_bytes, unsettled };
         let records = futures::stream::unfold(Some(stream), |stream| async {
             let mut stream = stream?;
             match stream.next().await {
@@ -146,12 +146,12 @@ calls! {
         &self,
         request: Request<pb::SettleRequest>,
     ) -> Result<Response<pb::SettleResponse>, Status> {
-        let context = context(&request, METADATA_DEADLINE);
-        let request = queues::settle(request.into_inner())?;
-        let notes = self.with_workers.notes(&request.settlements);
+        let context = request_context(&request, DEFAULT_METADATA_TIMEOUT);
+        let request = queues::settle_request(request.into_inner())?;
+        let pending = self.deliveries.prepare_settlements(&request.settlements);
         let results = self.api.settle(&context, request).await?;
-        self.with_workers.settled(notes, &results);
-        Ok(Response::new(queues::refused(results)))
+        self.deliveries.apply_results(pending, &results);
+        Ok(Response::new(queues::settle_response(results)))
     }
 }
 
@@ -161,8 +161,8 @@ struct RecordStream {
     context: RequestContext,
     request: ReceiveRequest,
     /// Size limit of one response message.
-    bytes: usize,
-    tray: Tray,
+    max_bytes: usize,
+    unsettled: UnsettledDeliveries,
 }
 
 impl RecordStream {
@@ -173,52 +173,53 @@ impl RecordStream {
     /// Cancel safe: records that were leased but not yet returned go back to the queue.
     async fn next(&mut self) -> Result<Option<pb::ReceiveResponse>, ApiError> {
         loop {
-            let Some(room) = self.room().await else { return Ok(None) };
-            let context = self.context.until(Instant::now() + STREAM_WAIT + ASK_WITHIN);
-            let request = ReceiveRequest { max_records: room, ..self.request.clone() };
-            let (answer, left) = queues::leased(self.api.receive(&context, request).await?, self.bytes);
-            give_back(&self.api, &context, self.request.queue.clone(), left).await;
-            if !answer.records.is_empty() {
-                self.tray.put(&answer.records, self.api.now_ms());
-                return Ok(Some(answer));
+            let Some(capacity) = self.wait_for_capacity().await else { return Ok(None) };
+            let context = self.context.with_deadline(Instant::now() + STREAM_WAIT + LEADER_TIMEOUT);
+            let request = ReceiveRequest { max_records: capacity, ..self.request.clone() };
+            let (response, unsent) =
+                queues::receive_response(self.api.receive(&context, request).await?, self.max_bytes);
+            release_unsent(&self.api, &context, self.request.queue.clone(), unsent).await;
+            if !response.records.is_empty() {
+                self.unsettled.track(&response.records, self.api.now_ms());
+                return Ok(Some(response));
             }
         }
     }
 
     /// Waits until the worker can accept more records and returns how many. Returns `None` once the broker is
     /// shutting down.
-    async fn room(&mut self) -> Option<usize> {
-        let mut pause = LOOK_AFTER;
+    async fn wait_for_capacity(&mut self) -> Option<usize> {
+        let mut poll_interval = MIN_PROGRESS_POLL_INTERVAL;
         loop {
             tokio::select! {
                 biased;
                 () = self.api.stopping() => return None,
-                room = self.tray.room() => return Some(room),
-                () = tokio::time::sleep(pause) => {}
+                capacity = self.unsettled.wait_for_capacity() => return Some(capacity),
+                () = tokio::time::sleep(poll_interval) => {}
             }
             // The worker may have settled its records through another broker.
-            let floors = self.floors().await;
-            self.tray.forget_done(&floors);
-            pause = (pause * 2).min(LOOK_MAX);
+            let ack_floors = self.fetch_ack_floors().await;
+            self.unsettled.remove_acknowledged(&ack_floors);
+            poll_interval = (poll_interval * 2).min(MAX_PROGRESS_POLL_INTERVAL);
         }
     }
 
     /// Returns the first unacknowledged offset of each partition. Partitions whose state is unavailable are
     /// omitted.
-    async fn floors(&self) -> BTreeMap<String, u64> {
-        let context = self.context.until(Instant::now() + ASK_WITHIN);
-        let described = self.api.describe_queue(&context, self.request.queue.clone()).await;
-        let partitions = described.map(|queue| queue.partitions).unwrap_or_default();
+    async fn fetch_ack_floors(&self) -> BTreeMap<String, u64> {
+        let context = self.context.with_deadline(Instant::now() + LEADER_TIMEOUT);
+        let description = self.api.describe_queue(&context, self.request.queue.clone()).await;
+        let partitions = description.map(|queue| queue.partitions).unwrap_or_default();
         let floor = |QueuePartition { topic, partition, result }| {
-            let standing = result.ok()?;
-            Some((format!("{topic}/{}", partition.0), standing.floor))
+            let status = result.ok()?;
+            Some((format!("{topic}/{}", partition.0), status.floor))
         };
         partitions.into_iter().filter_map(floor).collect()
     }
 }
 
 /// Releases records that were leased but not sent, so that other workers can receive them.
-async fn give_back(api: &Api, context: &RequestContext, queue: String, settlements: Vec<Settlement>) {
+async fn release_unsent(api: &Api, context: &RequestContext, queue: String, settlements: Vec<Settlement>) {
     if settlements.is_empty() {
         return;
     }

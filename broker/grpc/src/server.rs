@@ -25,17 +25,17 @@ use wire::pb::queues_server::QueuesServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
-use super::calls::Service;
+use super::calls::GrpcService;
 use super::config::GrpcConfig;
-use super::limits::{Caller, Limited};
-use super::with_workers::WithWorkers;
-use api::{Api, Client, Door, DoorError, Serve};
+use super::limits::{Caller, LimitedService};
+use super::with_workers::DeliveryTracker;
+use api::{AcceptedClient, Api, ConnectionHandler, Frontend, FrontendError};
 use engine::config::LimitsConfig;
 use engine::runtime::{HttpExecutor, Tasks};
 
 /// Maximum number of concurrent streams per connection. Requests beyond `limits.in_flight_requests` are
 /// rejected with a hint; streams beyond this limit wait in the client.
-const STREAMS_MAX: u32 = 256;
+const MAX_CONCURRENT_STREAMS: u32 = 256;
 /// Maximum size of a request's headers. OIDC tokens can be as large as 32 KiB.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// HTTP/2 flow control windows per stream and per connection. The default of 64 KiB reduces throughput by a
@@ -45,35 +45,38 @@ const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum size of a frame from the client. With the default of 16 KiB, each frame costs two socket reads.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// With these keepalive settings, a dead peer is detected within 30 seconds.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
-const KEEPALIVE_PATIENCE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that does not send the HTTP/2 preface within this time is disconnected.
-const GREETING_WITHIN: Duration = Duration::from_secs(10);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the HTTP/2 preface (24 bytes) plus the header of the first frame (9 bytes).
-const GREETING_BYTES: usize = 33;
+const PREFACE_BYTES: usize = 33;
 /// Interval at which the health service checks whether the broker is ready.
-const HEALTH_EVERY: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates the broker's gRPC frontend, which will listen on the configured address.
-pub fn door(config: &GrpcConfig, limits: &LimitsConfig) -> Door {
-    let message_max = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
-    Door::new("grpc", config.addr, move |api, tasks| {
-        let services = services(api, message_max, tasks)?;
+pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> Frontend {
+    let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
+    Frontend::new("grpc", config.addr, move |api, tasks| {
+        let services = build_services(api, max_message_bytes, tasks)?;
         Ok(Arc::new(GrpcServer { services, api: api.clone() }))
     })
     .advertise(&config.advertise)
 }
 
 /// Builds the routes of all gRPC services and spawns the task that updates the health service.
-fn services(api: &Api, message_max: usize, tasks: &Tasks) -> Result<Routes, DoorError> {
-    let service =
-        Arc::new(Service { api: api.clone(), tasks: tasks.clone(), with_workers: WithWorkers::default() });
+fn build_services(api: &Api, max_message_bytes: usize, tasks: &Tasks) -> Result<Routes, FrontendError> {
+    let service = Arc::new(GrpcService {
+        api: api.clone(),
+        tasks: tasks.clone(),
+        deliveries: DeliveryTracker::default(),
+    });
     // A macro is needed because the generated servers have these methods but share no trait for them.
     macro_rules! serve {
         ($server:ident) => {
             $server::from_arc(service.clone())
-                .max_decoding_message_size(message_max)
-                .max_encoding_message_size(message_max)
+                .max_decoding_message_size(max_message_bytes)
+                .max_encoding_message_size(max_message_bytes)
         };
     }
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -88,7 +91,7 @@ fn services(api: &Api, message_max: usize, tasks: &Tasks) -> Result<Routes, Door
         .add_service(serve!(GroupsServer))
         .add_service(serve!(QueuesServer))
         // ACL listings are not paginated, so this service has no response size limit.
-        .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(message_max))
+        .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(BackupServer))
         .add_service(serve!(TransactionsServer))
         .add_service(health)
@@ -103,45 +106,45 @@ struct GrpcServer {
     api: Api,
 }
 
-impl Serve for GrpcServer {
-    fn protocol(&self) -> &'static str {
+impl ConnectionHandler for GrpcServer {
+    fn alpn_protocol(&self) -> &'static str {
         "h2"
     }
 
-    fn serve(&self, client: Client) -> BoxFuture<'static, ()> {
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
         serve_connection((self.services.clone(), self.api.clone()), client).boxed()
     }
 }
 
 /// Serves requests until the client disconnects. On shutdown, finishes the in-flight requests first.
-async fn serve_connection((services, api): (Routes, Api), client: Client) {
-    let Client { mut stream, from, admission, tasks, safety, .. } = client;
-    let (stop, mut greeting) = (tasks.token(), [0; GREETING_BYTES]);
-    let greeted = tokio::select! {
-        greeted = tokio::time::timeout(GREETING_WITHIN, stream.read_exact(&mut greeting)) => greeted,
+async fn serve_connection((services, api): (Routes, Api), client: AcceptedClient) {
+    let AcceptedClient { mut stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
+    let (stop, mut preface) = (tasks.token(), [0; PREFACE_BYTES]);
+    let preface_result = tokio::select! {
+        preface_result = tokio::time::timeout(PREFACE_TIMEOUT, stream.read_exact(&mut preface)) => preface_result,
         () = stop.cancelled() => return,
     };
-    if !matches!(greeted, Ok(Ok(_))) {
+    if !matches!(preface_result, Ok(Ok(_))) {
         // Load balancers and probes only check that the port is open. A client that sent nothing does not
         // count as an error.
-        if greeting != [0; GREETING_BYTES] {
-            admission.note_error();
+        if preface != [0; PREFACE_BYTES] {
+            admission.record_error();
         }
         return;
     }
     let (read, write) = tokio::io::split(stream);
-    let stream = TokioIo::new(tokio::io::join(Cursor::new(greeting).chain(read), write));
-    let caller = Caller { api, from, safety, connection: admission.connection().clone() };
-    let service = Limited::new(services, admission.in_flight(), caller);
+    let stream = TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), write));
+    let caller = Caller { api, peer_addr: from, tls: safety, connection: admission.connection().clone() };
+    let service = LimitedService::new(services, admission.in_flight(), caller);
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .keep_alive_interval(KEEPALIVE_EVERY)
-        .keep_alive_timeout(KEEPALIVE_PATIENCE)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .serve_connection(stream, TowerToHyperService::new(service));
     let mut connection = pin!(connection);
     let served = tokio::select! {
@@ -152,7 +155,7 @@ async fn serve_connection((services, api): (Routes, Api), client: Client) {
         }
     };
     if let Err(error) = served {
-        admission.note_error();
+        admission.record_error();
         tracing::debug!(%error, "gRPC connection failed");
     }
 }
@@ -169,20 +172,20 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: Tasks) {
         "altair.v1.Security",
         "altair.v1.Backup",
     ];
-    let mut told = None;
+    let mut last_reported = None;
     loop {
         let ready = api.readiness().is_ok();
-        if told != Some(ready) {
+        if last_reported != Some(ready) {
             let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
             for service in services {
                 reporter.set_service_status(service, status).await;
             }
-            told = Some(ready);
+            last_reported = Some(ready);
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(HEALTH_EVERY) => {}
+            () = tokio::time::sleep(HEALTH_CHECK_INTERVAL) => {}
         }
     }
 }

@@ -2,26 +2,27 @@
 //! administration.
 
 use api::{
-    Acks, METADATA_DEADLINE, ProduceRequest, TransactionDescription, TransactionOutcome, TransactionState,
+    Acks, DEFAULT_METADATA_TIMEOUT, ProduceRequest, TransactionDescription, TransactionOutcome,
+    TransactionState,
 };
 use wire::pb;
 use wire::pb::transactions_server::Transactions;
 
 use super::calls::calls;
-use super::context::context;
+use super::context::request_context;
 use super::{convert, produce_stream};
 
 calls! {
     Transactions, |api, context|
 
     list_transactions(pb::ListTransactionsRequest { id })
-        -> pb::ListTransactionsResponse within METADATA_DEADLINE {
+        -> pb::ListTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
         let ids: Vec<String> = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
-        let found = api.describe_transactions(&context, &ids)?;
-        pb::ListTransactionsResponse { transactions: found.into_iter().map(described).collect() }
+        let descriptions = api.describe_transactions(&context, &ids)?;
+        pb::ListTransactionsResponse { transactions: descriptions.into_iter().map(transaction_to_proto).collect() }
     }
     abort_transaction(pb::AbortTransactionRequest { id })
-        -> pb::AbortTransactionResponse within METADATA_DEADLINE {
+        -> pb::AbortTransactionResponse within DEFAULT_METADATA_TIMEOUT {
         api.abort_transaction(&context, id).await?;
         pb::AbortTransactionResponse {}
     }
@@ -30,7 +31,7 @@ calls! {
         &self,
         request: tonic::Request<pb::ProduceAtomicallyRequest>,
     ) -> Result<tonic::Response<pb::ProduceAtomicallyResponse>, tonic::Status> {
-        let context = context(&request, produce_stream::within(request.get_ref().timeout_ms));
+        let context = request_context(&request, produce_stream::produce_timeout(request.get_ref().timeout_ms));
         let pb::ProduceAtomicallyRequest { partitions, commit, idempotency_key: key, .. } = request.into_inner();
         let idempotency_key = Some(key).filter(|key| !key.is_empty());
         let items = match partitions.is_empty() && commit.is_some() {
@@ -40,15 +41,15 @@ calls! {
             }
         };
         let produce = ProduceRequest { acks: Acks::All, items, idempotency_key };
-        let commit = commit.map(convert::members::commit);
+        let commit = commit.map(convert::members::commit_request);
         let outcomes = self.api.produce_atomically(&context, produce, commit).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(tonic::Response::new(pb::ProduceAtomicallyResponse { results }))
     }
 }
 
-fn described(one: TransactionDescription) -> pb::TransactionInfo {
-    let (state, began_ms) = match (&one.state.state, one.state.last) {
+fn transaction_to_proto(transaction: TransactionDescription) -> pb::TransactionInfo {
+    let (state, began_ms) = match (&transaction.state.state, transaction.state.last_outcome) {
         (TransactionState::Open { began_ms, .. }, _) => ("open", *began_ms),
         (TransactionState::Ending { outcome: TransactionOutcome::Commit, .. }, _) => ("committing", 0),
         (TransactionState::Ending { outcome: TransactionOutcome::Abort, .. }, _) => ("aborting", 0),
@@ -56,16 +57,17 @@ fn described(one: TransactionDescription) -> pb::TransactionInfo {
         (TransactionState::Idle, Some(TransactionOutcome::Commit)) => ("committed", 0),
         (TransactionState::Idle, Some(TransactionOutcome::Abort)) => ("aborted", 0),
     };
-    let partitions = one.partitions.iter().map(|of| format!("{}/{}", of.topic, of.partition));
+    let partitions =
+        transaction.partitions.iter().map(|partition| format!("{}/{}", partition.topic, partition.partition));
     pb::TransactionInfo {
         partitions: partitions.collect(),
-        id: one.id,
+        id: transaction.id,
         state: state.to_owned(),
-        producer_id: one.state.producer.id.0,
-        producer_epoch: u32::from(one.state.producer.epoch),
-        timeout_ms: one.state.timeout_ms,
+        producer_id: transaction.state.producer.id.0,
+        producer_epoch: u32::from(transaction.state.producer.epoch),
+        timeout_ms: transaction.state.timeout_ms,
         began_ms,
-        changed_ms: one.state.changed_ms,
-        waiting: one.waiting,
+        changed_ms: transaction.state.changed_ms,
+        waiting: transaction.blocked_groups,
     }
 }

@@ -10,75 +10,75 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::answer::{Answer, whole};
-use super::problem::problem;
-use super::request::Call;
+use super::answer::{HttpResponse, full_response};
+use super::problem::error_response;
+use super::request::HttpRequest;
 use super::router::Route;
 
 /// Route timeout. The health check accesses the disk, but no handler contacts another broker.
-const WITHIN: Duration = Duration::from_secs(10);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const JSON: &str = "application/json";
 
 /// Returns the health and metrics routes.
 pub(super) fn routes(api: &Api) -> Vec<Route> {
     vec![
-        Route::new(Method::GET, "/health", WITHIN, over(api, health)).under_any_name(),
-        Route::new(Method::GET, "/health/live", WITHIN, over(api, live)).under_any_name(),
-        Route::new(Method::GET, "/health/ready", WITHIN, over(api, ready)).under_any_name(),
-        Route::new(Method::GET, "/health/startup", WITHIN, over(api, startup)).under_any_name(),
-        Route::new(Method::GET, "/metrics", WITHIN, over(api, metrics)),
+        Route::new(Method::GET, "/health", ROUTE_TIMEOUT, with_api(api, health)).allow_any_host(),
+        Route::new(Method::GET, "/health/live", ROUTE_TIMEOUT, with_api(api, liveness)).allow_any_host(),
+        Route::new(Method::GET, "/health/ready", ROUTE_TIMEOUT, with_api(api, readiness)).allow_any_host(),
+        Route::new(Method::GET, "/health/startup", ROUTE_TIMEOUT, with_api(api, startup)).allow_any_host(),
+        Route::new(Method::GET, "/metrics", ROUTE_TIMEOUT, with_api(api, metrics)),
     ]
 }
 
 /// Turns a function that takes the `Api` into a route handler.
-fn over<F: Future<Output = Answer> + Send + 'static>(
+fn with_api<F: Future<Output = HttpResponse> + Send + 'static>(
     api: &Api,
-    answer: impl Fn(Api, Call) -> F + Send + Sync + 'static,
-) -> impl Fn(Call) -> BoxFuture<'static, Answer> + Send + Sync + 'static {
+    handler: impl Fn(Api, HttpRequest) -> F + Send + Sync + 'static,
+) -> impl Fn(HttpRequest) -> BoxFuture<'static, HttpResponse> + Send + Sync + 'static {
     let api = api.clone();
-    move |call| answer(api.clone(), call).boxed()
+    move |request| handler(api.clone(), request).boxed()
 }
 
-async fn health(api: Api, _: Call) -> Answer {
+async fn health(api: Api, _: HttpRequest) -> HttpResponse {
     let report = api.health().await;
     let status = if report.is_unhealthy() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    whole(status, JSON, format!("{:#}\n", report.to_json()))
+    full_response(status, JSON, format!("{:#}\n", report.to_json()))
 }
 
 /// The liveness probe. It always succeeds, because restarting the process would not restore a lost quorum.
-async fn live(_: Api, _: Call) -> Answer {
-    whole(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
+async fn liveness(_: Api, _: HttpRequest) -> HttpResponse {
+    full_response(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
 }
 
-async fn ready(api: Api, _: Call) -> Answer {
-    verdict(api.readiness(), "ready")
+async fn readiness(api: Api, _: HttpRequest) -> HttpResponse {
+    probe_response(api.readiness(), "ready")
 }
 
-async fn startup(api: Api, _: Call) -> Answer {
-    verdict(api.startup(), "started")
+async fn startup(api: Api, _: HttpRequest) -> HttpResponse {
+    probe_response(api.startup(), "started")
 }
 
-async fn metrics(api: Api, call: Call) -> Answer {
-    let seen = match call.identify(&api).await {
+async fn metrics(api: Api, request: HttpRequest) -> HttpResponse {
+    let authorized = match request.authenticate(&api).await {
         Ok(principal) => {
-            let context = RequestContext::anonymous("http", Instant::now() + WITHIN);
-            api.may_read_metrics(&RequestContext { principal, host: Some(call.from()), ..context })
+            let context = RequestContext::anonymous("http", Instant::now() + ROUTE_TIMEOUT);
+            api.authorize_metrics(&RequestContext { principal, host: Some(request.client_ip()), ..context })
         }
         Err(error) => Err(error),
     };
-    match seen {
-        Ok(()) => super::metrics::page(&call.head.headers, api.metrics_text().await),
-        Err(error) => problem(&error),
+    match authorized {
+        Ok(()) => super::metrics::metrics_response(&request.head.headers, api.metrics_text().await),
+        Err(error) => error_response(&error),
     }
 }
 
-fn verdict(result: Result<(), String>, good: &str) -> Answer {
+fn probe_response(result: Result<(), String>, ok_status: &str) -> HttpResponse {
     match result {
-        Ok(()) => whole(StatusCode::OK, JSON, json!({ "status": good }).to_string()),
+        Ok(()) => full_response(StatusCode::OK, JSON, json!({ "status": ok_status }).to_string()),
         Err(reason) => {
-            let body = json!({ "status": format!("not {good}"), "reason": reason });
-            whole(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
+            let body = json!({ "status": format!("not {ok_status}"), "reason": reason });
+            full_response(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
         }
     }
 }

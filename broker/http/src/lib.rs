@@ -20,8 +20,8 @@ mod rest;
 mod router;
 mod server;
 
-pub use answer::{Answer, AnswerBody, Interrupted, streamed, whole};
+pub use answer::{BodyStreamError, HttpResponse, ResponseBody, full_response, streaming_response};
 pub use config::HttpConfig;
-pub use request::{BodyError, Call, RequestBody};
+pub use request::{BodyError, HttpRequest, RequestBody};
 pub use router::Route;
-pub use server::{HttpServer, door};
+pub use server::{HttpServer, frontend};

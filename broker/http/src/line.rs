@@ -10,87 +10,90 @@ use std::task::{Context, Poll, ready};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::patience::Patience;
+use super::patience::ConnectionTimeouts;
 
 /// Maximum number of bytes of a pipelined request that are buffered until the server reads them.
-const AHEAD_BYTES: usize = 1024;
+const READ_AHEAD_BYTES: usize = 1024;
 
 /// A client's stream; cheap to clone. The server and [`SharedStream::wait_for_eof`] are polled by the same
 /// task, so the lock is never contended.
 #[derive(Clone)]
-pub(super) struct Line {
-    open: Arc<Mutex<Open>>,
-    patience: Patience,
+pub(super) struct SharedStream {
+    state: Arc<Mutex<StreamState>>,
+    timeouts: ConnectionTimeouts,
 }
 
-struct Open {
+struct StreamState {
     stream: BoxStream,
     /// Bytes received while the server was not reading.
-    ahead: Vec<u8>,
-    has_ended: bool,
+    read_ahead: Vec<u8>,
+    is_eof: bool,
 }
 
-impl Line {
-    pub(super) fn new(stream: BoxStream, patience: Patience) -> Self {
-        Self { open: Arc::new(Mutex::new(Open { stream, ahead: Vec::new(), has_ended: false })), patience }
+impl SharedStream {
+    pub(super) fn new(stream: BoxStream, timeouts: ConnectionTimeouts) -> Self {
+        Self {
+            state: Arc::new(Mutex::new(StreamState { stream, read_ahead: Vec::new(), is_eof: false })),
+            timeouts,
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, StreamState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until the client disconnects or closes its write side. This cannot be detected while a pipelined
     /// request is still unread.
-    pub(super) async fn end(&self) {
-        std::future::poll_fn(|cx| self.lock().poll_end(cx)).await;
+    pub(super) async fn wait_for_eof(&self) {
+        std::future::poll_fn(|cx| self.lock().poll_eof(cx)).await;
     }
 }
 
-impl Open {
+impl StreamState {
     fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
-            return if self.has_ended {
+        if self.read_ahead.is_empty() {
+            return if self.is_eof {
                 Poll::Ready(Ok(()))
             } else {
                 Pin::new(&mut self.stream).poll_read(cx, buf)
             };
         }
-        let taken = self.ahead.len().min(buf.remaining());
-        let rest = self.ahead.split_off(taken);
-        buf.put_slice(&std::mem::replace(&mut self.ahead, rest));
+        let len = self.read_ahead.len().min(buf.remaining());
+        let rest = self.read_ahead.split_off(len);
+        buf.put_slice(&std::mem::replace(&mut self.read_ahead, rest));
         Poll::Ready(Ok(()))
     }
 
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while !self.has_ended {
-            if !self.ahead.is_empty() {
+    fn poll_eof(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while !self.is_eof {
+            if !self.read_ahead.is_empty() {
                 return Poll::Pending;
             }
-            let mut bytes = [0; AHEAD_BYTES];
-            let mut some = ReadBuf::new(&mut bytes);
-            let read = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut some));
-            self.has_ended = read.is_err() || some.filled().is_empty();
-            self.ahead.extend_from_slice(some.filled());
+            let mut bytes = [0; READ_AHEAD_BYTES];
+            let mut read_buf = ReadBuf::new(&mut bytes);
+            let read = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read_buf));
+            self.is_eof = read.is_err() || read_buf.filled().is_empty();
+            self.read_ahead.extend_from_slice(read_buf.filled());
         }
         Poll::Ready(())
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let polled = self.lock().poll_read(cx, buf);
         if buf.filled().len() > before {
-            self.patience.heard();
+            self.timeouts.record_read();
         }
         polled
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for SharedStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.lock().stream).poll_write(cx, buf);
-        self.patience.wrote(polled.is_ready());
+        self.timeouts.record_write(polled.is_ready());
         polled
     }
 
@@ -100,7 +103,7 @@ impl AsyncWrite for Line {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.lock().stream).poll_write_vectored(cx, bufs);
-        self.patience.wrote(polled.is_ready());
+        self.timeouts.record_write(polled.is_ready());
         polled
     }
 
@@ -125,20 +128,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_is_heard_to_leave_and_nothing_that_it_said_is_lost() {
+    async fn eof_is_detected_without_losing_buffered_bytes() {
         let (mut client, server) = tokio::io::duplex(64);
-        let mut line = Line::new(Box::new(server), Patience::new());
-        assert_eq!(line.end().now_or_never(), None, "the client is still connected");
+        let mut stream = SharedStream::new(Box::new(server), ConnectionTimeouts::new());
+        assert_eq!(stream.wait_for_eof().now_or_never(), None, "the client is still connected");
         client.write_all(b"the next request").await.unwrap();
-        assert_eq!(line.end().now_or_never(), None, "the client is still sending");
-        let mut said = [0; 8];
-        line.read_exact(&mut said).await.unwrap();
-        assert_eq!(&said, b"the next");
+        assert_eq!(stream.wait_for_eof().now_or_never(), None, "the client is still sending");
+        let mut received = [0; 8];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"the next");
         drop(client);
-        assert_eq!(line.end().now_or_never(), None, "buffered bytes come before EOF");
+        assert_eq!(stream.wait_for_eof().now_or_never(), None, "buffered bytes come before EOF");
         let mut rest = Vec::new();
-        line.read_to_end(&mut rest).await.unwrap();
+        stream.read_to_end(&mut rest).await.unwrap();
         assert_eq!(rest, b" request");
-        line.end().await;
+        stream.wait_for_eof().await;
     }
 }

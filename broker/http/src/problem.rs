@@ -5,25 +5,25 @@ use http::{HeaderValue, StatusCode, header};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::answer::{Answer, whole};
+use super::answer::{HttpResponse, full_response};
 use super::document::document;
 
-pub(super) const PROBLEM: &str = "application/problem+json";
+pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// An error to return to an HTTP client.
 #[derive(Debug, Clone)]
-pub(super) struct Problem(Box<Details>);
+pub(super) struct Problem(Box<ProblemDetails>);
 
 #[derive(Debug, Clone)]
-struct Details {
+struct ProblemDetails {
     error: ApiError,
     status: StatusCode,
-    place: Place,
+    location: BodyLocation,
 }
 
 /// The location of an error in the request body.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Place {
+pub(super) struct BodyLocation {
     /// A JSON pointer (RFC 6901).
     pub(super) pointer: Option<String>,
     /// Line and column, both starting at 1.
@@ -66,19 +66,23 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none")]
         column: Option<usize> = place.position.map(|(_, column)| column),
     } where {
-        let Details { error, status, place } = &*problem.0;
+        let ProblemDetails { error, status, location: place } = &*problem.0;
     }
 }
 
 impl From<ApiError> for ProblemDocument {
     fn from(error: ApiError) -> Self {
-        Problem::from(error).document()
+        Problem::from(error).to_document()
     }
 }
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Self {
-        Self(Box::new(Details { status: status_of(&error), error, place: Place::default() }))
+        Self(Box::new(ProblemDetails {
+            status: http_status(&error),
+            error,
+            location: BodyLocation::default(),
+        }))
     }
 }
 
@@ -89,8 +93,8 @@ impl Problem {
     }
 
     /// Sets the location of the error in the request body.
-    pub(super) fn at(mut self, place: Place) -> Self {
-        self.0.place = place;
+    pub(super) fn with_location(mut self, location: BodyLocation) -> Self {
+        self.0.location = location;
         self
     }
 
@@ -106,62 +110,62 @@ impl Problem {
     }
 
     /// Returns the JSON representation that clients receive.
-    pub(super) fn document(&self) -> ProblemDocument {
+    pub(super) fn to_document(&self) -> ProblemDocument {
         self.into()
     }
 
     /// Converts the error to an HTTP response.
-    pub(super) fn answer(&self) -> Answer {
-        let mut answer = whole(self.0.status, PROBLEM, self.text());
+    pub(super) fn to_response(&self) -> HttpResponse {
+        let mut response = full_response(self.0.status, PROBLEM_JSON, self.to_json());
         if let Some(seconds) = self.retry_after() {
-            answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
         if self.0.status == StatusCode::UNAUTHORIZED {
             // The router adds a Basic challenge if the connection may carry passwords.
-            answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        answer
+        response
     }
 
-    fn text(&self) -> String {
-        serde_json::to_string(&self.document()).unwrap_or_default() + "\n"
+    fn to_json(&self) -> String {
+        serde_json::to_string(&self.to_document()).unwrap_or_default() + "\n"
     }
 
     /// Returns the `Retry-After` value in whole seconds. It is always present for status 429 and 503.
     fn retry_after(&self) -> Option<u32> {
-        let passes =
+        let is_transient =
             [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&self.0.status);
-        let advised = self.0.error.retry_after_ms.div_ceil(1000);
-        (passes || advised > 0).then(|| advised.max(1))
+        let advised_secs = self.0.error.retry_after_ms.div_ceil(1000);
+        (is_transient || advised_secs > 0).then(|| advised_secs.max(1))
     }
 }
 
 /// Converts an API error to an HTTP response.
-pub(super) fn problem(error: &ApiError) -> Answer {
-    Problem::from(error.clone()).answer()
+pub(super) fn error_response(error: &ApiError) -> HttpResponse {
+    Problem::from(error.clone()).to_response()
 }
 
 /// Builds the response for an error in the HTTP layer itself, such as an unknown path.
-pub(super) fn refusal(status: StatusCode, message: &str) -> Answer {
-    Problem::from(ApiError::new(ErrorCode::InvalidRequest, message)).with_status(status).answer()
+pub(super) fn http_error_response(status: StatusCode, message: &str) -> HttpResponse {
+    Problem::from(ApiError::new(ErrorCode::InvalidRequest, message)).with_status(status).to_response()
 }
 
 /// Serializes an error as a raw HTTP response, for a connection that is rejected before any request is
 /// served.
-pub(super) fn farewell(error: &ApiError) -> Bytes {
+pub(super) fn raw_error_response(error: &ApiError) -> Bytes {
     let problem = Problem::from(error.clone());
-    let (status, body) = (problem.0.status, problem.text());
+    let (status, body) = (problem.0.status, problem.to_json());
     let retry_after =
         problem.retry_after().map(|seconds| format!("retry-after: {seconds}\r\n")).unwrap_or_default();
     let length = body.len();
     let head = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM}\r\ncache-control: no-store\r\n{retry_after}\
+        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_JSON}\r\ncache-control: no-store\r\n{retry_after}\
          connection: close\r\ncontent-length: {length}\r\n\r\n"
     );
     Bytes::from(head + &body)
 }
 
-fn status_of(error: &ApiError) -> StatusCode {
+fn http_status(error: &ApiError) -> StatusCode {
     use ErrorCode::{NotController, NotCoordinator, NotLeader, NotReplica};
     // Every broker forwards requests itself, so the client cannot fix a routing error by contacting another
     // broker.

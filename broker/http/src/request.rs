@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Admission, Api, Credentials, InFlight, Principal, Safety};
+use api::{Api, ConnectionPermit, Credentials, InFlightLimiter, Principal, TlsInfo};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bytes::Bytes;
 use engine::group::NAME_BYTES_MAX;
@@ -23,60 +23,60 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::answer::{Answer, AnswerBody, close};
-use super::line::Line;
-use super::patience::Patience;
-use super::problem::refusal;
+use super::answer::{HttpResponse, ResponseBody, with_connection_close};
+use super::line::SharedStream;
+use super::patience::ConnectionTimeouts;
+use super::problem::http_error_response;
 
 /// The header in which a proxy reports the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";
 /// Maximum gap between two chunks of a request body. A slower client is disconnected or malicious.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const BODY_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the handler of an upgraded connection to clean up after it is cancelled.
-const ENDED_WITHIN: Duration = Duration::from_secs(10);
+const UPGRADE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection on which a request arrived.
-pub(super) struct Connection {
-    pub(super) from: SocketAddr,
+pub(super) struct HttpConnection {
+    pub(super) peer_addr: SocketAddr,
     /// The connection's slot under the connection limits.
-    pub(super) admission: Admission,
-    pub(super) patience: Patience,
-    pub(super) line: Line,
+    pub(super) admission: ConnectionPermit,
+    pub(super) timeouts: ConnectionTimeouts,
+    pub(super) stream: SharedStream,
     pub(super) tasks: Tasks,
     /// The TLS properties of the connection.
-    pub(super) safety: Safety,
+    pub(super) tls: TlsInfo,
 }
 
-impl Connection {
+impl HttpConnection {
     /// Returns true if the connection is safe for passwords: it uses TLS or comes from a loopback address.
-    pub(super) fn hides_passwords(&self) -> bool {
-        self.safety.is_private || self.from.ip().to_canonical().is_loopback()
+    pub(super) fn is_safe_for_passwords(&self) -> bool {
+        self.tls.is_private || self.peer_addr.ip().to_canonical().is_loopback()
     }
 }
 
 /// An HTTP request, as passed to a route handler.
-pub struct Call {
+pub struct HttpRequest {
     /// The method, URI and headers.
     pub head: Parts,
     /// The request body.
     pub body: RequestBody,
-    pub(super) parameters: Vec<(&'static str, String)>,
-    pub(super) connection: Arc<Connection>,
+    pub(super) path_params: Vec<(&'static str, String)>,
+    pub(super) connection: Arc<HttpConnection>,
 }
 
-impl Call {
+impl HttpRequest {
     /// Returns the value of the path parameter `{name}`, or an empty string if the route has no such
     /// parameter.
-    pub fn parameter(&self, name: &str) -> &str {
-        self.parameters.iter().find(|(own, _)| *own == name).map_or("", |(_, value)| value)
+    pub fn path_param(&self, name: &str) -> &str {
+        self.path_params.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| value)
     }
 
     /// Returns the client's IP address, using `X-Forwarded-For` if the peer is a trusted proxy.
-    pub fn from(&self) -> IpAddr {
+    pub fn client_ip(&self) -> IpAddr {
         let forwarded =
             self.head.headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
         let forwarded = forwarded.collect::<Vec<_>>().join(",");
-        self.connection.admission.connection().client(self.connection.from.ip(), &forwarded)
+        self.connection.admission.connection().client_address(self.connection.peer_addr.ip(), &forwarded)
     }
 
     /// Authenticates the client by the `Authorization` header, by the WebSocket subprotocol that replaces
@@ -84,48 +84,49 @@ impl Call {
     ///
     /// # Errors
     /// `LoginFailed` or `LoginExpired`.
-    pub(super) async fn identify(&self, api: &Api) -> Result<Principal, ApiError> {
+    pub(super) async fn authenticate(&self, api: &Api) -> Result<Principal, ApiError> {
         let headers = &self.head.headers;
         let header = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().to_vec());
-        let said = header.or_else(|| of_socket(headers));
-        let is_said = said.is_some();
-        let authorization =
-            said.or_else(|| session(headers).map(|session| format!("Bearer {session}").into_bytes()));
-        let Connection { safety, admission, .. } = &*self.connection;
+        let explicit_auth = header.or_else(|| websocket_authorization(headers));
+        let has_explicit_auth = explicit_auth.is_some();
+        let authorization = explicit_auth
+            .or_else(|| session_cookie(headers).map(|session| format!("Bearer {session}").into_bytes()));
+        let HttpConnection { tls, admission, .. } = &*self.connection;
         let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         let credentials = Credentials {
             authorization: authorization.as_deref(),
-            certificate: safety.user.as_deref(),
-            is_private: self.hides_passwords(),
-            host: Some(self.from()),
-            client: agent.filter(|agent| agent.len() <= NAME_BYTES_MAX).unwrap_or_default(),
-            door: "http",
+            certificate: tls.user.as_deref(),
+            is_private: self.is_safe_for_passwords(),
+            host: Some(self.client_ip()),
+            client_id: agent.filter(|agent| agent.len() <= NAME_BYTES_MAX).unwrap_or_default(),
+            listener: "http",
             connection: Some(admission.connection()),
         };
-        match api.identify(credentials).await {
+        match api.authenticate(credentials).await {
             // The browser's session is no longer valid. Continue as anonymous so that the user can log in
             // again.
             Err(error)
-                if !is_said && matches!(error.code, ErrorCode::LoginFailed | ErrorCode::LoginExpired) =>
+                if !has_explicit_auth
+                    && matches!(error.code, ErrorCode::LoginFailed | ErrorCode::LoginExpired) =>
             {
                 Ok(Principal::Anonymous)
             }
-            identified => identified,
+            result => result,
         }
     }
 
     /// Returns true if the connection is encrypted.
-    pub(super) fn is_private(&self) -> bool {
-        self.connection.safety.is_private
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.connection.tls.is_private
     }
 
     /// See [`HttpConnection::is_safe_for_passwords`].
-    pub(super) fn hides_passwords(&self) -> bool {
-        self.connection.hides_passwords()
+    pub(super) fn is_safe_for_passwords(&self) -> bool {
+        self.connection.is_safe_for_passwords()
     }
 
     /// Returns the tracker of this connection's in-flight requests.
-    pub(super) fn in_flight(&self) -> InFlight {
+    pub(super) fn in_flight(&self) -> InFlightLimiter {
         self.connection.admission.in_flight()
     }
 
@@ -136,8 +137,8 @@ impl Call {
     pub fn upgrade<F>(
         self,
         protocol: &'static str,
-        talk: impl FnOnce(BoxStream, CancellationToken) -> F + Send + 'static,
-    ) -> Answer
+        handler: impl FnOnce(BoxStream, CancellationToken) -> F + Send + 'static,
+    ) -> HttpResponse
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -146,65 +147,65 @@ impl Call {
         // hyper sets this extension if the headers request an upgrade to any protocol.
         let can_upgrade = request.extensions().get::<OnUpgrade>().is_some();
         let protocol_name = HeaderValue::from_static(protocol);
-        if !can_upgrade || !asks_for(request.headers(), protocol) {
-            let mut answer = refusal(
+        if !can_upgrade || !requests_upgrade(request.headers(), protocol) {
+            let mut response = http_error_response(
                 StatusCode::UPGRADE_REQUIRED,
                 &format!("this endpoint requires an upgrade to {protocol}"),
             );
-            answer.headers_mut().insert(header::UPGRADE, protocol_name);
-            return answer;
+            response.headers_mut().insert(header::UPGRADE, protocol_name);
+            return response;
         }
         let upgrading = hyper::upgrade::on(&mut request);
-        connection.patience.upgraded();
+        connection.timeouts.mark_upgraded();
         let tasks = connection.tasks.clone();
         tasks.spawn("http-upgraded", 0, async move {
             // An error means that the client disconnected before it received the response.
             let Ok(upgraded) = upgrading.await else { return };
             let stream: BoxStream = Box::new(TokioIo::new(upgraded));
-            let end = connection.tasks.token().child_token();
-            let mut talking = pin!(talk(stream, end.clone()));
-            let login_ended = connection.admission.connection().ended();
+            let cancel = connection.tasks.token().child_token();
+            let mut running = pin!(handler(stream, cancel.clone()));
+            let login_ended = connection.admission.connection().revocation_token();
             tokio::select! {
-                () = &mut talking => return,
-                _ = connection.patience.overdue() => connection.admission.note_error(),
+                () = &mut running => return,
+                _ = connection.timeouts.expired() => connection.admission.record_error(),
                 () = login_ended.cancelled() => {}
             }
-            end.cancel();
-            let _ = tokio::time::timeout(ENDED_WITHIN, talking).await;
+            cancel.cancel();
+            let _ = tokio::time::timeout(UPGRADE_SHUTDOWN_TIMEOUT, running).await;
         });
-        let mut answer = Answer::new(AnswerBody::default());
-        *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        let headers = answer.headers_mut();
+        let mut response = HttpResponse::new(ResponseBody::default());
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = response.headers_mut();
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol_name);
-        answer
+        response
     }
 }
 
 /// The name of the browser session cookie.
-pub(super) const SESSION: &str = "altair_session";
+pub(super) const SESSION_COOKIE: &str = "altair_session";
 
 /// Browsers cannot set headers on a WebSocket. Instead they offer a subprotocol that consists of this prefix
 /// and the base64url-encoded `Authorization` value.
-const SOCKET_LOGIN: &str = "altair.v1.authorization.";
+const WEBSOCKET_AUTH_PREFIX: &str = "altair.v1.authorization.";
 
-fn of_socket(headers: &HeaderMap) -> Option<Vec<u8>> {
+fn websocket_authorization(headers: &HeaderMap) -> Option<Vec<u8>> {
     let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let mut names = offered.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    let login = names.find_map(|name| name.trim().strip_prefix(SOCKET_LOGIN))?;
+    let encoded = names.find_map(|name| name.trim().strip_prefix(WEBSOCKET_AUTH_PREFIX))?;
     // Invalid base64 becomes empty credentials, which fail authentication.
-    Some(BASE64_URL_SAFE_NO_PAD.decode(login).unwrap_or_default())
+    Some(BASE64_URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default())
 }
 
-fn session(headers: &HeaderMap) -> Option<&str> {
+fn session_cookie(headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, value)| *name == SESSION && !value.is_empty()).map(|(_, value)| value)
+    pairs.find(|(name, value)| *name == SESSION_COOKIE && !value.is_empty()).map(|(_, value)| value)
 }
 
-fn asks_for(headers: &HeaderMap, protocol: &str) -> bool {
-    let asked = headers.get_all(header::UPGRADE).iter().filter_map(|value| value.to_str().ok());
-    asked.flat_map(|value| value.split(',')).any(|name| name.trim().eq_ignore_ascii_case(protocol))
+fn requests_upgrade(headers: &HeaderMap, protocol: &str) -> bool {
+    let requested = headers.get_all(header::UPGRADE).iter().filter_map(|value| value.to_str().ok());
+    requested.flat_map(|value| value.split(',')).any(|name| name.trim().eq_ignore_ascii_case(protocol))
 }
 
 /// A request body that is read from the connection chunk by chunk. The client can send ahead only as much as
@@ -212,25 +213,25 @@ fn asks_for(headers: &HeaderMap, protocol: &str) -> bool {
 pub struct RequestBody {
     /// `None` if the route accepts no body.
     incoming: Option<Incoming>,
-    most: u64,
-    left: u64,
+    max_bytes: u64,
+    remaining: u64,
     /// The deadline for receiving the complete body.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl RequestBody {
-    pub(super) fn new(incoming: Incoming, most: u64) -> Self {
-        Self { incoming: Some(incoming), most, left: most, until: None }
+    pub(super) fn new(incoming: Incoming, max_bytes: u64) -> Self {
+        Self { incoming: Some(incoming), max_bytes, remaining: max_bytes, deadline: None }
     }
 
-    pub(super) fn none() -> Self {
-        Self { incoming: None, most: 0, left: 0, until: None }
+    pub(super) fn empty() -> Self {
+        Self { incoming: None, max_bytes: 0, remaining: 0, deadline: None }
     }
 
     /// Sets a deadline for the complete body. Without one, the body may take any time as long as it makes
     /// progress.
-    pub(super) fn all_until(&mut self, until: Instant) {
-        self.until = Some(until);
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = Some(deadline);
     }
 
     /// Returns the next chunk, or `None` at the end of the body.
@@ -240,18 +241,19 @@ impl RequestBody {
     pub async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
         loop {
-            let stalled = Instant::now() + PIECE_WITHIN;
-            let (until, late) = match self.until {
-                Some(until) if until < stalled => (until, BodyError::Late),
-                _ => (stalled, BodyError::Stalled),
+            let stall_deadline = Instant::now() + BODY_CHUNK_TIMEOUT;
+            let (deadline, timeout_error) = match self.deadline {
+                Some(deadline) if deadline < stall_deadline => (deadline, BodyError::DeadlineExceeded),
+                _ => (stall_deadline, BodyError::Stalled),
             };
-            let frame = tokio::time::timeout_at(until, incoming.frame()).await.map_err(|_| late)?;
+            let frame =
+                tokio::time::timeout_at(deadline, incoming.frame()).await.map_err(|_| timeout_error)?;
             let Some(frame) = frame else { return Ok(None) };
             // No route uses trailers.
-            let Ok(piece) = frame.map_err(BodyError::Broken)?.into_data() else { continue };
-            let length = u64::try_from(piece.len()).unwrap_or(u64::MAX);
-            self.left = self.left.checked_sub(length).ok_or(BodyError::TooLong(self.most))?;
-            return Ok(Some(piece));
+            let Ok(chunk) = frame.map_err(BodyError::Broken)?.into_data() else { continue };
+            let length = u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+            self.remaining = self.remaining.checked_sub(length).ok_or(BodyError::TooLong(self.max_bytes))?;
+            return Ok(Some(chunk));
         }
     }
 }
@@ -263,11 +265,11 @@ pub enum BodyError {
     #[error("request body exceeds the limit of {0} bytes")]
     TooLong(u64),
     /// The client stopped sending.
-    #[error("timed out reading the request body: no data received for {} s", PIECE_WITHIN.as_secs())]
+    #[error("timed out reading the request body: no data received for {} s", BODY_CHUNK_TIMEOUT.as_secs())]
     Stalled,
     /// The complete body did not arrive before the deadline.
     #[error("timed out reading the request body: deadline exceeded")]
-    Late,
+    DeadlineExceeded,
     /// The connection failed, or the body is malformed.
     #[error("failed to read the request body")]
     Broken(#[source] hyper::Error),
@@ -275,12 +277,12 @@ pub enum BodyError {
 
 impl BodyError {
     /// Converts the error to a response that also closes the connection.
-    pub fn answer(&self) -> Answer {
+    pub fn to_response(&self) -> HttpResponse {
         let status = match self {
             Self::TooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Stalled | Self::Late => StatusCode::REQUEST_TIMEOUT,
+            Self::Stalled | Self::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,
             Self::Broken(_) => StatusCode::BAD_REQUEST,
         };
-        close(refusal(status, &self.to_string()))
+        with_connection_close(http_error_response(status, &self.to_string()))
     }
 }

@@ -10,17 +10,17 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::answer::{Answer, AnswerBody, close};
-use super::host::Hosts;
-use super::problem::{Problem, problem, refusal};
-use super::request::{BodyError, Call, Connection, RequestBody};
+use super::answer::{HttpResponse, ResponseBody, with_connection_close};
+use super::host::AllowedHosts;
+use super::problem::{Problem, error_response, http_error_response};
+use super::request::{BodyError, HttpConnection, HttpRequest, RequestBody};
 
 /// If a route accepts no body, a body up to this size is read and discarded so that the connection stays
 /// usable. It must arrive within `DISCARD_BODY_TIMEOUT`.
-const DROPPED_BODY_MAX: u64 = 64 * 1024;
-const DROPPED_WITHIN: Duration = Duration::from_secs(5);
+const MAX_DISCARDED_BODY_BYTES: u64 = 64 * 1024;
+const DISCARD_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for requests that match no route.
-const REFUSED_WITHIN: Duration = Duration::from_secs(10);
+const UNMATCHED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An entry in the routing table.
 pub struct Route {
@@ -28,10 +28,10 @@ pub struct Route {
     path: &'static str,
     /// The literal prefix of `path`, which every matching path starts with.
     prefix: &'static str,
-    deadline: Duration,
-    body_max: u64,
-    under_any_name: bool,
-    handler: Box<dyn Fn(Call) -> BoxFuture<'static, Answer> + Send + Sync>,
+    timeout: Duration,
+    max_body_bytes: u64,
+    allows_any_host: bool,
+    handler: Box<dyn Fn(HttpRequest) -> BoxFuture<'static, HttpResponse> + Send + Sync>,
 }
 
 impl Route {
@@ -41,43 +41,43 @@ impl Route {
     pub fn new(
         method: Method,
         path: &'static str,
-        deadline: Duration,
-        handler: impl Fn(Call) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
+        timeout: Duration,
+        handler: impl Fn(HttpRequest) -> BoxFuture<'static, HttpResponse> + Send + Sync + 'static,
     ) -> Self {
         let prefix = path.split('{').next().unwrap_or_default().trim_end_matches('/');
         Self {
             method,
             path,
             prefix,
-            deadline,
-            body_max: 0,
-            under_any_name: false,
+            timeout,
+            max_body_bytes: 0,
+            allows_any_host: false,
             handler: Box::new(handler),
         }
     }
 
     /// Accepts request bodies of up to `max_bytes`. By default a route accepts no body.
     #[must_use]
-    pub fn with_body(mut self, most: u64) -> Self {
-        self.body_max = most;
+    pub fn with_body(mut self, max_bytes: u64) -> Self {
+        self.max_body_bytes = max_bytes;
         self
     }
 
     /// Skips the `Host` check for browser requests. Intended for monitoring; do not use it for data that a
     /// page of another site must not see.
     #[must_use]
-    pub fn under_any_name(mut self) -> Self {
-        self.under_any_name = true;
+    pub fn allow_any_host(mut self) -> Self {
+        self.allows_any_host = true;
         self
     }
 }
 
 /// The result of looking up a request in the routing table.
-enum Found<'a> {
+enum RouteMatch<'a> {
     Route(&'a Route, Vec<(&'static str, String)>),
     /// The path exists, but only for these other methods.
     OtherMethods(Vec<&'a Method>),
-    Nothing,
+    NotFound,
 }
 
 /// Dispatches each request to its route.
@@ -85,65 +85,72 @@ pub(super) struct Router {
     /// The first matching route wins.
     pub(super) routes: Vec<Route>,
     /// The host names that browsers may use; `None` allows any.
-    pub(super) hosts: Option<Hosts>,
+    pub(super) hosts: Option<AllowedHosts>,
     /// Whether passwords are also accepted on unencrypted connections.
-    pub(super) clear_passwords: bool,
+    pub(super) allow_cleartext_passwords: bool,
 }
 
 impl Router {
     /// Handles one request. Errors are returned as error responses.
-    pub(super) async fn answer(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer {
-        if !names_its_host(&request) {
+    pub(super) async fn handle(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<HttpConnection>,
+    ) -> HttpResponse {
+        if !has_valid_host_header(&request) {
             let message = "an HTTP/1.1 request must have exactly one Host header";
-            return close(refusal(StatusCode::BAD_REQUEST, message));
+            return with_connection_close(http_error_response(StatusCode::BAD_REQUEST, message));
         }
         let found = self.find(request.method(), request.uri().path());
-        if let Err(problem) = self.check_name(&found, &request) {
-            return close(problem.answer());
+        if let Err(problem) = self.check_host(&found, &request) {
+            return with_connection_close(problem.to_response());
         }
-        let deadline = match &found {
-            Found::Route(route, _) => route.deadline,
-            _ => REFUSED_WITHIN,
+        let timeout = match &found {
+            RouteMatch::Route(route, _) => route.timeout,
+            _ => UNMATCHED_TIMEOUT,
         };
         // A write that times out may already have been applied, or may still be applied.
-        let late = if request.method().is_safe() { ErrorCode::Timeout } else { ErrorCode::OutcomeUnknown };
-        let takes_passwords = connection.hides_passwords() || self.clear_passwords;
-        let asks_for_password = takes_passwords && !is_browser(request.headers());
-        let answered = tokio::time::timeout(deadline, reply(found, request, connection)).await;
-        let mut answer = answered.unwrap_or_else(|_| {
-            let message = format!("request timed out after {}", in_words(deadline));
-            problem(&ApiError::new(late, message))
+        let timeout_code =
+            if request.method().is_safe() { ErrorCode::Timeout } else { ErrorCode::OutcomeUnknown };
+        let accepts_passwords = connection.is_safe_for_passwords() || self.allow_cleartext_passwords;
+        let send_basic_challenge = accepts_passwords && !is_browser(request.headers());
+        let result = tokio::time::timeout(timeout, dispatch(found, request, connection)).await;
+        let mut response = result.unwrap_or_else(|_| {
+            let message = format!("request timed out after {}", format_duration(timeout));
+            error_response(&ApiError::new(timeout_code, message))
         });
-        if answer.status() == StatusCode::UNAUTHORIZED && asks_for_password {
-            answer.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(BY_PASSWORD));
+        if response.status() == StatusCode::UNAUTHORIZED && send_basic_challenge {
+            response
+                .headers_mut()
+                .append(header::WWW_AUTHENTICATE, HeaderValue::from_static(BASIC_CHALLENGE));
         }
-        answer
+        response
     }
 
-    fn check_name<B>(&self, found: &Found<'_>, request: &Request<B>) -> Result<(), Problem> {
+    fn check_host<B>(&self, found: &RouteMatch<'_>, request: &Request<B>) -> Result<(), Problem> {
         match (&self.hosts, found) {
             (None, _) => Ok(()),
-            (_, Found::Route(route, _)) if route.under_any_name => Ok(()),
+            (_, RouteMatch::Route(route, _)) if route.allows_any_host => Ok(()),
             (Some(hosts), _) => hosts.check(request.headers()),
         }
     }
 
-    fn find(&self, method: &Method, path: &str) -> Found<'_> {
-        let wanted = if *method == Method::HEAD { &Method::GET } else { method };
-        let mut others = Vec::new();
+    fn find(&self, method: &Method, path: &str) -> RouteMatch<'_> {
+        let route_method = if *method == Method::HEAD { &Method::GET } else { method };
+        let mut other_methods = Vec::new();
         for route in self.routes.iter().filter(|route| path.starts_with(route.prefix)) {
-            let Some(parameters) = parameters(route.path, path) else { continue };
-            if route.method == *wanted {
-                return Found::Route(route, parameters);
+            let Some(parameters) = match_path(route.path, path) else { continue };
+            if route.method == *route_method {
+                return RouteMatch::Route(route, parameters);
             }
-            others.push(&route.method);
+            other_methods.push(&route.method);
         }
-        if others.is_empty() { Found::Nothing } else { Found::OtherMethods(others) }
+        if other_methods.is_empty() { RouteMatch::NotFound } else { RouteMatch::OtherMethods(other_methods) }
     }
 }
 
 /// The Basic authentication challenge. Many clients send a password only after they receive it.
-const BY_PASSWORD: &str = r#"Basic realm="altair", charset="UTF-8""#;
+const BASIC_CHALLENGE: &str = r#"Basic realm="altair", charset="UTF-8""#;
 
 /// Detects browsers, which get no Basic challenge because they would show their own password dialog on top of
 /// the login page.
@@ -152,68 +159,72 @@ fn is_browser(headers: &HeaderMap) -> bool {
     agent.starts_with(b"Mozilla/") || headers.contains_key("sec-fetch-mode")
 }
 
-async fn reply(found: Found<'_>, request: Request<Incoming>, connection: Arc<Connection>) -> Answer {
+async fn dispatch(
+    found: RouteMatch<'_>,
+    request: Request<Incoming>,
+    connection: Arc<HttpConnection>,
+) -> HttpResponse {
     let (head, body) = request.into_parts();
-    if let Found::Route(route, parameters) = found {
-        let body = if route.body_max > 0 {
-            if body.size_hint().lower() > route.body_max {
-                return BodyError::TooLong(route.body_max).answer();
+    if let RouteMatch::Route(route, parameters) = found {
+        let body = if route.max_body_bytes > 0 {
+            if body.size_hint().lower() > route.max_body_bytes {
+                return BodyError::TooLong(route.max_body_bytes).to_response();
             }
-            RequestBody::new(body, route.body_max)
-        } else if let Some(refused) = drop_body(body).await {
-            return refused;
+            RequestBody::new(body, route.max_body_bytes)
+        } else if let Some(rejection) = discard_body(body).await {
+            return rejection;
         } else {
-            RequestBody::none()
+            RequestBody::empty()
         };
-        return (route.handler)(Call { head, body, parameters, connection }).await;
+        return (route.handler)(HttpRequest { head, body, path_params: parameters, connection }).await;
     }
-    if let Some(refused) = drop_body(body).await {
-        return refused;
+    if let Some(rejection) = discard_body(body).await {
+        return rejection;
     }
-    let is_probe = head.method == Method::OPTIONS;
-    let Found::OtherMethods(methods) = found else {
+    let is_options = head.method == Method::OPTIONS;
+    let RouteMatch::OtherMethods(methods) = found else {
         let hint = "API paths start with /api/v1/; see /api/openapi.json for the full list";
-        let nothing = Problem::invalid("path not found", hint);
-        return nothing.with_status(StatusCode::NOT_FOUND).answer();
+        let not_found = Problem::invalid("path not found", hint);
+        return not_found.with_status(StatusCode::NOT_FOUND).to_response();
     };
-    let allowed = allowed(&methods);
+    let allowed = allow_header(&methods);
     // OPTIONS lists the allowed methods, and some load balancers use it as a health check. There are no CORS
     // headers, so browsers still block cross-site writes.
-    let mut answer = if is_probe {
-        let mut answer = Answer::new(AnswerBody::default());
-        *answer.status_mut() = StatusCode::NO_CONTENT;
-        answer
+    let mut response = if is_options {
+        let mut response = HttpResponse::new(ResponseBody::default());
+        *response.status_mut() = StatusCode::NO_CONTENT;
+        response
     } else {
-        not_with_this_method(&allowed)
+        method_not_allowed(&allowed)
     };
     if let Ok(allowed) = HeaderValue::from_str(&allowed) {
-        answer.headers_mut().insert(header::ALLOW, allowed);
+        response.headers_mut().insert(header::ALLOW, allowed);
     }
-    answer
+    response
 }
 
 /// Reads and discards an unexpected body. Returns an error response if the body is too large or cannot be
 /// read in time.
-async fn drop_body(body: Incoming) -> Option<Answer> {
-    let mut body = RequestBody::new(body, DROPPED_BODY_MAX);
-    body.all_until(Instant::now() + DROPPED_WITHIN);
+async fn discard_body(body: Incoming) -> Option<HttpResponse> {
+    let mut body = RequestBody::new(body, MAX_DISCARDED_BODY_BYTES);
+    body.set_deadline(Instant::now() + DISCARD_BODY_TIMEOUT);
     loop {
         match body.next().await {
             Ok(Some(_)) => {}
             Ok(None) => return None,
             Err(BodyError::TooLong(_)) => {
-                return Some(close(refusal(
+                return Some(with_connection_close(http_error_response(
                     StatusCode::PAYLOAD_TOO_LARGE,
                     "this endpoint does not accept a request body",
                 )));
             }
-            Err(error) => return Some(error.answer()),
+            Err(error) => return Some(error.to_response()),
         }
     }
 }
 
 /// Formats the methods as the value of an `Allow` header.
-fn allowed(methods: &[&Method]) -> String {
+fn allow_header(methods: &[&Method]) -> String {
     let mut allowed: Vec<&str> = Vec::new();
     for method in methods {
         let names: &[&str] = if **method == Method::GET { &["GET", "HEAD"] } else { &[method.as_str()] };
@@ -222,18 +233,18 @@ fn allowed(methods: &[&Method]) -> String {
     allowed.join(", ")
 }
 
-fn not_with_this_method(allowed: &str) -> Answer {
+fn method_not_allowed(allowed: &str) -> HttpResponse {
     let message = if allowed == "GET, HEAD" {
         "method not allowed: this endpoint is read-only, use GET".to_owned()
     } else {
         format!("method not allowed: this endpoint supports {allowed}")
     };
-    refusal(StatusCode::METHOD_NOT_ALLOWED, &message)
+    http_error_response(StatusCode::METHOD_NOT_ALLOWED, &message)
 }
 
 /// Checks the number of `Host` headers (RFC 9112, section 3.2). Otherwise a proxy and this server could
 /// disagree about the target host.
-fn names_its_host<B>(request: &Request<B>) -> bool {
+fn has_valid_host_header<B>(request: &Request<B>) -> bool {
     match request.headers().get_all(header::HOST).iter().count() {
         0 => request.version() < Version::HTTP_11,
         1 => true,
@@ -242,17 +253,19 @@ fn names_its_host<B>(request: &Request<B>) -> bool {
 }
 
 /// Returns the path parameters if `path` matches `pattern`. Trailing slashes are ignored.
-fn parameters(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
-    let mut wanted = pattern.trim_end_matches('/').split('/');
-    let mut parts = path.trim_end_matches('/').split('/');
+fn match_path(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
+    let mut expected = pattern.trim_end_matches('/').split('/');
+    let mut segments = path.trim_end_matches('/').split('/');
     let mut found = Vec::new();
     loop {
-        match (wanted.next(), parts.next()) {
+        match (expected.next(), segments.next()) {
             (None, None) => return Some(found),
-            (Some(wanted), Some(part)) => {
-                match wanted.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
-                    Some(name) => found.push((name, decoded(part).filter(|value| !value.is_empty())?)),
-                    None if wanted == part => {}
+            (Some(expected), Some(segment)) => {
+                match expected.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
+                    Some(name) => {
+                        found.push((name, percent_decode(segment).filter(|value| !value.is_empty())?))
+                    }
+                    None if expected == segment => {}
                     None => return None,
                 }
             }
@@ -262,9 +275,9 @@ fn parameters(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, St
 }
 
 /// Percent-decodes a path segment. Returns `None` for an invalid escape or invalid UTF-8.
-pub(super) fn decoded(part: &str) -> Option<String> {
-    let mut bytes = part.bytes();
-    let mut text = Vec::with_capacity(part.len());
+pub(super) fn percent_decode(segment: &str) -> Option<String> {
+    let mut bytes = segment.bytes();
+    let mut text = Vec::with_capacity(segment.len());
     while let Some(byte) = bytes.next() {
         text.push(if byte == b'%' {
             let mut digit = || char::from(bytes.next()?).to_digit(16);
@@ -277,8 +290,8 @@ pub(super) fn decoded(part: &str) -> Option<String> {
     String::from_utf8(text).ok()
 }
 
-fn in_words(time: Duration) -> String {
-    match time.as_millis() {
+fn format_duration(duration: Duration) -> String {
+    match duration.as_millis() {
         ms if ms % 1000 == 0 => format!("{} s", ms / 1000),
         ms => format!("{ms} ms"),
     }
@@ -289,9 +302,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_gives_its_parameters_or_does_not_fit() {
+    fn match_path_extracts_parameters_and_rejects_mismatches() {
         let topic = |path| {
-            let found = parameters("/topics/{topic}/messages", path)?;
+            let found = match_path("/topics/{topic}/messages", path)?;
             Some(found.into_iter().map(|(name, value)| format!("{name}={value}")).collect::<String>())
         };
         assert_eq!(topic("/topics/orders/messages").as_deref(), Some("topic=orders"));
@@ -309,7 +322,7 @@ mod tests {
         ] {
             assert_eq!(topic(path), None, "{path}");
         }
-        assert_eq!(parameters("/", ""), Some(Vec::new()));
-        assert_eq!(parameters("/", "/"), Some(Vec::new()));
+        assert_eq!(match_path("/", ""), Some(Vec::new()));
+        assert_eq!(match_path("/", "/"), Some(Vec::new()));
     }
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Client, Door, Serve};
+use api::{AcceptedClient, ConnectionHandler, Frontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
 use futures::FutureExt as _;
@@ -18,12 +18,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::answer::{AnswerBody, close};
+use super::answer::{ResponseBody, with_connection_close};
 use super::config::HttpConfig;
-use super::host::Hosts;
-use super::line::Line;
-use super::patience::{Overdue, Patience};
-use super::request::Connection;
+use super::host::AllowedHosts;
+use super::line::SharedStream;
+use super::patience::{ConnectionTimeouts, TimeoutReason};
+use super::request::HttpConnection;
 use super::router::{Route, Router};
 use super::{console, health, problem, rest};
 
@@ -37,15 +37,16 @@ const HEADERS_MAX: usize = 64;
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// Creates the broker's HTTP frontend for the configured address.
-pub fn door(config: &HttpConfig, limits: &LimitsConfig) -> Door {
-    let (body_max, hosts) = (limits.message_bytes, config.hosts.clone());
-    Door::new("http", config.addr, move |api, tasks| {
-        api.watch_traffic(tasks);
-        api.watch_health(tasks);
-        let routes = [health::routes(api), rest::routes(api, body_max), console::routes()];
+pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> Frontend {
+    let (max_body_bytes, hosts) = (limits.message_bytes, config.hosts.clone());
+    Frontend::new("http", config.addr, move |api, tasks| {
+        api.spawn_traffic_sampler(tasks);
+        api.spawn_health_monitor(tasks);
+        let routes = [health::routes(api), rest::routes(api, max_body_bytes), console::routes()];
         let routes = routes.into_iter().flatten().collect();
-        let (hosts, clear_passwords) = (Some(Hosts::new(&hosts, api)), api.takes_clear_passwords());
-        Ok(Arc::new(HttpServer(Arc::new(Router { routes, hosts, clear_passwords }))))
+        let (hosts, allow_cleartext_passwords) =
+            (Some(AllowedHosts::new(&hosts, api)), api.allows_cleartext_passwords());
+        Ok(Arc::new(HttpServer(Arc::new(Router { routes, hosts, allow_cleartext_passwords }))))
     })
     .advertise(&config.advertise)
 }
@@ -56,58 +57,65 @@ pub struct HttpServer(Arc<Router>);
 impl HttpServer {
     /// Creates a server that serves `routes` and rejects all other requests.
     pub fn new(routes: Vec<Route>) -> Self {
-        Self(Arc::new(Router { routes, hosts: None, clear_passwords: false }))
+        Self(Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false }))
     }
 }
 
-impl Serve for HttpServer {
-    fn serve(&self, client: Client) -> BoxFuture<'static, ()> {
+impl ConnectionHandler for HttpServer {
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
         serve_connection(self.0.clone(), client).boxed()
     }
 
-    fn refusal(&self, why: &ApiError) -> Bytes {
-        problem::farewell(why)
+    fn rejection_response(&self, error: &ApiError) -> Bytes {
+        problem::raw_error_response(error)
     }
 }
 
 /// Held while a request uses the connection. Dropping it marks the connection as idle.
-struct Used(Arc<Connection>);
+struct ConnectionInUseGuard(Arc<HttpConnection>);
 
-impl Drop for Used {
+impl Drop for ConnectionInUseGuard {
     fn drop(&mut self) {
-        self.0.admission.connection().rest();
+        self.0.admission.connection().mark_idle();
     }
 }
 
 /// Wraps `body` so that `guard` stays alive until the whole body has been sent.
-fn hold(body: AnswerBody, held: impl Send + 'static) -> AnswerBody {
-    let keep = move |error| {
-        let _held = &held;
+fn attach_guard(body: ResponseBody, guard: impl Send + 'static) -> ResponseBody {
+    let keep_guard = move |error| {
+        let _guard = &guard;
         error
     };
-    body.map_err(keep).boxed_unsync()
+    body.map_err(keep_guard).boxed_unsync()
 }
 
-async fn serve_connection(router: Arc<Router>, client: Client) {
-    let Client { stream, from, admission, tasks, safety, .. } = client;
-    let (patience, stop) = (Patience::new(), tasks.token());
-    let line = Line::new(stream, patience.clone());
-    let stream = TokioIo::new(line.clone());
-    let own = Arc::new(Connection { from, admission, patience, line, tasks, safety });
-    let (of_requests, since) = (own.clone(), Instant::now());
+async fn serve_connection(router: Arc<Router>, client: AcceptedClient) {
+    let AcceptedClient { stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
+    let (timeouts, stop) = (ConnectionTimeouts::new(), tasks.token());
+    let shared_stream = SharedStream::new(stream, timeouts.clone());
+    let stream = TokioIo::new(shared_stream.clone());
+    let state = Arc::new(HttpConnection {
+        peer_addr: from,
+        admission,
+        timeouts,
+        stream: shared_stream,
+        tasks,
+        tls: safety,
+    });
+    let (service_state, opened_at) = (state.clone(), Instant::now());
     let service = service_fn(move |request| {
-        let (router, connection) = (router.clone(), of_requests.clone());
+        let (router, connection) = (router.clone(), service_state.clone());
         async move {
-            let (turn, own) = (connection.patience.busy(), connection.clone());
-            let mut answer = router.answer(request, connection).await;
-            let goes_on = answer.status() != StatusCode::SWITCHING_PROTOCOLS;
-            if goes_on && since.elapsed() >= CONNECTION_AGE_MAX {
-                answer = close(answer);
+            let (request_guard, state) = (connection.timeouts.start_request(), connection.clone());
+            let mut response = router.handle(request, connection).await;
+            let stays_http = response.status() != StatusCode::SWITCHING_PROTOCOLS;
+            if stays_http && opened_at.elapsed() >= CONNECTION_AGE_MAX {
+                response = with_connection_close(response);
             }
             // The request is finished once its whole body has been sent. An upgraded connection stays
             // associated with the user who requested the upgrade.
-            let held = (turn, goes_on.then(|| Used(own)));
-            Ok::<_, Infallible>(answer.map(|body| hold(body, held)))
+            let guard = (request_guard, stays_http.then(|| ConnectionInUseGuard(state)));
+            Ok::<_, Infallible>(response.map(|body| attach_guard(body, guard)))
         }
     });
     let connection = http1::Builder::new()
@@ -122,24 +130,24 @@ async fn serve_connection(router: Arc<Router>, client: Client) {
     let mut connection = pin!(connection);
     let serving = async {
         tokio::select! {
-            served = connection.as_mut() => served,
+            result = connection.as_mut() => result,
             () = stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.as_mut().await
             }
         }
     };
-    let served = tokio::select! {
-        served = serving => served,
-        overdue = own.patience.overdue() => {
-            if overdue == Overdue::Stalled {
-                own.admission.note_error();
+    let result = tokio::select! {
+        result = serving => result,
+        reason = state.timeouts.expired() => {
+            if reason == TimeoutReason::Stalled {
+                state.admission.record_error();
             }
             return;
         }
     };
-    if let Err(error) = served {
-        own.admission.note_error();
+    if let Err(error) = result {
+        state.admission.record_error();
         tracing::debug!(%error, "HTTP connection closed with an error");
     }
 }

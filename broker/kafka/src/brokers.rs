@@ -2,34 +2,34 @@
 
 use std::collections::BTreeMap;
 
-use api::{BrokerDescription, BrokerState, ClusterMap};
+use api::{BrokerDescription, BrokerState, ClusterMetadata};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::ids::BrokerId;
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::epochs;
 
 // Wire representations of a broker endpoint and of a partition's current leader.
 messages! {
-    struct Node {
+    struct BrokerEndpoint {
         node_id: i32 = ..;
         host: String = ..;
         port: i32 = ..;
         rack: Option<String> = 1..;
     }
 
-    struct Leader {
+    struct LeaderIdAndEpoch {
         leader_id: i32 = .. => -1;
         leader_epoch: i32 = .. => -1;
     }
 }
 
-impl Node {
+impl BrokerEndpoint {
     /// Returns the broker's endpoint on `listener`, or `None` if the broker advertises no valid address for
     /// that listener.
-    pub(crate) fn of(broker: &BrokerDescription, listener: &str) -> Option<Self> {
+    pub(crate) fn from_broker(broker: &BrokerDescription, listener: &str) -> Option<Self> {
         let (host, port) = broker.listeners.address(listener)?.rsplit_once(':')?;
         Some(Self {
             node_id: node_id(broker.id),
@@ -40,32 +40,32 @@ impl Node {
     }
 }
 
-impl Leader {
+impl LeaderIdAndEpoch {
     /// Returns the leader from the error's leader hint, or the default (-1) if the error has no hint.
-    pub(crate) fn named_by(error: &ApiError, call: &Call, topic: &str) -> Self {
-        let of = |hint: &LeaderHint| Self {
+    pub(crate) fn from_error(error: &ApiError, call: &ApiCall, topic: &str) -> Self {
+        let from_hint = |hint: &LeaderHint| Self {
             leader_id: node_id(hint.broker),
             leader_epoch: epochs::to_client(&call.api, topic, hint.epoch),
         };
-        error.leader.as_ref().map(of).unwrap_or_default()
+        error.leader.as_ref().map(from_hint).unwrap_or_default()
     }
 }
 
 /// Returns the endpoints on `listener` of all unfenced brokers, ordered by broker id.
-pub(crate) fn nodes(map: &ClusterMap, listener: &str) -> Vec<Node> {
-    let usable = map.brokers.iter().filter(|broker| broker.state != BrokerState::Fenced);
-    usable.filter_map(|broker| Node::of(broker, listener)).collect()
+pub(crate) fn broker_endpoints(map: &ClusterMetadata, listener: &str) -> Vec<BrokerEndpoint> {
+    let unfenced = map.brokers.iter().filter(|broker| broker.state != BrokerState::Fenced);
+    unfenced.filter_map(|broker| BrokerEndpoint::from_broker(broker, listener)).collect()
 }
 
 /// Returns the broker id to advertise as the controller. Any broker can handle admin requests, but the
 /// metadata leader is preferred because it applies the changes.
-pub(crate) fn controller(map: &ClusterMap, nodes: &[Node]) -> i32 {
+pub(crate) fn controller_id(map: &ClusterMetadata, nodes: &[BrokerEndpoint]) -> i32 {
     let leader = map.controller.map(node_id).filter(|id| nodes.iter().any(|node| node.node_id == *id));
     leader.or_else(|| nodes.first().map(|node| node.node_id)).unwrap_or(-1)
 }
 
 /// Encodes the cluster id in Kafka's format: 22 characters of URL-safe Base64.
-pub(crate) fn cluster_id(map: &ClusterMap) -> String {
+pub(crate) fn cluster_id(map: &ClusterMetadata) -> String {
     URL_SAFE_NO_PAD.encode(map.cluster_id.as_bytes())
 }
 
@@ -77,22 +77,22 @@ pub(crate) fn node_id(id: BrokerId) -> i32 {
 /// The leaders that a response redirects the client to. Maps each node id to one topic in which that broker
 /// leads a partition.
 #[derive(Debug, Default)]
-pub(crate) struct Leaders(BTreeMap<i32, String>);
+pub(crate) struct LeaderRedirects(BTreeMap<i32, String>);
 
-impl Leaders {
+impl LeaderRedirects {
     /// Records the leader hint of `error`, if it has one.
-    pub(crate) fn note(&mut self, topic: &str, error: Option<&ApiError>) {
+    pub(crate) fn record(&mut self, topic: &str, error: Option<&ApiError>) {
         if let Some(hint) = error.and_then(|error| error.leader.as_ref()) {
             self.0.insert(node_id(hint.broker), topic.to_owned());
         }
     }
 
     /// Returns the endpoints of the recorded leaders, which saves the client a `Metadata` request.
-    pub(crate) fn nodes(&self, call: &Call) -> Vec<Node> {
+    pub(crate) fn endpoints(&self, call: &ApiCall) -> Vec<BrokerEndpoint> {
         let Some(topic) = self.0.values().next() else { return Vec::new() };
         let map = call.api.metadata(&call.context, std::slice::from_ref(topic));
-        let known = map.map(|map| nodes(&map, call.session.listener)).unwrap_or_default();
-        known.into_iter().filter(|node| self.0.contains_key(&node.node_id)).collect()
+        let all_endpoints = map.map(|map| broker_endpoints(&map, call.session.listener)).unwrap_or_default();
+        all_endpoints.into_iter().filter(|node| self.0.contains_key(&node.node_id)).collect()
     }
 }
 
@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_is_told_by_host_and_port_and_left_out_without_a_door() {
-        let node = |address, rack| Node::of(&broker(address, rack), "kafka");
-        let known = Node { node_id: 7, host: "altair-1".into(), port: 9092, rack: None };
-        assert_eq!(node("altair-1:9092", ""), Some(known.clone()));
+    fn endpoint_is_parsed_from_listener_address_and_absent_without_one() {
+        let node = |address, rack| BrokerEndpoint::from_broker(&broker(address, rack), "kafka");
+        let expected = BrokerEndpoint { node_id: 7, host: "altair-1".into(), port: 9092, rack: None };
+        assert_eq!(node("altair-1:9092", ""), Some(expected.clone()));
         assert_eq!(
             node("[fd00::1]:9093", "a"),
-            Some(Node { host: "fd00::1".into(), port: 9093, rack: Some("a".into()), ..known })
+            Some(BrokerEndpoint { host: "fd00::1".into(), port: 9093, rack: Some("a".into()), ..expected })
         );
         assert_eq!(node("", ""), None);
     }

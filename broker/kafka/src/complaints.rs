@@ -9,19 +9,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Maximum number of tracked problems. This also limits the number of warnings per `ENTRY_TTL`.
-const REMEMBERED_MAX: usize = 100;
-const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);
+const MAX_ENTRIES: usize = 100;
+const ENTRY_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// Tracks when each pair of client address and error message was last seen.
 #[derive(Debug, Default)]
-pub(crate) struct Complaints(Mutex<BTreeMap<(IpAddr, String), Instant>>);
+pub(crate) struct LogLimiter(Mutex<BTreeMap<(IpAddr, String), Instant>>);
 
-impl Complaints {
+impl LogLimiter {
     /// Records a problem with a client. Returns true if the problem is new and should be logged.
-    pub(crate) fn is_new(&self, from: IpAddr, why: String) -> bool {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, at| at.elapsed() < REMEMBERED_FOR);
-        known.len() < REMEMBERED_MAX && known.insert((from, why), Instant::now()).is_none()
+    pub(crate) fn should_log(&self, client_ip: IpAddr, reason: String) -> bool {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|_, last_seen| last_seen.elapsed() < ENTRY_TTL);
+        entries.len() < MAX_ENTRIES && entries.insert((client_ip, reason), Instant::now()).is_none()
     }
 }
 
@@ -30,12 +30,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_address_and_reason_is_named_once() {
-        let complaints = Complaints::default();
-        let is_new = |last, why: &str| complaints.is_new(IpAddr::from([10, 0, 0, last]), why.to_owned());
-        assert!(is_new(1, "version") && is_new(1, "length") && is_new(2, "version"));
-        assert!(!is_new(1, "version") && !is_new(2, "version"));
-        let many = (0..1000).filter(|number| is_new(3, &number.to_string())).count();
-        assert_eq!(many, REMEMBERED_MAX - 3, "the number of warnings must be bounded");
+    fn each_address_and_reason_is_logged_once() {
+        let complaints = LogLimiter::default();
+        let should_log = |last_octet, reason: &str| {
+            complaints.should_log(IpAddr::from([10, 0, 0, last_octet]), reason.to_owned())
+        };
+        assert!(should_log(1, "version") && should_log(1, "length") && should_log(2, "version"));
+        assert!(!should_log(1, "version") && !should_log(2, "version"));
+        let logged = (0..1000).filter(|number| should_log(3, &number.to_string())).count();
+        assert_eq!(logged, MAX_ENTRIES - 3, "the number of warnings must be bounded");
     }
 }

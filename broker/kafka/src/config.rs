@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use settings::kind::{OptionalListen, Switch, Text};
-use settings::{Range, section};
+use settings::kind::{Boolean, OptionalListenAddress, Text};
+use settings::{AllowedRange, section};
 
 section! {
     /// The listener for Kafka clients.
@@ -11,18 +11,18 @@ section! {
         /// Address to listen on. Port 0 selects a free port. With `none`, the broker uses the host of
         /// `grpc.addr` with port 9092 (9093 if `grpc.addr` has port 7401, and so on), and starts without a
         /// Kafka listener if that port is in use.
-        pub addr: Option<SocketAddr> as OptionalListen [Range::Any] = None;
+        pub addr: Option<SocketAddr> as OptionalListenAddress [AllowedRange::Any] = None;
         /// Address (`host:port`) advertised to Kafka clients. If empty, it is derived in the same way as
         /// `grpc.advertise`.
-        pub advertise: String as Text [Range::Any] = String::new();
+        pub advertise: String as Text [AllowedRange::Any] = String::new();
         /// Address of a second listener, for clients that reach the brokers under different host names, such
         /// as containers on the same network. Its clients receive the internal addresses of all brokers.
-        pub internal_addr: Option<SocketAddr> as OptionalListen [Range::Any] = None;
+        pub internal_addr: Option<SocketAddr> as OptionalListenAddress [AllowedRange::Any] = None;
         /// Address (`host:port`) advertised to clients of `kafka.internal_addr`. If empty, it is derived in
         /// the same way as `grpc.advertise`.
-        pub internal_advertise: String as Text [Range::Any] = String::new();
+        pub internal_advertise: String as Text [AllowedRange::Any] = String::new();
         /// Automatically create a topic when a Kafka client requests one that does not exist, like Kafka's
         /// `auto.create.topics.enable`.
-        pub auto_create: bool as Switch [Range::Any] = true;
+        pub auto_create: bool as Boolean [AllowedRange::Any] = true;
     }
 }

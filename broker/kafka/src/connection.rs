@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, Client, Principal, RequestContext, RequestGuard};
+use api::{AcceptedClient, Api, Principal, RequestContext, RequestGuard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
@@ -17,214 +17,232 @@ use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::apis::{self, Answer, Work};
-use crate::call::{ANSWER_WITHIN, Call, Settings};
-use crate::codec::{Pieces, length_of};
-use crate::frames::{Frame, Frames, SHORTEST};
-use crate::header::{Header, Refused};
+use crate::apis::{self, ResponseAction, ResponseFuture};
+use crate::call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, ListenerSettings};
+use crate::codec::{ChunkedBuf, total_len};
+use crate::frames::{Frame, FrameReader, MIN_REQUEST_BYTES};
+use crate::header::{RequestError, RequestHeader};
 use crate::session::Session;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
-const AT_ONCE: usize = 64;
+const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// The connection is closed if writing a response takes longer than this.
-const TAKEN_WITHIN: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to authenticate after connecting, when security is enabled.
-const LOGIN_WITHIN: Duration = Duration::from_secs(30);
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum time that a response is delayed by quota throttling, because clients time out after 30 s. Any
 /// remaining delay applies to the next response.
-const LATE_MAX: Duration = Duration::from_secs(20);
+const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(20);
 
 /// Maximum request size before the client has authenticated.
-const LOGIN_BYTES_MAX: usize = 64 << 10;
+const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 /// A request in progress. Resolves to its response and its admission guard.
-type Working = BoxFuture<'static, (Answer, RequestGuard)>;
+type InFlightRequest = BoxFuture<'static, (ResponseAction, RequestGuard)>;
 
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
-pub(crate) async fn serve(api: Api, settings: Arc<Settings>, client: Client) {
-    let Client { stream, from, admission, tasks, safety, listener } = client;
+pub(crate) async fn serve(api: Api, settings: Arc<ListenerSettings>, client: AcceptedClient) {
+    let AcceptedClient { stream, peer_addr, admission, tasks, tls_info, listener } = client;
     if let Err(error) = api.check_joined() {
         // The client treats this like any connection failure and tries its next known broker.
-        tracing::debug!(%from, %error, "rejected Kafka connection: the broker has not joined the cluster");
+        tracing::debug!(from = %peer_addr, %error, "rejected Kafka connection: the broker has not joined the cluster");
         return;
     }
-    let stop = tasks.token();
-    let session = Arc::new(Session::new((listener, from), safety, admission.connection().clone()));
-    let talk = Talk { api, settings, session };
-    let (reading, writing) = tokio::io::split(stream);
-    let frames = Frames::new(reading, admission.in_flight());
-    if let Err(error) = talk.talk(frames, writing, stop).await {
-        admission.note_error();
-        let is_clients = error.kind() == io::ErrorKind::InvalidData;
-        if is_clients && talk.settings.complaints.is_new(from.ip(), error.to_string()) {
-            tracing::warn!(%from, %error, "closed Kafka connection after an invalid request");
+    let shutdown = tasks.token();
+    let session = Arc::new(Session::new((listener, peer_addr), tls_info, admission.connection().clone()));
+    let connection = KafkaConnection { api, settings, session };
+    let (reader, writer) = tokio::io::split(stream);
+    let frames = FrameReader::new(reader, admission.in_flight());
+    if let Err(error) = connection.run(frames, writer, shutdown).await {
+        admission.record_error();
+        let is_protocol_error = error.kind() == io::ErrorKind::InvalidData;
+        if is_protocol_error && connection.settings.log_limiter.should_log(peer_addr.ip(), error.to_string())
+        {
+            tracing::warn!(from = %peer_addr, %error, "closed Kafka connection after an invalid request");
         } else {
-            tracing::debug!(%from, %error, "closed Kafka connection");
+            tracing::debug!(from = %peer_addr, %error, "closed Kafka connection");
         }
     }
 }
 
-fn broken(why: Refused) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid_data_error(reason: RequestError) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// Closes the connection, so that the client reconnects and authenticates again. Kafka has no error code for
 /// an expired or revoked session, and clients treat authorization errors as fatal.
-fn login_ended() -> Answer {
-    Answer::Close("the session has expired or was revoked".to_owned())
+fn close_ended_session() -> ResponseAction {
+    ResponseAction::Close("the session has expired or was revoked".to_owned())
 }
 
-struct Talk {
+struct KafkaConnection {
     api: Api,
-    settings: Arc<Settings>,
+    settings: Arc<ListenerSettings>,
     session: Arc<Session>,
 }
 
-impl Talk {
-    async fn talk(
+impl KafkaConnection {
+    async fn run(
         &self,
-        mut frames: Frames,
-        mut writing: WriteHalf<BoxStream>,
-        stop: CancellationToken,
+        mut frames: FrameReader,
+        mut writer: WriteHalf<BoxStream>,
+        shutdown: CancellationToken,
     ) -> io::Result<()> {
         // A client with a valid TLS certificate does not need SASL.
-        if self.session.identify(&self.api, None, "").await.is_err() {
+        if self.session.authenticate(&self.api, None, "").await.is_err() {
             tracing::debug!("client certificate does not identify a valid user");
         }
-        let login_until = Instant::now() + LOGIN_WITHIN;
-        let mut working: FuturesOrdered<Working> = FuturesOrdered::new();
-        let (mut is_producing, mut has_left) = (true, false);
-        let mut held: Option<Frame> = None;
+        let auth_deadline = Instant::now() + AUTHENTICATION_TIMEOUT;
+        let mut in_flight: FuturesOrdered<InFlightRequest> = FuturesOrdered::new();
+        let (mut is_producing, mut disconnected) = (true, false);
+        let mut next_frame: Option<Frame> = None;
         loop {
-            if held.is_none() && has_left && working.is_empty() {
+            if next_frame.is_none() && disconnected && in_flight.is_empty() {
                 return Ok(());
             }
-            if let Some(frame) = held.take() {
-                let header = match self.session.sends_tokens() {
-                    true => Header::of_token(),
-                    false => Header::read(&frame.bytes).map_err(broken)?,
+            if let Some(frame) = next_frame.take() {
+                let header = match self.session.expects_raw_token() {
+                    true => RequestHeader::for_raw_sasl_token(),
+                    false => RequestHeader::read(&frame.bytes).map_err(invalid_data_error)?,
                 };
-                let may_overlap = is_producing && header.key == apis::PRODUCE;
-                if working.is_empty() || may_overlap {
+                let can_pipeline = is_producing && header.key == apis::PRODUCE;
+                if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
-                    working.push_back(self.begin(header, frame)?);
+                    in_flight.push_back(self.start_request(header, frame)?);
                 } else {
-                    held = Some(frame);
+                    next_frame = Some(frame);
                 }
             }
-            let may_read = held.is_none() && !has_left && working.len() < AT_ONCE && !stop.is_cancelled();
-            let longest = if self.is_stranger() { LOGIN_BYTES_MAX } else { self.settings.message_max };
-            frames.allow(if self.session.sends_tokens() { 1 } else { SHORTEST }..=longest);
-            let is_working = !working.is_empty();
+            let can_read = next_frame.is_none()
+                && !disconnected
+                && in_flight.len() < MAX_IN_FLIGHT_REQUESTS
+                && !shutdown.is_cancelled();
+            let max_length = if self.needs_authentication() {
+                MAX_UNAUTHENTICATED_BYTES
+            } else {
+                self.settings.max_message_bytes
+            };
+            frames.allow(if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length);
+            let has_in_flight = !in_flight.is_empty();
             tokio::select! {
                 biased;
-                () = stop.cancelled(), if !is_working => return Ok(()),
-                Some((answer, guard)) = working.next(), if is_working => {
-                    self.session.order.note_answer();
-                    self.send(answer, &mut writing).await?;
+                () = shutdown.cancelled(), if !has_in_flight => return Ok(()),
+                Some((response, guard)) = in_flight.next(), if has_in_flight => {
+                    self.session.order.complete_request();
+                    self.send_response(response, &mut writer).await?;
                     drop(guard);
-                    frames.note_answer();
+                    frames.on_response_sent();
                 }
-                frame = frames.next(is_working), if may_read => match frame? {
-                    Some(frame) => held = Some(frame),
+                frame = frames.next(has_in_flight), if can_read => match frame? {
+                    Some(frame) => next_frame = Some(frame),
                     // The client disconnected. Finish its produce requests, but drop any other request
                     // because the response cannot be delivered.
-                    None if is_producing && !working.is_empty() => has_left = true,
+                    None if is_producing && !in_flight.is_empty() => disconnected = true,
                     None => return Ok(()),
                 },
-                () = tokio::time::sleep_until(login_until), if self.is_stranger() => {
+                () = tokio::time::sleep_until(auth_deadline), if self.needs_authentication() => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for authentication"));
                 }
             }
         }
     }
 
-    fn is_stranger(&self) -> bool {
-        self.api.is_secured() && self.session.principal() == Principal::Anonymous
+    fn needs_authentication(&self) -> bool {
+        self.api.is_security_enabled() && self.session.principal() == Principal::Anonymous
     }
 
     /// Starts processing a request and polls it once. By the time this returns, a produce request has fixed
     /// its position in the append order, unless it must first look up its topic or producer.
-    fn begin(&self, header: Header, frame: Frame) -> io::Result<Working> {
+    fn start_request(&self, header: RequestHeader, frame: Frame) -> io::Result<InFlightRequest> {
         let Frame { bytes, guard } = frame;
-        if self.is_stranger() && !apis::is_before_login(header.key) {
+        if self.needs_authentication() && !apis::is_allowed_unauthenticated(header.key) {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "received a request before authentication",
             ));
         }
-        let call = Call {
+        let call = ApiCall {
             api: self.api.clone(),
             settings: self.settings.clone(),
             session: self.session.clone(),
-            place: self.session.order.begin(),
+            sequence: self.session.order.next_sequence(),
             version: header.version,
-            context: self.context(&header),
+            context: self.request_context(&header),
         };
         let (api, context, key) = (self.api.clone(), call.context.clone(), header.key);
-        if !apis::is_before_login(key) && api.check_caller(&context).is_err() {
+        if !apis::is_allowed_unauthenticated(key) && api.check_credentials(&context).is_err() {
             // Queued like a response, so that the writes in flight are acknowledged first.
-            return Ok(ready((login_ended(), guard)).boxed());
+            return Ok(ready((close_ended_session(), guard)).boxed());
         }
-        let mut work: Work = apis::begin(call, header, &bytes).map_err(broken)?;
-        let answer = work.as_mut().now_or_never();
+        let mut future: ResponseFuture =
+            apis::dispatch_request(call, header, &bytes).map_err(invalid_data_error)?;
+        let response = future.as_mut().now_or_never();
         Ok(async move {
-            let answer = match answer {
-                Some(answer) => answer,
-                None => work.await,
+            let response = match response {
+                Some(response) => response,
+                None => future.await,
             };
-            if !apis::is_answered_after_login_ends(key) && api.check_caller(&context).is_err() {
-                return (login_ended(), guard);
+            if !apis::responds_after_session_ends(key) && api.check_credentials(&context).is_err() {
+                return (close_ended_session(), guard);
             }
-            let wait = context.debt.as_ref().map_or(Duration::ZERO, |debt| debt.settle().min(LATE_MAX));
-            if !wait.is_zero() {
+            let throttle_delay = context
+                .throttle_delay
+                .as_ref()
+                .map_or(Duration::ZERO, |delay| delay.take().min(MAX_THROTTLE_DELAY));
+            if !throttle_delay.is_zero() {
                 // Enforce quotas by delaying the response, as Kafka does, because many clients treat an error
                 // as fatal.
                 tokio::select! {
-                    () = tokio::time::sleep(wait) => {}
+                    () = tokio::time::sleep(throttle_delay) => {}
                     () = api.stopping() => {}
                 }
             }
-            (answer, guard)
+            (response, guard)
         }
         .boxed())
     }
 
-    fn context(&self, header: &Header) -> RequestContext {
+    fn request_context(&self, header: &RequestHeader) -> RequestContext {
         let client_id = header.client_id.as_deref().unwrap_or_default();
-        let is_name = client_id.len() <= NAME_BYTES_MAX && !client_id.contains(char::is_control);
+        let is_valid_id = client_id.len() <= NAME_BYTES_MAX && !client_id.contains(char::is_control);
         RequestContext {
             principal: self.session.principal(),
-            client_id: if is_name { client_id.trim().into() } else { Arc::default() },
-            host: Some(self.session.from.ip()),
-            debt: Some(Arc::default()),
-            ..RequestContext::anonymous(self.session.listener, Instant::now() + ANSWER_WITHIN)
+            client_id: if is_valid_id { client_id.trim().into() } else { Arc::default() },
+            host: Some(self.session.peer_addr.ip()),
+            throttle_delay: Some(Arc::default()),
+            ..RequestContext::anonymous(self.session.listener, Instant::now() + DEFAULT_REQUEST_TIMEOUT)
         }
     }
 
-    async fn send(&self, answer: Answer, writing: &mut WriteHalf<BoxStream>) -> io::Result<()> {
-        let pieces = match answer {
-            Answer::Silence => return Ok(()),
-            Answer::Close(why) => return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)),
-            Answer::Last(pieces) => {
-                self.write(pieces, writing).await?;
-                writing.shutdown().await?;
+    async fn send_response(
+        &self,
+        response: ResponseAction,
+        writer: &mut WriteHalf<BoxStream>,
+    ) -> io::Result<()> {
+        let chunks = match response {
+            ResponseAction::NoResponse => return Ok(()),
+            ResponseAction::Close(reason) => {
+                return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
+            }
+            ResponseAction::SendAndClose(chunks) => {
+                self.write_frame(chunks, writer).await?;
+                writer.shutdown().await?;
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, "authentication failed"));
             }
-            Answer::Reply(pieces) => pieces,
+            ResponseAction::Send(chunks) => chunks,
         };
-        self.write(pieces, writing).await
+        self.write_frame(chunks, writer).await
     }
 
-    async fn write(&self, pieces: Vec<Bytes>, writing: &mut WriteHalf<BoxStream>) -> io::Result<()> {
-        let length = length_of(&pieces);
-        let mut head = BytesMut::with_capacity(4);
-        head.put_i32(i32::try_from(length).map_err(io::Error::other)?);
-        let mut message = Pieces::new(std::iter::once(head.freeze()).chain(pieces));
-        timeout(TAKEN_WITHIN, async {
-            writing.write_all_buf(&mut message).await?;
-            writing.flush().await
+    async fn write_frame(&self, chunks: Vec<Bytes>, writer: &mut WriteHalf<BoxStream>) -> io::Result<()> {
+        let length = total_len(&chunks);
+        let mut length_prefix = BytesMut::with_capacity(4);
+        length_prefix.put_i32(i32::try_from(length).map_err(io::Error::other)?);
+        let mut message = ChunkedBuf::new(std::iter::once(length_prefix.freeze()).chain(chunks));
+        timeout(WRITE_TIMEOUT, async {
+            writer.write_all_buf(&mut message).await?;
+            writer.flush().await
         })
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))

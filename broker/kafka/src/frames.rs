@@ -5,7 +5,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use api::{InFlight, RequestGuard};
+use api::{InFlightLimiter, RequestGuard};
 use bytes::{Buf as _, Bytes, BytesMut};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
@@ -13,22 +13,22 @@ use tokio::time::{Instant, sleep, timeout_at};
 use wire::api_error::ApiError;
 
 /// Minimum length of a request: the API key, API version and correlation id.
-pub(crate) const SHORTEST: usize = 8;
+pub(crate) const MIN_REQUEST_BYTES: usize = 8;
 /// Size of the length prefix.
-const LENGTH: usize = 4;
+const PREFIX_BYTES: usize = 4;
 /// Maximum idle time between two requests. Same as Kafka's default.
-const IDLE_WITHIN: Duration = Duration::from_secs(10 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// A partially received request must make progress within `READ_STALL_TIMEOUT` and be complete within
 /// `FRAME_TIMEOUT`.
-const GOES_ON_WITHIN: Duration = Duration::from_secs(30);
-const WHOLE_WITHIN: Duration = Duration::from_secs(5 * 60);
+const READ_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long a request waits for capacity when the in-flight budget is exhausted, and how often it retries.
-const ROOM_WITHIN: Duration = Duration::from_secs(30);
-const ROOM_EVERY: Duration = Duration::from_millis(20);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits on the initial buffer allocation and on the initial reservation from the shared in-flight budget,
 /// regardless of the length that a request declares.
-const AT_ONCE: usize = 1 << 20;
-const AT_FIRST: usize = 64 << 10;
+const MAX_INITIAL_BUFFER_BYTES: usize = 1 << 20;
+const INITIAL_RESERVATION_BYTES: usize = 64 << 10;
 
 /// A complete request and its reservation in the in-flight budget.
 #[derive(Debug)]
@@ -40,32 +40,32 @@ pub(crate) struct Frame {
 }
 
 /// Reads the request frames of one connection.
-pub(crate) struct Frames {
+pub(crate) struct FrameReader {
     stream: ReadHalf<BoxStream>,
-    read: BytesMut,
-    lengths: RangeInclusive<usize>,
-    in_flight: InFlight,
+    buffer: BytesMut,
+    allowed_lengths: RangeInclusive<usize>,
+    in_flight: InFlightLimiter,
     /// The request being received, once its length prefix has been read.
-    begun: Option<Begun>,
-    heard: Instant,
+    partial: Option<PartialFrame>,
+    last_activity: Instant,
 }
 
-struct Begun {
+struct PartialFrame {
     guard: RequestGuard,
     /// Number of bytes reserved by `guard`.
-    room: usize,
-    since: Instant,
+    reserved: usize,
+    started_at: Instant,
 }
 
-impl Frames {
+impl FrameReader {
     /// Sets the range of valid request lengths. The maximum is small until the client has authenticated.
-    pub(crate) fn allow(&mut self, lengths: RangeInclusive<usize>) {
-        self.lengths = lengths;
+    pub(crate) fn allow(&mut self, allowed_lengths: RangeInclusive<usize>) {
+        self.allowed_lengths = allowed_lengths;
     }
 
-    pub(crate) fn new(stream: ReadHalf<BoxStream>, in_flight: InFlight) -> Self {
-        let (read, lengths) = (BytesMut::new(), SHORTEST..=SHORTEST);
-        Self { stream, read, lengths, in_flight, begun: None, heard: Instant::now() }
+    pub(crate) fn new(stream: ReadHalf<BoxStream>, in_flight: InFlightLimiter) -> Self {
+        let (buffer, allowed_lengths) = (BytesMut::new(), MIN_REQUEST_BYTES..=MIN_REQUEST_BYTES);
+        Self { stream, buffer, allowed_lengths, in_flight, partial: None, last_activity: Instant::now() }
     }
 
     /// Reads the next request. Returns `None` if the client disconnected or was idle for too long. If
@@ -78,67 +78,70 @@ impl Frames {
     ///
     /// # Cancel safety
     /// Cancel safe: bytes that were already read stay in the buffer.
-    pub(crate) async fn next(&mut self, is_answered: bool) -> io::Result<Option<Frame>> {
+    pub(crate) async fn next(&mut self, awaiting_response: bool) -> io::Result<Option<Frame>> {
         loop {
-            let wanted = self.length()?;
-            if let Some(length) = wanted {
+            let declared_length = self.peek_length()?;
+            if let Some(length) = declared_length {
                 // Grow the reservation with the bytes received, not with the declared length.
-                let room = length.min((2 * self.read.len()).max(AT_FIRST));
-                match &mut self.begun {
+                let reserved = length.min((2 * self.buffer.len()).max(INITIAL_RESERVATION_BYTES));
+                match &mut self.partial {
                     None => {
-                        let guard = when_there_is_room(|| {
-                            self.in_flight.begin().and_then(|guard| guard.add_bytes(room).map(|()| guard))
+                        let guard = wait_for_capacity(|| {
+                            self.in_flight.begin().and_then(|guard| guard.add_bytes(reserved).map(|()| guard))
                         });
-                        self.begun = Some(Begun { guard: guard.await?, room, since: Instant::now() });
+                        self.partial =
+                            Some(PartialFrame { guard: guard.await?, reserved, started_at: Instant::now() });
                     }
-                    Some(begun) if begun.room < length && self.read.len() > begun.room => {
-                        let more = room.saturating_sub(begun.room);
-                        when_there_is_room(|| begun.guard.grow(more)).await?;
-                        begun.room = room;
+                    Some(partial) if partial.reserved < length && self.buffer.len() > partial.reserved => {
+                        let additional = reserved.saturating_sub(partial.reserved);
+                        wait_for_capacity(|| partial.guard.grow(additional)).await?;
+                        partial.reserved = reserved;
                     }
                     Some(_) => {}
                 }
-                if self.read.len() >= LENGTH + length
-                    && let Some(Begun { guard, .. }) = self.begun.take()
+                if self.buffer.len() >= PREFIX_BYTES + length
+                    && let Some(PartialFrame { guard, .. }) = self.partial.take()
                 {
-                    self.read.advance(LENGTH);
-                    return Ok(Some(Frame { bytes: self.read.split_to(length).freeze(), guard }));
+                    self.buffer.advance(PREFIX_BYTES);
+                    return Ok(Some(Frame { bytes: self.buffer.split_to(length).freeze(), guard }));
                 }
-                let missing = (LENGTH + length).saturating_sub(self.read.len());
-                self.read.reserve(missing.min(AT_ONCE.max(self.read.len())));
+                let missing = (PREFIX_BYTES + length).saturating_sub(self.buffer.len());
+                self.buffer.reserve(missing.min(MAX_INITIAL_BUFFER_BYTES.max(self.buffer.len())));
             }
-            let until = match &self.begun {
-                None if self.read.is_empty() && is_answered => Instant::now() + IDLE_WITHIN,
-                None if self.read.is_empty() => self.heard + IDLE_WITHIN,
-                None => self.heard + GOES_ON_WITHIN,
-                Some(begun) => (self.heard + GOES_ON_WITHIN).min(begun.since + WHOLE_WITHIN),
+            let deadline = match &self.partial {
+                None if self.buffer.is_empty() && awaiting_response => Instant::now() + IDLE_TIMEOUT,
+                None if self.buffer.is_empty() => self.last_activity + IDLE_TIMEOUT,
+                None => self.last_activity + READ_STALL_TIMEOUT,
+                Some(partial) => {
+                    (self.last_activity + READ_STALL_TIMEOUT).min(partial.started_at + FRAME_TIMEOUT)
+                }
             };
-            match timeout_at(until, self.stream.read_buf(&mut self.read)).await {
-                Err(_) if self.read.is_empty() => return Ok(None),
+            match timeout_at(deadline, self.stream.read_buf(&mut self.buffer)).await {
+                Err(_) if self.buffer.is_empty() => return Ok(None),
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading a request")),
-                Ok(Ok(0)) if self.read.is_empty() => return Ok(None),
+                Ok(Ok(0)) if self.buffer.is_empty() => return Ok(None),
                 Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => _ = read?,
+                Ok(result) => _ = result?,
             }
-            self.heard = Instant::now();
+            self.last_activity = Instant::now();
         }
     }
 
     /// Restarts the read timeouts after a response, because the client was silent while it waited.
-    pub(crate) fn note_answer(&mut self) {
-        self.heard = Instant::now();
+    pub(crate) fn on_response_sent(&mut self) {
+        self.last_activity = Instant::now();
     }
 
     /// Returns the validated length of the next request, or `None` if its length prefix is incomplete.
-    fn length(&self) -> io::Result<Option<usize>> {
-        let Some((length, _)) = self.read.split_first_chunk::<LENGTH>() else { return Ok(None) };
+    fn peek_length(&self) -> io::Result<Option<usize>> {
+        let Some((length, _)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let length = i32::from_be_bytes(*length);
         match usize::try_from(length) {
-            Ok(length) if self.lengths.contains(&length) => Ok(Some(length)),
+            Ok(length) if self.allowed_lengths.contains(&length) => Ok(Some(length)),
             _ => {
-                let (shortest, longest) = (self.lengths.start(), self.lengths.end());
+                let (min, max) = (self.allowed_lengths.start(), self.allowed_lengths.end());
                 let message = format!(
-                    "invalid request size {length}: must be between {shortest} and {longest} bytes \
+                    "invalid request size {length}: must be between {min} and {max} bytes \
                          (limits.message_bytes)"
                 );
                 Err(io::Error::new(io::ErrorKind::InvalidData, message))
@@ -148,13 +151,13 @@ impl Frames {
 }
 
 /// Retries `reserve` until it succeeds or [`CAPACITY_TIMEOUT`] elapses.
-async fn when_there_is_room<T>(mut take: impl FnMut() -> Result<T, ApiError>) -> io::Result<T> {
-    let until = Instant::now() + ROOM_WITHIN;
+async fn wait_for_capacity<T>(mut reserve: impl FnMut() -> Result<T, ApiError>) -> io::Result<T> {
+    let deadline = Instant::now() + CAPACITY_TIMEOUT;
     loop {
-        match take() {
-            Ok(taken) => return Ok(taken),
-            Err(error) if Instant::now() >= until => return Err(io::Error::other(format!("{error:#}"))),
-            Err(_) => sleep(ROOM_EVERY).await,
+        match reserve() {
+            Ok(reservation) => return Ok(reservation),
+            Err(error) if Instant::now() >= deadline => return Err(io::Error::other(format!("{error:#}"))),
+            Err(_) => sleep(CAPACITY_POLL_INTERVAL).await,
         }
     }
 }

@@ -34,10 +34,10 @@ mod transactional;
 mod writing;
 
 pub use config::KafkaConfig;
-pub use server::door;
+pub use server::frontend;
 
 /// Entry point of the fuzz target: decodes `frame` as a request without executing it.
 #[cfg(feature = "fuzzing")]
-pub fn replay(frame: &[u8]) {
-    apis::replay(&bytes::Bytes::copy_from_slice(frame));
+pub fn fuzz_request(frame: &[u8]) {
+    apis::fuzz_request(&bytes::Bytes::copy_from_slice(frame));
 }

@@ -16,7 +16,7 @@ messages! {
 
 impl<P> Topic<P> {
     /// Maps each partition entry and keeps the topic name.
-    pub(crate) fn map<A>(self, with: impl FnMut(P) -> A) -> Topic<A> {
-        Topic { name: self.name, partitions: self.partitions.into_iter().map(with).collect() }
+    pub(crate) fn map<A>(self, convert: impl FnMut(P) -> A) -> Topic<A> {
+        Topic { name: self.name, partitions: self.partitions.into_iter().map(convert).collect() }
     }
 }

@@ -13,106 +13,110 @@ use wire::ids::{ProducerId, TopicPartition};
 use wire::record::ProducerStamp;
 
 /// Maximum number of producer and partition pairs with rejected batches that a connection tracks.
-const REFUSED_MAX: usize = 1000;
+const MAX_REJECTIONS: usize = 1000;
 /// How long a rejection is tracked. By then, all batches that the client sent before it saw the rejection
 /// have arrived, and it resends starting from the rejected batch.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
+const REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// The position of a request in the order of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(u64);
+pub(crate) struct RequestSequence(u64);
 
 #[derive(Debug, Default)]
-pub(crate) struct Order {
-    begun: AtomicU64,
-    answered: watch::Sender<u64>,
+pub(crate) struct RequestOrder {
+    started: AtomicU64,
+    completed: watch::Sender<u64>,
     /// Number of requests that hold or are waiting for a [`TurnGuard`].
-    waiting: AtomicUsize,
-    refused: Mutex<Refused>,
+    waiters: AtomicUsize,
+    rejections: Mutex<RejectedBatches>,
 }
 
 /// For each partition, producer id and epoch with a recently rejected batch and no successful write since:
 /// the lowest rejected sequence number and when it was last rejected.
-type Refused = BTreeMap<(TopicPartition, ProducerId, u16), (u32, Instant)>;
+type RejectedBatches = BTreeMap<(TopicPartition, ProducerId, u16), (u32, Instant)>;
 
 /// Held by a request whose predecessors have all completed. Later requests wait while it is held.
 #[derive(Debug)]
-pub(crate) struct Turn<'a>(&'a AtomicUsize);
+pub(crate) struct TurnGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Turn<'_> {
+impl Drop for TurnGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl Order {
-    pub(crate) fn begin(&self) -> Place {
-        Place(self.begun.fetch_add(1, Ordering::AcqRel))
+impl RequestOrder {
+    pub(crate) fn next_sequence(&self) -> RequestSequence {
+        RequestSequence(self.started.fetch_add(1, Ordering::AcqRel))
     }
 
     /// Records that the oldest in-flight request has completed.
-    pub(crate) fn note_answer(&self) {
-        self.answered.send_modify(|answered| *answered += 1);
+    pub(crate) fn complete_request(&self) {
+        self.completed.send_modify(|completed| *completed += 1);
     }
 
     /// Waits for this request's turn if another request holds or is waiting for one. Otherwise returns `None`
     /// immediately.
-    pub(crate) async fn behind_others(&self, place: Place) -> Option<Turn<'_>> {
-        if self.waiting.load(Ordering::Acquire) == 0 { None } else { Some(self.turn(place).await) }
+    pub(crate) async fn wait_if_contended(&self, sequence: RequestSequence) -> Option<TurnGuard<'_>> {
+        if self.waiters.load(Ordering::Acquire) == 0 {
+            None
+        } else {
+            Some(self.wait_for_turn(sequence).await)
+        }
     }
 
     /// Waits until all earlier requests have completed. The holder of the guard may then wait without being
     /// overtaken.
-    pub(crate) async fn turn(&self, place: Place) -> Turn<'_> {
-        self.waiting.fetch_add(1, Ordering::AcqRel);
-        let turn = Turn(&self.waiting);
+    pub(crate) async fn wait_for_turn(&self, sequence: RequestSequence) -> TurnGuard<'_> {
+        self.waiters.fetch_add(1, Ordering::AcqRel);
+        let turn = TurnGuard(&self.waiters);
         // `self` owns the sender, so this returns only when the condition holds.
-        let _ = self.answered.subscribe().wait_for(|answered| *answered >= place.0).await;
+        let _ = self.completed.subscribe().wait_for(|completed| *completed >= sequence.0).await;
         turn
     }
 
     /// Locks the rejections and drops the expired entries.
-    fn refused(&self) -> MutexGuard<'_, Refused> {
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        if !refused.is_empty() {
-            refused.retain(|_, (_, at)| at.elapsed() < HEARD_WITHIN);
+    fn lock_rejections(&self) -> MutexGuard<'_, RejectedBatches> {
+        let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
+        if !rejections.is_empty() {
+            rejections.retain(|_, (_, rejected_at)| rejected_at.elapsed() < REJECTION_TTL);
         }
-        refused
+        rejections
     }
 
     /// Returns true if no rejected batch is awaiting a retry.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.refused().is_empty()
+    pub(crate) fn has_no_rejections(&self) -> bool {
+        self.lock_rejections().is_empty()
     }
 
     /// Records whether a producer's batch was written or rejected.
-    pub(crate) fn note(&self, of: TopicPartition, first: &ProducerStamp, is_written: bool) {
-        let (mut refused, key) = (self.refused(), (of, first.id, first.epoch));
-        let number = first.first_sequence;
+    pub(crate) fn record_outcome(&self, partition: TopicPartition, stamp: &ProducerStamp, is_written: bool) {
+        let (mut rejections, key) = (self.lock_rejections(), (partition, stamp.id, stamp.epoch));
+        let sequence = stamp.first_sequence;
         if is_written {
-            refused.remove(&key);
-        } else if let Some((earliest, at)) = refused.get_mut(&key) {
+            rejections.remove(&key);
+        } else if let Some((earliest, rejected_at)) = rejections.get_mut(&key) {
             // Ignore later batches: they are rejected repeatedly while they wait for the earliest one.
-            if !is_before(*earliest, number) {
-                (*earliest, *at) = (number, Instant::now());
+            if !sequence_precedes(*earliest, sequence) {
+                (*earliest, *rejected_at) = (sequence, Instant::now());
             }
-        } else if refused.len() < REFUSED_MAX {
-            refused.insert(key, (number, Instant::now()));
+        } else if rejections.len() < MAX_REJECTIONS {
+            rejections.insert(key, (sequence, Instant::now()));
         }
     }
 
     /// Returns true if no earlier batch of this producer is awaiting a retry.
-    pub(crate) fn is_next(&self, of: &TopicPartition, first: &ProducerStamp) -> bool {
-        let refused = self.refused();
-        let earliest = refused.get(&(of.clone(), first.id, first.epoch));
-        refused.len() < REFUSED_MAX
-            && earliest.is_none_or(|(earliest, _)| !is_before(*earliest, first.first_sequence))
+    pub(crate) fn is_next_batch(&self, partition: &TopicPartition, stamp: &ProducerStamp) -> bool {
+        let rejections = self.lock_rejections();
+        let earliest = rejections.get(&(partition.clone(), stamp.id, stamp.epoch));
+        rejections.len() < MAX_REJECTIONS
+            && earliest.is_none_or(|(earliest, _)| !sequence_precedes(*earliest, stamp.first_sequence))
     }
 }
 
 /// Returns true if sequence number `a` precedes `b`. Sequence numbers wrap from 2³¹ − 1 to 0.
-const fn is_before(one: u32, other: u32) -> bool {
-    one != other && other.wrapping_sub(one) & 0x7fff_ffff < 1 << 30
+const fn sequence_precedes(a: u32, b: u32) -> bool {
+    a != b && b.wrapping_sub(a) & 0x7fff_ffff < 1 << 30
 }
 
 #[cfg(test)]
@@ -123,19 +127,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_comes_once_all_before_are_answered() {
-        let order = Order::default();
-        let (_first, second, third) = (order.begin(), order.begin(), order.begin());
-        assert!(order.behind_others(third).now_or_never().unwrap().is_none(), "no request is waiting");
-        let mut turn = Box::pin(order.turn(second));
+    fn turn_is_granted_after_all_earlier_requests_complete() {
+        let order = RequestOrder::default();
+        let (_first, second, third) = (order.next_sequence(), order.next_sequence(), order.next_sequence());
+        assert!(order.wait_if_contended(third).now_or_never().unwrap().is_none(), "no request is waiting");
+        let mut turn = Box::pin(order.wait_for_turn(second));
         assert!((&mut turn).now_or_never().is_none());
-        assert!(order.behind_others(third).now_or_never().is_none(), "an earlier request is waiting");
-        order.note_answer();
+        assert!(order.wait_if_contended(third).now_or_never().is_none(), "an earlier request is waiting");
+        order.complete_request();
         let turn = turn.now_or_never().unwrap();
-        assert!(order.behind_others(third).now_or_never().is_none(), "an earlier request holds the turn");
+        assert!(order.wait_if_contended(third).now_or_never().is_none(), "an earlier request holds the turn");
         drop(turn);
-        order.note_answer();
-        assert!(order.behind_others(third).now_or_never().unwrap().is_none());
+        order.complete_request();
+        assert!(order.wait_if_contended(third).now_or_never().unwrap().is_none());
     }
 
     fn batch(first_sequence: u32) -> ProducerStamp {
@@ -143,30 +147,30 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_not_next_while_an_earlier_one_may_come_again() {
-        let order = Order::default();
-        let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-        assert!(order.is_next(&of, &batch(5)));
+    fn batch_is_not_next_while_an_earlier_batch_awaits_retry() {
+        let order = RequestOrder::default();
+        let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+        assert!(order.is_next_batch(&partition, &batch(5)));
         // Outcomes arrive in disk completion order, which can differ from sequence order.
-        order.note(of.clone(), &batch(4), false);
-        order.note(of.clone(), &batch(3), false);
-        assert!(order.is_next(&of, &batch(3)) && !order.is_next(&of, &batch(4)));
-        order.note(of.clone(), &batch(3), true);
-        assert!(order.is_next(&of, &batch(4)));
-        order.note(of.clone(), &batch(0x7fff_ffff), false);
-        assert!(!order.is_next(&of, &batch(0)), "sequence 0 follows the maximum sequence");
+        order.record_outcome(partition.clone(), &batch(4), false);
+        order.record_outcome(partition.clone(), &batch(3), false);
+        assert!(order.is_next_batch(&partition, &batch(3)) && !order.is_next_batch(&partition, &batch(4)));
+        order.record_outcome(partition.clone(), &batch(3), true);
+        assert!(order.is_next_batch(&partition, &batch(4)));
+        order.record_outcome(partition.clone(), &batch(0x7fff_ffff), false);
+        assert!(!order.is_next_batch(&partition, &batch(0)), "sequence 0 follows the maximum sequence");
     }
 
     #[test]
-    fn a_refusal_is_forgotten_once_the_client_has_heard_of_it() {
-        let order = Order::default();
-        let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-        order.note(of.clone(), &batch(3), false);
-        assert!(!order.is_next(&of, &batch(9)));
+    fn rejection_expires_after_ttl() {
+        let order = RequestOrder::default();
+        let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+        order.record_outcome(partition.clone(), &batch(3), false);
+        assert!(!order.is_next_batch(&partition, &batch(9)));
         // Assume that batch 3 has since been written through another broker.
-        order.refused().values_mut().for_each(|(_, at)| *at -= HEARD_WITHIN / 2);
-        order.note(of.clone(), &batch(9), false);
-        order.refused().values_mut().for_each(|(_, at)| *at -= HEARD_WITHIN / 2);
-        assert!(order.is_next(&of, &batch(9)) && order.is_whole());
+        order.lock_rejections().values_mut().for_each(|(_, rejected_at)| *rejected_at -= REJECTION_TTL / 2);
+        order.record_outcome(partition.clone(), &batch(9), false);
+        order.lock_rejections().values_mut().for_each(|(_, rejected_at)| *rejected_at -= REJECTION_TTL / 2);
+        assert!(order.is_next_batch(&partition, &batch(9)) && order.has_no_rejections());
     }
 }

@@ -3,44 +3,44 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use api::{Api, Client, Door, Serve};
+use api::{AcceptedClient, Api, ConnectionHandler, Frontend};
 use engine::config::LimitsConfig;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::call::Settings;
-use crate::complaints::Complaints;
+use crate::call::ListenerSettings;
+use crate::complaints::LogLimiter;
 use crate::config::KafkaConfig;
 use crate::{apis, connection};
 
 /// Creates a Kafka frontend from a listener name, a bind address and an advertised address.
-pub fn door(
+pub fn frontend(
     (listener, address, advertise): (&'static str, SocketAddr, &str),
     config: &KafkaConfig,
     limits: &LimitsConfig,
-) -> Door {
-    let message_max = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
-    let settings = Arc::new(Settings {
-        message_max,
+) -> Frontend {
+    let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
+    let settings = Arc::new(ListenerSettings {
+        max_message_bytes,
         auto_create: config.auto_create,
-        complaints: Complaints::default(),
-        apis: apis::known().copied().collect(),
+        log_limiter: LogLimiter::default(),
+        apis: apis::supported_apis().copied().collect(),
     });
-    Door::new(listener, address, move |api, _| Ok(Arc::new(KafkaServer { api: api.clone(), settings })))
+    Frontend::new(listener, address, move |api, _| Ok(Arc::new(KafkaServer { api: api.clone(), settings })))
         .advertise(advertise)
 }
 
 struct KafkaServer {
     api: Api,
-    settings: Arc<Settings>,
+    settings: Arc<ListenerSettings>,
 }
 
-impl Serve for KafkaServer {
-    fn serve(&self, client: Client) -> BoxFuture<'static, ()> {
+impl ConnectionHandler for KafkaServer {
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
         connection::serve(self.api.clone(), self.settings.clone(), client).boxed()
     }
 
-    fn protocol(&self) -> &'static str {
+    fn alpn_protocol(&self) -> &'static str {
         "kafka"
     }
 }

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::{Api, Connection, Credentials, Principal, Safety};
+use api::{Api, ConnectionAuth, Credentials, Principal, TlsInfo};
 use wire::api_error::ApiError;
 
-use crate::order::Order;
+use crate::order::RequestOrder;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]
@@ -14,34 +14,41 @@ pub(crate) struct Session {
     /// Name of the listener that the client connected to. Other brokers are advertised with their address on
     /// the listener of the same name.
     pub(crate) listener: &'static str,
-    pub(crate) from: SocketAddr,
-    pub(crate) safety: Safety,
-    connection: Arc<Connection>,
-    state: Mutex<State>,
-    pub(crate) order: Order,
+    pub(crate) peer_addr: SocketAddr,
+    pub(crate) tls_info: TlsInfo,
+    connection: Arc<ConnectionAuth>,
+    state: Mutex<AuthState>,
+    pub(crate) order: RequestOrder,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AuthState {
     principal: Principal,
     /// Mechanism of the SASL exchange in progress.
     mechanism: Option<&'static str>,
     /// The SCRAM client-first and server-first messages. The client-final message is verified against them.
-    first: Option<(String, String)>,
+    first_messages: Option<(String, String)>,
     /// True if the client sends raw SASL tokens without a request header.
-    is_bare: bool,
+    raw_tokens: bool,
 }
 
 impl Session {
     pub(crate) fn new(
-        (listener, from): (&'static str, SocketAddr),
-        safety: Safety,
-        connection: Arc<Connection>,
+        (listener, peer_addr): (&'static str, SocketAddr),
+        tls_info: TlsInfo,
+        connection: Arc<ConnectionAuth>,
     ) -> Self {
-        Self { listener, from, safety, connection, state: Mutex::default(), order: Order::default() }
+        Self {
+            listener,
+            peer_addr,
+            tls_info,
+            connection,
+            state: Mutex::default(),
+            order: RequestOrder::default(),
+        }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, AuthState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -54,51 +61,51 @@ impl Session {
     ///
     /// # Errors
     /// Same as [`Api::identify`].
-    pub(crate) async fn identify(
+    pub(crate) async fn authenticate(
         &self,
         api: &Api,
         authorization: Option<&str>,
-        client: &str,
+        client_id: &str,
     ) -> Result<Principal, ApiError> {
         let credentials = Credentials {
             authorization: authorization.map(str::as_bytes),
-            certificate: self.safety.user.as_deref(),
-            is_private: self.safety.is_private,
-            host: Some(self.from.ip()),
-            client,
-            door: self.listener,
+            certificate: self.tls_info.user.as_deref(),
+            is_private: self.tls_info.is_private,
+            host: Some(self.peer_addr.ip()),
+            client_id,
+            listener: self.listener,
             connection: Some(&self.connection),
         };
-        let principal = api.identify(credentials).await?;
+        let principal = api.authenticate(credentials).await?;
         self.state().principal = principal.clone();
         Ok(principal)
     }
 
     /// Starts a SASL exchange. If `raw_tokens` is true, the client sends its tokens without a request header.
-    pub(crate) fn begin(&self, mechanism: &'static str, is_bare: bool) {
+    pub(crate) fn start_sasl(&self, mechanism: &'static str, raw_tokens: bool) {
         let mut state = self.state();
-        (state.mechanism, state.first, state.is_bare) = (Some(mechanism), None, is_bare);
+        (state.mechanism, state.first_messages, state.raw_tokens) = (Some(mechanism), None, raw_tokens);
     }
 
     /// Returns true if the next frame is a raw SASL token rather than a request.
-    pub(crate) fn sends_tokens(&self) -> bool {
+    pub(crate) fn expects_raw_token(&self) -> bool {
         let state = self.state();
-        state.is_bare && state.mechanism.is_some()
+        state.raw_tokens && state.mechanism.is_some()
     }
 
     /// Returns the mechanism of the SASL exchange in progress, and the SCRAM first messages if they have been
     /// exchanged.
-    pub(crate) fn progress(&self) -> Option<(&'static str, Option<(String, String)>)> {
+    pub(crate) fn sasl_state(&self) -> Option<(&'static str, Option<(String, String)>)> {
         let state = self.state();
-        state.mechanism.map(|mechanism| (mechanism, state.first.clone()))
+        state.mechanism.map(|mechanism| (mechanism, state.first_messages.clone()))
     }
 
     /// Stores the SCRAM first messages until the client-final message arrives. `None` ends the SASL exchange.
-    pub(crate) fn go_on(&self, first: Option<(String, String)>) {
+    pub(crate) fn advance_sasl(&self, first_messages: Option<(String, String)>) {
         let mut state = self.state();
-        if first.is_none() {
+        if first_messages.is_none() {
             state.mechanism = None;
         }
-        state.first = first;
+        state.first_messages = first_messages;
     }
 }

@@ -1,6 +1,6 @@
 //! Error codes and conversions shared by the transaction APIs.
 
-use api::{Identity, TransactionDescription, TransactionError, TransactionOutcome, TransactionState};
+use api::{ProducerIdentity, TransactionDescription, TransactionError, TransactionOutcome, TransactionState};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
@@ -17,11 +17,11 @@ pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 const PRODUCER_FENCED: i16 = 90;
 
 /// Kafka's names for transaction states.
-pub(crate) const STATES: [&str; 6] =
+pub(crate) const STATE_NAMES: [&str; 6] =
     ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"];
 
-pub(crate) fn state_name(one: &TransactionDescription) -> &'static str {
-    match (&one.state.state, one.state.last) {
+pub(crate) fn state_name(transaction: &TransactionDescription) -> &'static str {
+    match (&transaction.state.state, transaction.state.last_outcome) {
         (TransactionState::Open { .. }, _) => "Ongoing",
         (TransactionState::Ending { outcome: TransactionOutcome::Commit, .. }, _) => "PrepareCommit",
         (TransactionState::Ending { outcome: TransactionOutcome::Abort, .. }, _) => "PrepareAbort",
@@ -33,38 +33,38 @@ pub(crate) fn state_name(one: &TransactionDescription) -> &'static str {
 
 /// Converts a Kafka producer id and epoch. Negative values map to the maximum value, which matches no
 /// producer.
-pub(crate) fn identity(id: i64, epoch: i16) -> Identity {
-    Identity {
+pub(crate) fn producer_identity(id: i64, epoch: i16) -> ProducerIdentity {
+    ProducerIdentity {
         id: ProducerId(u64::try_from(id).unwrap_or(u64::MAX)),
         epoch: u16::try_from(epoch).unwrap_or(u16::MAX),
     }
 }
 
 /// Converts a producer identity to Kafka's signed producer id and epoch.
-pub(crate) fn numbers_of(Identity { id, epoch }: Identity) -> (i64, i16) {
+pub(crate) fn to_kafka_id_and_epoch(ProducerIdentity { id, epoch }: ProducerIdentity) -> (i64, i16) {
     (i64::try_from(id.0).unwrap_or(i64::MAX), i16::try_from(epoch).unwrap_or(i16::MAX))
 }
 
 /// Returns the error code for a transaction-level error. Transient errors map to codes that every client
 /// retries.
-pub(crate) fn number(error: &ApiError, knows_fenced: bool) -> i16 {
+pub(crate) fn txn_error_code(error: &ApiError, supports_producer_fenced: bool) -> i16 {
     match error.code {
-        ErrorCode::ProducerFenced if knows_fenced => PRODUCER_FENCED,
+        ErrorCode::ProducerFenced if supports_producer_fenced => PRODUCER_FENCED,
         ErrorCode::ProducerFenced => INVALID_PRODUCER_EPOCH,
         ErrorCode::UnknownProducer => INVALID_PRODUCER_ID_MAPPING,
         ErrorCode::Denied | ErrorCode::LoginRequired => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         ErrorCode::NotReady => CONCURRENT_TRANSACTIONS,
         code if code.retriable() => COORDINATOR_LOAD_IN_PROGRESS,
-        _ => error::number(error),
+        _ => error::kafka_code(error),
     }
 }
 
 /// Returns the error code for a transactional offset commit.
-pub(crate) fn number_of_offsets(error: &ApiError) -> i16 {
+pub(crate) fn txn_commit_error_code(error: &ApiError) -> i16 {
     match error.code {
         _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         ErrorCode::ProducerFenced | ErrorCode::UnknownProducer | ErrorCode::TransactionNotOpen => {
-            number(error, false)
+            txn_error_code(error, false)
         }
         ErrorCode::NotReady | ErrorCode::OutcomeUnknown => COORDINATOR_LOAD_IN_PROGRESS,
         // Clients abort and continue after this error. Java treats STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND as fatal here.
@@ -72,7 +72,7 @@ pub(crate) fn number_of_offsets(error: &ApiError) -> i16 {
         | ErrorCode::StaleGeneration
         | ErrorCode::NotOwner
         | ErrorCode::UnknownGroup => ILLEGAL_GENERATION,
-        _ => error::of_groups(error),
+        _ => error::group_error_code(error),
     }
 }
 

@@ -12,6 +12,6 @@ use std::process::ExitCode;
 
 /// Runs a command to completion on a small Tokio runtime, which is enough for commands that only act as
 /// clients.
-fn in_runtime(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+fn block_on(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(command)
 }

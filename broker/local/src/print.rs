@@ -4,11 +4,11 @@
 use std::io::Write;
 
 /// Prints a line of the command's result to standard output.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_stdout(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
 
 /// Prints a progress or error message to standard error.
-pub(crate) fn note(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{text}");
 }

@@ -16,13 +16,13 @@ pub(crate) async fn create(
     name: &str,
     partitions: u32,
     rf: u32,
-    deadline: Duration,
+    timeout: Duration,
 ) -> Result<()> {
     let request = pb::CreateTopicRequest {
         name: name.to_owned(),
         partitions,
         replication_factor: rf,
-        wait_ms: u32::try_from(deadline.as_millis())?,
+        wait_ms: u32::try_from(timeout.as_millis())?,
         ..pb::CreateTopicRequest::default()
     };
     match client.admin().create_topic(request).await {
@@ -39,10 +39,10 @@ pub(crate) async fn create(
 pub(crate) async fn busiest_leader(client: &Client, topic: &str) -> Result<u32> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let topics = client.admin().describe_topics(request).await?.topics;
-    let mut led: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut leader_counts: BTreeMap<u32, u32> = BTreeMap::new();
     for leader in topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.leader) {
-        *led.entry(leader).or_default() += 1;
+        *leader_counts.entry(leader).or_default() += 1;
     }
-    let most = led.iter().max_by_key(|(id, count)| (**count, std::cmp::Reverse(**id)));
-    most.map(|(id, _)| *id).with_context(|| format!("no partition of {topic} has a leader"))
+    let busiest = leader_counts.iter().max_by_key(|(id, count)| (**count, std::cmp::Reverse(**id)));
+    busiest.map(|(id, _)| *id).with_context(|| format!("no partition of {topic} has a leader"))
 }

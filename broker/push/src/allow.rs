@@ -7,65 +7,65 @@
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-use super::network::{Network, special};
+use super::network::{Cidr, special_purpose};
 use super::url::{EndpointUrl, Host};
 
 /// The hosts and networks outside the public internet that endpoints may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct AllowList(Vec<Allowed>);
+pub(crate) struct AllowList(Vec<AllowEntry>);
 
 /// An entry of `push.allow`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Allowed {
+pub(crate) enum AllowEntry {
     /// A CIDR block such as `10.1.0.0/16`, or a single address.
-    Network(Network),
+    Network(Cidr),
     /// An exact host name, such as `hooks.internal`.
     Host(String),
     /// A wildcard such as `*.internal`, which matches every host name with that suffix.
-    Below(String),
+    Suffix(String),
 }
 
 /// An entry of `push.allow` cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("is not a valid network or host name")]
-pub(crate) struct NotAllowed;
+pub(crate) struct InvalidAllowEntry;
 
 /// An endpoint resolves to an address that the broker must not connect to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{host} resolves to {address} ({what}), which is not listed in push.allow")]
-pub(crate) struct Forbidden {
+#[error("{host} resolves to {address} ({kind}), which is not listed in push.allow")]
+pub(crate) struct ForbiddenAddress {
     host: String,
     address: IpAddr,
-    what: &'static str,
+    kind: &'static str,
 }
 
-impl FromStr for Allowed {
-    type Err = NotAllowed;
+impl FromStr for AllowEntry {
+    type Err = InvalidAllowEntry;
 
-    fn from_str(text: &str) -> Result<Self, NotAllowed> {
+    fn from_str(text: &str) -> Result<Self, InvalidAllowEntry> {
         let (address, bits) =
             text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         if let Ok(address) = address.parse::<IpAddr>() {
-            let is_plain = |bits: &str| bits.bytes().all(|byte| byte.is_ascii_digit());
+            let is_decimal = |bits: &str| bits.bytes().all(|byte| byte.is_ascii_digit());
             let bits = match bits {
                 None => None,
-                Some(bits) if is_plain(bits) => Some(bits.parse().map_err(|_| NotAllowed)?),
-                Some(_) => return Err(NotAllowed),
+                Some(bits) if is_decimal(bits) => Some(bits.parse().map_err(|_| InvalidAllowEntry)?),
+                Some(_) => return Err(InvalidAllowEntry),
             };
-            return Network::new(address, bits).map(Self::Network).ok_or(NotAllowed);
+            return Cidr::new(address, bits).map(Self::Network).ok_or(InvalidAllowEntry);
         }
         // Parse the name as the host of a URL, so that entries and endpoint hosts are normalized identically.
-        let named = |name: &str| match format!("http://{name}/").parse() {
+        let parse_host = |name: &str| match format!("http://{name}/").parse() {
             Ok(EndpointUrl { host: Host::Name(host), port: 80, path, .. })
                 if path == "/" && !name.contains([':', '/']) =>
             {
                 Ok(host)
             }
-            _ => Err(NotAllowed),
+            _ => Err(InvalidAllowEntry),
         };
         match text.strip_prefix("*.") {
-            Some(end) => Ok(Self::Below(format!(".{}", named(end)?))),
-            None => named(text).map(Self::Host),
+            Some(suffix) => Ok(Self::Suffix(format!(".{}", parse_host(suffix)?))),
+            None => parse_host(text).map(Self::Host),
         }
     }
 }
@@ -82,36 +82,41 @@ impl AllowList {
     ///
     /// # Errors
     /// Returns [`ForbiddenAddress`] with the first forbidden address.
-    pub(crate) fn check(&self, host: &Host, addresses: &[SocketAddr]) -> Result<(), Forbidden> {
-        if self.names(host) {
+    pub(crate) fn check(&self, host: &Host, addresses: &[SocketAddr]) -> Result<(), ForbiddenAddress> {
+        if self.matches_name(host) {
             return Ok(());
         }
-        let off_limits = |address: &SocketAddr| {
+        let forbidden = |address: &SocketAddr| {
             let address = address.ip();
-            if self.has(address.to_canonical()) { None } else { special(address).map(|what| (address, what)) }
+            if self.matches_address(address.to_canonical()) {
+                None
+            } else {
+                special_purpose(address).map(|kind| (address, kind))
+            }
         };
-        match addresses.iter().find_map(off_limits) {
-            Some((address, what)) => Err(Forbidden { host: host.to_string(), address, what }),
+        match addresses.iter().find_map(forbidden) {
+            Some((address, kind)) => Err(ForbiddenAddress { host: host.to_string(), address, kind }),
             None => Ok(()),
         }
     }
 
     /// Returns `true` if an entry matches the host name or one of its addresses.
-    pub(crate) fn has_any(&self, host: &Host, addresses: &[SocketAddr]) -> bool {
-        self.names(host) || addresses.iter().any(|address| self.has(address.ip().to_canonical()))
+    pub(crate) fn matches(&self, host: &Host, addresses: &[SocketAddr]) -> bool {
+        self.matches_name(host)
+            || addresses.iter().any(|address| self.matches_address(address.ip().to_canonical()))
     }
 
-    fn names(&self, host: &Host) -> bool {
+    fn matches_name(&self, host: &Host) -> bool {
         let Host::Name(name) = host else { return false };
-        self.0.iter().any(|allowed| match allowed {
-            Allowed::Host(host) => host == name,
-            Allowed::Below(end) => name.ends_with(end),
-            Allowed::Network(_) => false,
+        self.0.iter().any(|entry| match entry {
+            AllowEntry::Host(host) => host == name,
+            AllowEntry::Suffix(suffix) => name.ends_with(suffix),
+            AllowEntry::Network(_) => false,
         })
     }
 
-    fn has(&self, address: IpAddr) -> bool {
-        self.0.iter().any(|allowed| matches!(allowed, Allowed::Network(network) if network.holds(address)))
+    fn matches_address(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|entry| matches!(entry, AllowEntry::Network(network) if network.contains(address)))
     }
 }
 
@@ -121,23 +126,23 @@ mod tests {
 
     use super::*;
 
-    fn verdict(allow: &[&str], url: &str, addresses: &[&str]) -> Result<(), Forbidden> {
+    fn check_url(allow: &[&str], url: &str, addresses: &[&str]) -> Result<(), ForbiddenAddress> {
         let allow = AllowList::new(&allow.iter().map(|entry| (*entry).to_owned()).collect::<Vec<_>>());
         let url: EndpointUrl = url.parse().unwrap();
-        let at = |address: &&str| SocketAddr::new(address.parse().unwrap(), url.port);
-        allow.check(&url.host, &addresses.iter().map(at).collect::<Vec<_>>())
+        let socket_addr = |address: &&str| SocketAddr::new(address.parse().unwrap(), url.port);
+        allow.check(&url.host, &addresses.iter().map(socket_addr).collect::<Vec<_>>())
     }
 
     #[test]
-    fn the_public_internet_is_open_and_everything_else_has_to_be_named() {
-        assert_eq!(verdict(&[], "https://example.com", &["1.1.1.1", "2606:4700::1111"]), Ok(()));
-        let refused = verdict(&[], "https://hooks.example", &["127.0.0.1"]).unwrap_err().to_string();
+    fn public_addresses_are_allowed_and_others_must_be_listed() {
+        assert_eq!(check_url(&[], "https://example.com", &["1.1.1.1", "2606:4700::1111"]), Ok(()));
+        let error = check_url(&[], "https://hooks.example", &["127.0.0.1"]).unwrap_err().to_string();
         assert_eq!(
-            refused,
+            error,
             "hooks.example resolves to 127.0.0.1 (a loopback address), which is not listed in push.allow"
         );
         assert!(
-            verdict(&[], "https://both.example", &["1.1.1.1", "10.0.0.1"]).is_err(),
+            check_url(&[], "https://both.example", &["1.1.1.1", "10.0.0.1"]).is_err(),
             "one forbidden address rejects the host"
         );
         let local = ["127.0.0.1/32", "::1/128", "localhost"];
@@ -148,8 +153,8 @@ mod tests {
             ("http://LocalHost.:9000", "127.0.0.1"),
             ("http://also-here.example", "127.0.0.1"),
         ] {
-            assert!(verdict(&[], url, &[address]).is_err(), "{url}");
-            assert_eq!(verdict(&local, url, &[address]), Ok(()), "{url}");
+            assert!(check_url(&[], url, &[address]).is_err(), "{url}");
+            assert_eq!(check_url(&local, url, &[address]), Ok(()), "{url}");
         }
         for (url, address) in [
             ("http://127.0.0.2", "127.0.0.2"),
@@ -159,14 +164,14 @@ mod tests {
             ("http://localhost.example", "10.0.0.1"),
             ("http://notlocalhost", "10.0.0.1"),
         ] {
-            assert!(verdict(&local, url, &[address]).is_err(), "{url}");
+            assert!(check_url(&local, url, &[address]).is_err(), "{url}");
         }
     }
 
     #[test]
-    fn a_star_stands_for_all_names_below() {
+    fn wildcard_matches_all_subdomains() {
         let allow = ["*.Internal", "hooks.corp.example."];
-        for (host, is_named) in [
+        for (host, is_allowed) in [
             ("a.internal", true),
             ("a.b.INTERNAL.", true),
             ("hooks.corp.example", true),
@@ -176,15 +181,15 @@ mod tests {
             ("corp.example", false),
             ("x.hooks.corp.example", false),
         ] {
-            let verdict = verdict(&allow, &format!("https://{host}/"), &["10.1.2.3"]);
-            assert_eq!(verdict.is_ok(), is_named, "{host}");
+            let result = check_url(&allow, &format!("https://{host}/"), &["10.1.2.3"]);
+            assert_eq!(result.is_ok(), is_allowed, "{host}");
         }
     }
 
     #[test]
-    fn entries_that_name_nothing_are_found() {
+    fn invalid_entries_are_rejected() {
         for entry in ["10.0.0.0/8", "10.1.2.3", "::1", "fd00::/8", "localhost", "*.internal", "my_service"] {
-            assert!(entry.parse::<Allowed>().is_ok(), "{entry}");
+            assert!(entry.parse::<AllowEntry>().is_ok(), "{entry}");
         }
         for entry in [
             "",
@@ -207,20 +212,20 @@ mod tests {
             "127.1",
             "bücher",
         ] {
-            assert!(entry.parse::<Allowed>().is_err(), "{entry}");
+            assert!(entry.parse::<AllowEntry>().is_err(), "{entry}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_entry_is_read_or_refused(text in "[*a-z0-9.:/@-]{0,30}|.{0,20}") {
-            let _ = text.parse::<Allowed>();
+        fn entry_parser_never_panics(text in "[*a-z0-9.:/@-]{0,30}|.{0,20}") {
+            let _ = text.parse::<AllowEntry>();
         }
 
         /// A private address is rejected in every IPv4 and IPv6 representation if the list contains only
         /// other networks.
         #[test]
-        fn a_private_address_is_refused_in_every_form(low in 0_u32..1 << 24) {
+        fn private_address_is_rejected_in_every_representation(low in 0_u32..1 << 24) {
             let private = std::net::Ipv4Addr::from_bits(10 << 24 | low);
             let [a, b, c, d] = private.octets();
             let forms = [
@@ -231,7 +236,7 @@ mod tests {
                 format!("2002:{a:02x}{b:02x}:{c:02x}{d:02x}::1"),
             ];
             for form in forms {
-                prop_assert!(verdict(&["192.168.0.0/16", "::1"], "http://x.example", &[&form]).is_err(), "{}", form);
+                prop_assert!(check_url(&["192.168.0.0/16", "::1"], "http://x.example", &[&form]).is_err(), "{}", form);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Configuration of webhook delivery.
 
 use settings::kind::{Number, TextList};
-use settings::{Range, section};
+use settings::{AllowedRange, section};
 
-use super::allow::Allowed;
+use super::allow::AllowEntry;
 
 section! {
     /// Webhook delivery to HTTP endpoints.
@@ -12,18 +12,19 @@ section! {
         /// `127.0.0.1`, `hooks.internal`, or `*.internal` for all subdomains. Unless they are listed here,
         /// the broker sends nothing to private, loopback or link-local addresses, because it may be able to
         /// reach hosts that its users must not (SSRF protection). Use the same value on all brokers.
-        pub allow: Vec<String> as TextList [Range::Any] = Vec::new();
+        pub allow: Vec<String> as TextList [AllowedRange::Any] = Vec::new();
         /// Maximum number of concurrent webhook requests from this broker, across all subscriptions; 0 means
         /// unlimited. Set it if a small machine or a proxy can only handle a limited number.
-        pub max_in_flight: u32 as Number [Range::Any] = 0;
+        pub max_in_flight: u32 as Number [AllowedRange::Any] = 0;
     }
 }
 
 impl PushConfig {
     /// Returns each invalid entry of `allow` with an error message that is meant to follow the entry.
     pub fn problems(&self) -> Vec<(&str, String)> {
-        let wrong = |entry: &String| entry.trim().parse::<Allowed>().err().map(|error| error.to_string());
-        self.allow.iter().filter_map(|entry| Some((entry.as_str(), wrong(entry)?))).collect()
+        let parse_error =
+            |entry: &String| entry.trim().parse::<AllowEntry>().err().map(|error| error.to_string());
+        self.allow.iter().filter_map(|entry| Some((entry.as_str(), parse_error(entry)?))).collect()
     }
 }
 
@@ -32,10 +33,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_that_name_nothing_are_told() {
+    fn invalid_allow_entries_are_reported() {
         let allow = ["10.0.0.0/8", "10.0.0.0/99", "a b"].map(String::from).to_vec();
         let config = PushConfig { allow, ..PushConfig::default() };
-        let wrong: Vec<_> = config.problems().into_iter().map(|(entry, _)| entry).collect();
-        assert_eq!(wrong, ["10.0.0.0/99", "a b"]);
+        let invalid: Vec<_> = config.problems().into_iter().map(|(entry, _)| entry).collect();
+        assert_eq!(invalid, ["10.0.0.0/99", "a b"]);
     }
 }

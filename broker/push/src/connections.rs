@@ -16,87 +16,99 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::gate::{Closed, Gate};
-use super::hearing::Hearing;
+use super::gate::{ConnectError, Egress};
+use super::hearing::EarlyResponseStream;
 use super::url::EndpointUrl;
 
 /// Maximum number of response body bytes that are read so that the connection can be reused.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Number of response body bytes that are kept.
-const ANSWER_BYTES_KEPT: usize = 1_000;
+const BODY_PREFIX_BYTES: usize = 1_000;
 /// Maximum size of a response's status line and headers.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 /// A connection that has been idle for longer is not reused, because the endpoint may be about to close it.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long resolved and validated addresses are cached. This avoids a DNS lookup per request for endpoints
 /// that close every connection.
-const FOUND_FOR: Duration = Duration::from_secs(10);
+const DNS_CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// A pool of connections to one endpoint.
-pub(crate) struct Connections {
-    gate: Arc<Gate>,
+pub(crate) struct ConnectionPool {
+    egress: Arc<Egress>,
     url: EndpointUrl,
     tasks: Tasks,
     /// Timeout for establishing a connection, including the DNS lookup.
-    connect_within: Duration,
+    connect_timeout: Duration,
     /// Idle connections, longest idle first. There are never more than the peak number of concurrent
     /// requests.
-    idle: Mutex<VecDeque<Link>>,
-    found: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
+    idle: Mutex<VecDeque<PooledConnection>>,
+    cached_addresses: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
 }
 
-struct Link {
+struct PooledConnection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// When the last response was received.
-    since: Instant,
+    last_used: Instant,
     /// Set while the endpoint has not read everything that was sent.
-    is_behind: Arc<AtomicBool>,
+    has_unsent_data: Arc<AtomicBool>,
     /// Dropping this closes the connection, regardless of what the endpoint does.
-    _open: oneshot::Sender<()>,
+    _close_guard: oneshot::Sender<()>,
 }
 
 /// An endpoint's HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct EndpointResponse {
     pub(crate) status: StatusCode,
     /// The value of the `retry-after` header.
     pub(crate) retry_after: Option<String>,
     /// The start of the response body, as text.
-    pub(crate) text: String,
+    pub(crate) body_prefix: String,
     /// `false` if the body exceeded the read limit, was cut off, or did not end before the timeout.
-    pub(crate) is_whole: bool,
+    pub(crate) is_complete: bool,
 }
 
 /// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum RequestError {
     /// No connection could be established.
     #[error(transparent)]
-    Closed(#[from] Closed),
+    Connect(#[from] ConnectError),
     /// The connection failed before a response arrived, or the response is not valid HTTP.
     #[error("connection closed without a valid response: {0}")]
-    Broken(hyper::Error),
+    ConnectionLost(hyper::Error),
     /// The request timed out.
     #[error("no response within {} ms", .0.as_millis())]
-    Silent(Duration),
+    Timeout(Duration),
 }
 
-impl Fault {
+impl RequestError {
     /// Returns the machine-readable code of this error. See [`super::fault_code`].
     pub(crate) fn code(&self) -> &'static str {
         match self {
-            Self::Closed(Closed::Forbidden(_)) => "not_allowed",
-            Self::Closed(Closed::Failed(code, _)) => code,
-            Self::Broken(_) => "broken",
-            Self::Silent(_) => "timeout",
+            Self::Connect(ConnectError::Forbidden(_)) => "not_allowed",
+            Self::Connect(ConnectError::Failed(code, _)) => code,
+            Self::ConnectionLost(_) => "broken",
+            Self::Timeout(_) => "timeout",
         }
     }
 }
 
-impl Connections {
+impl ConnectionPool {
     /// Creates an empty pool. Connections are opened on demand.
-    pub(crate) fn new(gate: Arc<Gate>, url: EndpointUrl, tasks: Tasks, connect_within: Duration) -> Self {
-        Self { gate, url, tasks, connect_within, idle: Mutex::default(), found: Mutex::default() }
+    pub(crate) fn new(
+        egress: Arc<Egress>,
+        url: EndpointUrl,
+        tasks: Tasks,
+        connect_timeout: Duration,
+    ) -> Self {
+        Self {
+            egress,
+            url,
+            tasks,
+            connect_timeout,
+            idle: Mutex::default(),
+            cached_addresses: Mutex::default(),
+        }
     }
 
     /// Sends a request and reads the response, all within `timeout`.
@@ -106,22 +118,22 @@ impl Connections {
     ///
     /// # Cancel safety
     /// If cancelled, the endpoint may still receive all or part of the request.
-    pub(crate) async fn exchange(
+    pub(crate) async fn send(
         &self,
         request: Request<Full<Bytes>>,
-        within: Duration,
-    ) -> Result<Answer, Fault> {
-        let until = Instant::now() + within;
-        if let Some(link) = self.take_idle() {
-            match self.exchange_on(link, request.clone(), (until, within)).await {
+        timeout: Duration,
+    ) -> Result<EndpointResponse, RequestError> {
+        let deadline = Instant::now() + timeout;
+        if let Some(pooled) = self.take_idle() {
+            match self.send_on(pooled, request.clone(), (deadline, timeout)).await {
                 // The endpoint may have closed the idle connection while the request was in flight, so retry
                 // on a new one. If it did receive the request, it can detect the duplicate by its ID.
-                Err(Fault::Broken(_)) => {}
-                answered => return answered,
+                Err(RequestError::ConnectionLost(_)) => {}
+                result => return result,
             }
         }
-        let link = self.connect(until).await?;
-        self.exchange_on(link, request, (until, within)).await
+        let pooled = self.connect(deadline).await?;
+        self.send_on(pooled, request, (deadline, timeout)).await
     }
 
     /// Opens a connection without sending a request. The connection is closed immediately, because an
@@ -129,61 +141,64 @@ impl Connections {
     ///
     /// # Errors
     /// Returns the reason why the connection failed.
-    pub(crate) async fn probe(&self) -> Result<(), Fault> {
-        Ok(self.open(Instant::now() + self.connect_within).await.map(drop)?)
+    pub(crate) async fn probe(&self) -> Result<(), RequestError> {
+        Ok(self.open(Instant::now() + self.connect_timeout).await.map(drop)?)
     }
 
     /// Closes connections that have been idle for longer than `IDLE_TIMEOUT`.
     pub(crate) fn close_idle(&self) {
         let mut idle = self.idle();
-        while idle.front().is_some_and(Link::is_old) {
+        while idle.front().is_some_and(PooledConnection::is_expired) {
             idle.pop_front();
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, VecDeque<Link>> {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<PooledConnection>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes the most recently used idle connection, so that surplus connections expire.
-    fn take_idle(&self) -> Option<Link> {
+    fn take_idle(&self) -> Option<PooledConnection> {
         let mut idle = self.idle();
         loop {
-            let link = idle.pop_back()?;
-            if !link.sender.is_closed() && !link.is_old() {
-                return Some(link);
+            let pooled = idle.pop_back()?;
+            if !pooled.sender.is_closed() && !pooled.is_expired() {
+                return Some(pooled);
             }
         }
     }
 
     /// Opens a stream to the endpoint, failing at `deadline` or after the connect timeout, whichever comes
     /// first.
-    async fn open(&self, until: Instant) -> Result<BoxStream, Closed> {
-        let began = Instant::now();
-        let until = until.min(began + self.connect_within);
+    async fn open(&self, deadline: Instant) -> Result<BoxStream, ConnectError> {
+        let start = Instant::now();
+        let deadline = deadline.min(start + self.connect_timeout);
         let opening = async {
             let addresses = self.addresses().await?;
-            self.gate.connect(&self.url, &addresses, until).await
+            self.egress.connect(&self.url, &addresses, deadline).await
         };
-        let late = |_| {
-            let within = until.saturating_duration_since(began).as_millis();
-            Err(Closed::Failed(
+        let on_timeout = |_| {
+            let timeout = deadline.saturating_duration_since(start).as_millis();
+            Err(ConnectError::Failed(
                 "timeout",
-                format!("failed to connect to {} within {within} ms", self.url.host),
+                format!("failed to connect to {} within {timeout} ms", self.url.host),
             ))
         };
         // On failure, clear the address cache, because the endpoint may have moved.
-        timeout_at(until, opening).await.unwrap_or_else(late).inspect_err(|_| *self.found() = None)
+        timeout_at(deadline, opening)
+            .await
+            .unwrap_or_else(on_timeout)
+            .inspect_err(|_| *self.cached_addresses() = None)
     }
 
-    async fn connect(&self, until: Instant) -> Result<Link, Fault> {
-        let stream = self.open(until).await?;
+    async fn connect(&self, deadline: Instant) -> Result<PooledConnection, RequestError> {
+        let stream = self.open(deadline).await?;
         let mut http = http1::Builder::new();
-        http.max_buf_size(HEAD_BYTES_MAX);
-        let is_behind = Arc::<AtomicBool>::default();
-        let stream = TokioIo::new(Hearing::new(stream, is_behind.clone()));
-        let (sender, connection) = http.handshake(stream).await.map_err(Fault::Broken)?;
-        let (open, closed) = oneshot::channel::<()>();
+        http.max_buf_size(MAX_HEADER_BYTES);
+        let has_unsent_data = Arc::<AtomicBool>::default();
+        let stream = TokioIo::new(EarlyResponseStream::new(stream, has_unsent_data.clone()));
+        let (sender, connection) = http.handshake(stream).await.map_err(RequestError::ConnectionLost)?;
+        let (close_guard, closed) = oneshot::channel::<()>();
         self.tasks.spawn("push connection", 0, async move {
             tokio::select! {
                 // Connection errors are reported to the caller that is waiting for the response.
@@ -191,73 +206,79 @@ impl Connections {
                 _ = closed => {}
             }
         });
-        Ok(Link { sender, since: Instant::now(), is_behind, _open: open })
+        Ok(PooledConnection { sender, last_used: Instant::now(), has_unsent_data, _close_guard: close_guard })
     }
 
-    async fn addresses(&self) -> Result<Arc<[SocketAddr]>, Closed> {
-        let known = self.found().clone().filter(|(at, _)| at.elapsed() < FOUND_FOR);
-        if let Some((_, addresses)) = known {
+    async fn addresses(&self) -> Result<Arc<[SocketAddr]>, ConnectError> {
+        let cached =
+            self.cached_addresses().clone().filter(|(resolved_at, _)| resolved_at.elapsed() < DNS_CACHE_TTL);
+        if let Some((_, addresses)) = cached {
             return Ok(addresses);
         }
-        let addresses = self.gate.addresses(&self.url).await?;
-        *self.found() = Some((Instant::now(), addresses.clone()));
+        let addresses = self.egress.resolve(&self.url).await?;
+        *self.cached_addresses() = Some((Instant::now(), addresses.clone()));
         Ok(addresses)
     }
 
-    fn found(&self) -> MutexGuard<'_, Option<(Instant, Arc<[SocketAddr]>)>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached_addresses(&self) -> MutexGuard<'_, Option<(Instant, Arc<[SocketAddr]>)>> {
+        self.cached_addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn exchange_on(
+    async fn send_on(
         &self,
-        mut link: Link,
+        mut pooled: PooledConnection,
         request: Request<Full<Bytes>>,
-        (until, within): (Instant, Duration),
-    ) -> Result<Answer, Fault> {
-        let answering = async {
-            link.sender.ready().await?;
-            link.sender.send_request(request).await
+        (deadline, timeout): (Instant, Duration),
+    ) -> Result<EndpointResponse, RequestError> {
+        let sending = async {
+            pooled.sender.ready().await?;
+            pooled.sender.send_request(request).await
         };
-        let answer = timeout_at(until, answering).await.map_err(|_| Fault::Silent(within))?;
-        let (head, body) = answer.map_err(Fault::Broken)?.into_parts();
+        let response = timeout_at(deadline, sending).await.map_err(|_| RequestError::Timeout(timeout))?;
+        let (head, body) = response.map_err(RequestError::ConnectionLost)?.into_parts();
         let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         // Only the status determines the result. The body is still read, because some endpoints respond while
         // they are working and abort if the client disconnects.
-        let (text, is_whole) = read(body, until).await;
+        let (body_prefix, is_complete) = read_body(body, deadline).await;
         // If the endpoint responded without reading the whole request, the next request on this connection
         // would block forever.
-        if is_whole && !link.is_behind.load(Ordering::Relaxed) {
-            link.since = Instant::now();
-            self.idle().push_back(link);
+        if is_complete && !pooled.has_unsent_data.load(Ordering::Relaxed) {
+            pooled.last_used = Instant::now();
+            self.idle().push_back(pooled);
         }
-        Ok(Answer { status: head.status, retry_after: retry_after.map(str::to_owned), text, is_whole })
+        Ok(EndpointResponse {
+            status: head.status,
+            retry_after: retry_after.map(str::to_owned),
+            body_prefix,
+            is_complete,
+        })
     }
 }
 
-impl Link {
-    fn is_old(&self) -> bool {
-        self.since.elapsed() > IDLE_MAX
+impl PooledConnection {
+    fn is_expired(&self) -> bool {
+        self.last_used.elapsed() > IDLE_TIMEOUT
     }
 }
 
 /// Reads a response body. Returns its start as text, and whether the body was read completely before
 /// `deadline`.
-async fn read(mut body: Incoming, until: Instant) -> (String, bool) {
-    let (mut text, mut bytes) = (Vec::new(), 0);
-    let is_whole = loop {
-        let frame = match timeout_at(until, body.frame()).await {
+async fn read_body(mut body: Incoming, deadline: Instant) -> (String, bool) {
+    let (mut body_prefix, mut bytes) = (Vec::new(), 0);
+    let is_complete = loop {
+        let frame = match timeout_at(deadline, body.frame()).await {
             Ok(None) => break true,
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(_))) | Err(_) => break false,
         };
         let Some(data) = frame.data_ref() else { continue };
-        text.extend(data.iter().take(ANSWER_BYTES_KEPT - text.len()));
+        body_prefix.extend(data.iter().take(BODY_PREFIX_BYTES - body_prefix.len()));
         bytes += data.len();
-        if bytes > ANSWER_BYTES_MAX {
+        if bytes > MAX_RESPONSE_BYTES {
             break false;
         }
     };
-    (String::from_utf8_lossy(&text).into_owned(), is_whole)
+    (String::from_utf8_lossy(&body_prefix).into_owned(), is_complete)
 }
 
 #[cfg(test)]

@@ -4,65 +4,67 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use api::{Api, Deed, LeasedRecord, Outcome, Queue, Settlement, SpanFacts, trace_of};
+use api::{
+    Api, LeasedRecord, Queue, SettleOutcome, Settlement, SpanAttributes, SpanOperation, trace_from_headers,
+};
 use engine::runtime::{Random, Tasks, memory_limit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
-use super::endpoint::{Endpoint, Sent};
-use super::gate::Gate;
+use super::endpoint::{CompletedRequest, EndpointTracker};
+use super::gate::Egress;
 use super::metrics::PushMetrics;
-use super::rate::Rate;
-use super::verdict::Verdict;
-use super::way::Way;
+use super::rate::RateLimiter;
+use super::verdict::DeliveryResult;
+use super::way::Destination;
 
 /// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
-const BYTES_MAX: usize = 256 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// One endpoint may use at most this fraction (1/16) of the in-flight byte limit.
-const GREEDY: usize = 16;
+const ENDPOINT_SHARE_DIVISOR: usize = 16;
 
 /// State shared by all push workers of a broker.
 pub(crate) struct PushContext {
     pub(crate) api: Api,
-    pub(crate) me: BrokerId,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) broker_id: BrokerId,
+    pub(crate) egress: Arc<Egress>,
     pub(crate) tasks: Tasks,
     pub(crate) random: Random,
     pub(crate) metrics: PushMetrics,
-    pub(crate) load: Load,
+    pub(crate) in_flight_bytes: InFlightBytes,
     /// Limits the number of concurrent requests from this broker.
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) request_permits: Arc<Semaphore>,
     /// Limits the rate of probes across all endpoints.
-    pub(crate) probes: Mutex<Rate>,
+    pub(crate) probe_limiter: Mutex<RateLimiter>,
 }
 
 impl PushContext {
     /// Takes a token from the probe rate limiter. Returns `false` if none is available.
-    pub(crate) fn may_probe(&self, now: Instant) -> bool {
-        let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
-        let may = probes.ready(now).is_ok();
-        if may {
-            probes.take(1, now);
+    pub(crate) fn try_acquire_probe(&self, now: Instant) -> bool {
+        let mut probe_limiter = self.probe_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_allowed = probe_limiter.available(now).is_ok();
+        if is_allowed {
+            probe_limiter.consume(1, now);
         }
-        may
+        is_allowed
     }
 }
 
 /// The total size of the records in flight to all endpoints.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct InFlightBytes {
     bytes: AtomicUsize,
-    most: usize,
+    limit: usize,
 }
 
-impl Default for Load {
+impl Default for InFlightBytes {
     fn default() -> Self {
-        Self { bytes: AtomicUsize::new(0), most: memory_limit().part(16, BYTES_MAX) }
+        Self { bytes: AtomicUsize::new(0), limit: memory_limit().fraction(16, MAX_IN_FLIGHT_BYTES) }
     }
 }
 
-impl Load {
+impl InFlightBytes {
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -73,71 +75,84 @@ impl Load {
 
     /// Returns `true` if an endpoint with `endpoint_bytes` in flight must not lease more records yet. An
     /// endpoint with nothing in flight is always allowed to.
-    pub(crate) fn is_too_much(&self, own: usize) -> bool {
-        own > 0 && (own > self.most / GREEDY || self.bytes.load(Ordering::Relaxed) > self.most)
+    pub(crate) fn is_over_limit(&self, endpoint_bytes: usize) -> bool {
+        endpoint_bytes > 0
+            && (endpoint_bytes > self.limit / ENDPOINT_SHARE_DIVISOR
+                || self.bytes.load(Ordering::Relaxed) > self.limit)
     }
 }
 
 /// Delivers records to one destination, using one version of the queue's settings.
 pub(crate) struct Delivery {
-    pub(crate) post: Arc<PushContext>,
+    pub(crate) context: Arc<PushContext>,
     pub(crate) queue: Arc<Queue>,
-    pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) way: Way,
+    pub(crate) endpoint: Arc<EndpointTracker>,
+    pub(crate) destination: Destination,
 }
 
 impl Delivery {
     /// Sends the records in one request and returns a settlement for each. The caller must have called
-    /// [`Endpoint::begin`].
+    /// [`EndpointTracker::start_request`].
     pub(crate) async fn deliver(self: Arc<Self>, records: Vec<LeasedRecord>) -> Vec<Settlement> {
-        let (post, at) = (&self.post, Instant::now());
-        let spans = post.api.spans();
-        let traced = |leased: &LeasedRecord| {
-            let begun = spans.begin(|| trace_of(&leased.record.headers))?;
-            Some((begun, SpanFacts { deed: Deed::Push, ..SpanFacts::of(leased, &self.queue.name.0) }))
+        let (context, sent_at) = (&self.context, Instant::now());
+        let spans = context.api.spans();
+        let start_span = |leased: &LeasedRecord| {
+            let span = spans.begin(|| trace_from_headers(&leased.record.headers))?;
+            Some((
+                span,
+                SpanAttributes {
+                    operation: SpanOperation::Push,
+                    ..SpanAttributes::from_leased(leased, &self.queue.name.0)
+                },
+            ))
         };
-        let traced: Vec<_> = records.iter().filter_map(traced).collect();
-        let place = traced.first().map(|(begun, _)| begun.place());
-        let (attempt, verdict, each) = self.way.send((&post.api, &self.queue), &records, place).await;
-        for (begun, facts) in traced {
-            spans.end(begun, SpanFacts { status: attempt.status, fault: attempt.fault.clone(), ..facts });
+        let active_spans: Vec<_> = records.iter().filter_map(start_span).collect();
+        let trace_parent = active_spans.first().map(|(span, _)| span.child_context());
+        let (attempt, result, record_results) =
+            self.destination.send((&context.api, &self.queue), &records, trace_parent).await;
+        for (span, attributes) in active_spans {
+            spans.end(
+                span,
+                SpanAttributes { status: attempt.status, error_type: attempt.fault.clone(), ..attributes },
+            );
         }
-        post.metrics.attempted(verdict.name());
-        let sent = Sent { attempt, verdict: verdict.clone(), at, chance: post.random.u64() };
+        context.metrics.record_attempt(result.metric_label());
+        let completed =
+            CompletedRequest { attempt, result: result.clone(), sent_at, jitter: context.random.u64() };
         let now = Instant::now();
-        match self.endpoint.end(sent, now) {
+        match self.endpoint.finish_request(completed, now) {
             (false, true) => {
-                post.metrics.circuits_open.inc();
+                context.metrics.circuits_open.inc();
                 tracing::info!(queue = %self.queue.name, "endpoint is failing, opened circuit breaker");
             }
             (true, false) => {
-                post.metrics.circuits_open.dec();
+                context.metrics.circuits_open.dec();
                 tracing::info!(queue = %self.queue.name, "endpoint recovered, closed circuit breaker");
             }
             _ => {}
         }
-        let pause = self.endpoint.closed_until(now).map_or(Duration::ZERO, |until| until - now);
-        if verdict == Verdict::Gone {
-            self.pause().await;
+        let delay = self.endpoint.blocked_until(now).map_or(Duration::ZERO, |until| until - now);
+        if result == DeliveryResult::Gone {
+            self.pause_queue().await;
         }
-        let each = each.unwrap_or_else(|| vec![verdict; records.len()]);
-        let settlement = |(record, verdict): (LeasedRecord, Verdict)| Settlement {
+        let record_results = record_results.unwrap_or_else(|| vec![result; records.len()]);
+        let settlement = |(record, result): (LeasedRecord, DeliveryResult)| Settlement {
             lease: record.lease,
-            outcome: outcome(&verdict, pause),
+            outcome: settlement_outcome(&result, delay),
         };
-        records.into_iter().zip(each).map(settlement).collect()
+        records.into_iter().zip(record_results).map(settlement).collect()
     }
 
     /// Checks whether the endpoint accepts connections, and records the result.
     pub(crate) async fn probe(self: Arc<Self>) {
-        if let Some(fault) = self.way.probe().await {
-            self.endpoint.probed(fault, Instant::now(), self.post.api.now_ms());
+        if let Some(fault) = self.destination.probe().await {
+            self.endpoint.record_probe(fault, Instant::now(), self.context.api.now_ms());
         }
     }
 
-    async fn pause(&self) {
+    async fn pause_queue(&self) {
         let reason = "the endpoint answered 410 Gone: it wants no more records".to_owned();
-        match self.post.api.pause_pushed(&self.queue, reason).await {
+        match self.context.api.pause_push_queue(&self.queue, reason).await {
             Ok(()) => {
                 tracing::info!(queue = %self.queue.name, "paused queue because its endpoint returned 410 Gone")
             }
@@ -149,26 +164,26 @@ impl Delivery {
 
 /// Maps a delivery result to a settlement outcome. `delay` is how long the endpoint will not be sent any
 /// requests.
-fn outcome(verdict: &Verdict, pause: Duration) -> Outcome {
-    match verdict {
-        Verdict::Done => Outcome::Done,
+fn settlement_outcome(result: &DeliveryResult, delay: Duration) -> SettleOutcome {
+    match result {
+        DeliveryResult::Delivered => SettleOutcome::Done,
         // Wait at least as long as the endpoint requested, even if it has accepted other requests in the
         // meantime.
-        Verdict::Later(wait) => Outcome::Release(pause.max(wait.unwrap_or_default())),
-        Verdict::Gone => Outcome::Release(pause),
-        Verdict::Refused(error) | Verdict::Invalid(error) | Verdict::Down(error) => {
-            Outcome::Failed(error.clone())
+        DeliveryResult::RetryLater(wait) => SettleOutcome::Release(delay.max(wait.unwrap_or_default())),
+        DeliveryResult::Gone => SettleOutcome::Release(delay),
+        DeliveryResult::Rejected(error) | DeliveryResult::Invalid(error) | DeliveryResult::Failed(error) => {
+            SettleOutcome::Failed(error.clone())
         }
     }
 }
 
 /// Estimates the memory that a record uses while it is in flight, in bytes.
-pub(crate) fn bytes_of(leased: &LeasedRecord) -> usize {
-    const AROUND: usize = 500;
+pub(crate) fn estimated_size(leased: &LeasedRecord) -> usize {
+    const OVERHEAD_BYTES: usize = 500;
     let record = &leased.record;
     let headers: usize = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len).sum::<usize>();
-    AROUND + headers + bytes
+    OVERHEAD_BYTES + headers + bytes
 }
 
 #[cfg(test)]
@@ -176,15 +191,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_house_leaves_each_endpoint_one_request() {
-        let load = Load { bytes: AtomicUsize::new(0), most: 1_600 };
+    fn idle_endpoint_may_send_even_when_byte_limit_is_reached() {
+        let load = InFlightBytes { bytes: AtomicUsize::new(0), limit: 1_600 };
         load.add(100);
-        assert!(!load.is_too_much(100));
+        assert!(!load.is_over_limit(100));
         load.add(1);
-        assert!(load.is_too_much(101), "one endpoint may use a sixteenth of the limit");
+        assert!(load.is_over_limit(101), "one endpoint may use a sixteenth of the limit");
         load.add(1_500);
-        assert!(load.is_too_much(1) && !load.is_too_much(0));
+        assert!(load.is_over_limit(1) && !load.is_over_limit(0));
         load.remove(1_601);
-        assert!(!load.is_too_much(1));
+        assert!(!load.is_over_limit(1));
     }
 }

@@ -14,7 +14,7 @@ use wire::record::is_null;
 /// One record in a batch body. A key or value that is not valid UTF-8 is base64-encoded under a separate
 /// field name.
 #[derive(Debug, Serialize)]
-pub(crate) struct Document<'a> {
+pub(crate) struct BatchEntry<'a> {
     /// The record's ID. Like the `webhook-id` of a request, it is the same for every attempt.
     id: String,
     attempt: u32,
@@ -24,9 +24,9 @@ pub(crate) struct Document<'a> {
     timestamp: String,
     timestamp_ms: i64,
     #[serde(flatten)]
-    key: Field<'a>,
+    key: EncodedField<'a>,
     #[serde(flatten)]
-    value: Field<'a>,
+    value: EncodedField<'a>,
     headers: Vec<Header<'a>>,
 }
 
@@ -34,19 +34,19 @@ pub(crate) struct Document<'a> {
 struct Header<'a> {
     key: &'a str,
     #[serde(flatten)]
-    value: Field<'a>,
+    value: EncodedField<'a>,
 }
 
 /// A single JSON field whose name indicates whether its value is plain text or base64.
-type Field<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
+type EncodedField<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
 
-impl<'a> Document<'a> {
+impl<'a> BatchEntry<'a> {
     /// Creates the entry for a leased record with the given ID.
     pub(crate) fn new(leased: &'a LeasedRecord, id: String) -> Self {
         let record = &*leased.record;
         let header = |(key, value): &'a (String, Bytes)| Header {
             key,
-            value: field(("value", "value_base64"), Some(value).filter(|value| !is_null(value))),
+            value: encode_field(("value", "value_base64"), Some(value).filter(|value| !is_null(value))),
         };
         Self {
             id,
@@ -56,17 +56,20 @@ impl<'a> Document<'a> {
             offset: record.offset.0,
             timestamp: time_text(record.timestamp_ms),
             timestamp_ms: record.timestamp_ms,
-            key: field(("key", "key_base64"), record.key.as_ref()),
-            value: field(("value", "value_base64"), record.value.as_ref()),
+            key: encode_field(("key", "key_base64"), record.key.as_ref()),
+            value: encode_field(("value", "value_base64"), record.value.as_ref()),
             headers: record.headers.iter().map(header).collect(),
         }
     }
 }
 
 /// Encodes bytes under the field name `plain` if they are valid UTF-8, and under the name `base64` otherwise.
-fn field<'a>((plain, base64): (&'static str, &'static str), bytes: Option<&'a Bytes>) -> Field<'a> {
-    let read = bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes)));
-    let field = match read {
+fn encode_field<'a>(
+    (plain, base64): (&'static str, &'static str),
+    bytes: Option<&'a Bytes>,
+) -> EncodedField<'a> {
+    let encoded = bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes)));
+    let field = match encoded {
         None => (plain, None),
         Some(Ok(text)) => (plain, Some(text.into())),
         Some(Err(text)) => (base64, Some(text.into())),
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_looks_as_when_it_is_read() {
+    fn batch_entry_matches_rest_record_format() {
         let record = OwnedRecord {
             offset: Offset(7),
             timestamp_ms: 0,
@@ -105,11 +108,11 @@ mod tests {
             failures: 1,
             lease_until_ms: 0,
         };
-        let wanted = json!({
+        let expected = json!({
             "id": "x", "attempt": 2, "topic": "orders", "partition": 3, "offset": 7,
             "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0, "key_base64": "/wA=", "value": null,
             "headers": [{"key": "via", "value": "curl"}, {"key": "raw", "value_base64": "/w=="}],
         });
-        assert_eq!(serde_json::to_value(Document::new(&leased, "x".into())).unwrap(), wanted);
+        assert_eq!(serde_json::to_value(BatchEntry::new(&leased, "x".into())).unwrap(), expected);
     }
 }

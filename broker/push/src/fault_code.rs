@@ -18,15 +18,15 @@ use http::StatusCode;
 use tokio_rustls::rustls::{CertificateError, Error};
 
 /// Prefix of the codes for HTTP error responses.
-pub(crate) const STATUS: &str = "status_";
+pub(crate) const STATUS_PREFIX: &str = "status_";
 
 /// Returns the code for an HTTP status, or an empty string for a success.
-pub(crate) fn of_status(status: StatusCode) -> String {
-    if status.is_success() { String::new() } else { format!("{STATUS}{}", status.as_u16()) }
+pub(crate) fn status_fault_code(status: StatusCode) -> String {
+    if status.is_success() { String::new() } else { format!("{STATUS_PREFIX}{}", status.as_u16()) }
 }
 
 /// Returns the code for a failed TCP connection.
-pub(crate) fn of_connecting(error: &io::Error) -> &'static str {
+pub(crate) fn connect_fault_code(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::ConnectionRefused => "refused",
         ErrorKind::TimedOut => "timeout",
@@ -35,7 +35,7 @@ pub(crate) fn of_connecting(error: &io::Error) -> &'static str {
 }
 
 /// Returns the code for a failed TLS handshake.
-pub(crate) fn of_securing(error: &io::Error) -> &'static str {
+pub(crate) fn tls_fault_code(error: &io::Error) -> &'static str {
     use CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext};
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(Expired | ExpiredContext { .. })) => "tls_expired",
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_certificate_is_told_apart() {
-        let of = |fault| of_securing(&io::Error::other(Error::InvalidCertificate(fault)));
-        assert_eq!(of(CertificateError::Expired), "tls_expired");
-        assert_eq!(of(CertificateError::NotValidForName), "tls_name");
-        assert_eq!(of(CertificateError::UnknownIssuer), "tls_untrusted");
-        assert_eq!(of_securing(&io::Error::other("no TLS")), "tls_failed");
+    fn certificate_errors_have_distinct_codes() {
+        let code_for = |fault| tls_fault_code(&io::Error::other(Error::InvalidCertificate(fault)));
+        assert_eq!(code_for(CertificateError::Expired), "tls_expired");
+        assert_eq!(code_for(CertificateError::NotValidForName), "tls_name");
+        assert_eq!(code_for(CertificateError::UnknownIssuer), "tls_untrusted");
+        assert_eq!(tls_fault_code(&io::Error::other("no TLS")), "tls_failed");
     }
 }

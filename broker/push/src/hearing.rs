@@ -14,38 +14,38 @@ use engine::runtime::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream that suppresses write errors, so that an early response can still be read.
-pub(crate) struct Hearing {
+pub(crate) struct EarlyResponseStream {
     stream: BoxStream,
     /// Set once a write has failed, which means that the peer has stopped reading.
-    is_deaf: bool,
+    write_failed: bool,
     /// Set if the last write was blocked or failed.
-    is_behind: Arc<AtomicBool>,
+    has_unsent_data: Arc<AtomicBool>,
 }
 
-impl Hearing {
+impl EarlyResponseStream {
     /// Wraps `stream`. The wrapper sets `has_unsent_data` while the endpoint has not read everything that was
     /// sent.
-    pub(crate) fn new(stream: BoxStream, is_behind: Arc<AtomicBool>) -> Self {
-        Self { stream, is_deaf: false, is_behind }
+    pub(crate) fn new(stream: BoxStream, has_unsent_data: Arc<AtomicBool>) -> Self {
+        Self { stream, write_failed: false, has_unsent_data }
     }
 
     /// Runs a write operation. From the first error on, returns `fallback` as a success instead.
-    fn try_to<T>(
+    fn write_or_discard<T>(
         &mut self,
-        instead: T,
-        step: impl FnOnce(Pin<&mut BoxStream>) -> Poll<io::Result<T>>,
+        fallback: T,
+        operation: impl FnOnce(Pin<&mut BoxStream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.is_deaf {
-            return Poll::Ready(Ok(instead));
+        if self.write_failed {
+            return Poll::Ready(Ok(fallback));
         }
-        let tried = step(Pin::new(&mut self.stream));
-        self.is_behind.store(!matches!(tried, Poll::Ready(Ok(_))), Ordering::Relaxed);
-        self.is_deaf = matches!(tried, Poll::Ready(Err(_)));
-        if self.is_deaf { Poll::Ready(Ok(instead)) } else { tried }
+        let result = operation(Pin::new(&mut self.stream));
+        self.has_unsent_data.store(!matches!(result, Poll::Ready(Ok(_))), Ordering::Relaxed);
+        self.write_failed = matches!(result, Poll::Ready(Err(_)));
+        if self.write_failed { Poll::Ready(Ok(fallback)) } else { result }
     }
 }
 
-impl AsyncRead for Hearing {
+impl AsyncRead for EarlyResponseStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -55,9 +55,9 @@ impl AsyncRead for Hearing {
     }
 }
 
-impl AsyncWrite for Hearing {
+impl AsyncWrite for EarlyResponseStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.try_to(buf.len(), |stream| stream.poll_write(cx, buf))
+        self.write_or_discard(buf.len(), |stream| stream.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -65,8 +65,8 @@ impl AsyncWrite for Hearing {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let all = bufs.iter().map(|buf| buf.len()).sum();
-        self.try_to(all, |stream| stream.poll_write_vectored(cx, bufs))
+        let total_bytes = bufs.iter().map(|buf| buf.len()).sum();
+        self.write_or_discard(total_bytes, |stream| stream.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -74,10 +74,10 @@ impl AsyncWrite for Hearing {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.try_to((), |stream| stream.poll_flush(cx))
+        self.write_or_discard((), |stream| stream.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.try_to((), |stream| stream.poll_shutdown(cx))
+        self.write_or_discard((), |stream| stream.poll_shutdown(cx))
     }
 }

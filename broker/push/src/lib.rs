@@ -46,8 +46,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::Api;
-use engine::raft::AgreedTime;
-use engine::runtime::{Seams, Tasks};
+use engine::raft::ClusterTime;
+use engine::runtime::{Env, Tasks};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -55,29 +55,29 @@ use wire::ids::BrokerId;
 
 pub use config::PushConfig;
 pub use metrics::PushMetrics;
-pub use proxy::{Proxy, decoded};
-pub use retry_after::retry_after;
+pub use proxy::{Proxy, percent_decode};
+pub use retry_after::parse_retry_after;
 
 use allow::AllowList;
-use delivery::{Load, PushContext};
-use endpoints::{Endpoints, supervise};
-use gate::Gate;
-use rate::Rate;
-use tls::Tls;
+use delivery::{InFlightBytes, PushContext};
+use endpoints::{EndpointRegistry, supervise};
+use gate::Egress;
+use rate::RateLimiter;
+use tls::TlsClient;
 
 /// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.
-const PROBES_A_SECOND: u32 = 50;
+const MAX_PROBES_PER_SECOND: u32 = 50;
 
 /// The dependencies of the push service.
-pub struct PushParts {
+pub struct PushDependencies {
     /// The broker's API layer.
     pub api: Api,
     /// The injected runtime environment: network, tasks and randomness.
-    pub seams: Seams,
+    pub env: Env,
     /// The ID of this broker.
     pub broker: BrokerId,
     /// The cluster time.
-    pub time: AgreedTime,
+    pub time: ClusterTime,
     /// The `push` configuration section.
     pub config: PushConfig,
     /// Push metrics, registered in the broker's registry.
@@ -86,46 +86,48 @@ pub struct PushParts {
 
 /// Handle to the running push service, which owns all delivery tasks.
 #[derive(Debug)]
-pub struct Push(Tasks);
+pub struct PushService(Tasks);
 
-impl Push {
+impl PushService {
     /// Starts delivering the records of all queues that have an endpoint.
-    pub fn start(parts: PushParts) -> Self {
-        let PushParts { api, seams, broker, time, config, metrics } = parts;
-        let tasks = seams.tasks.child("push");
-        let random = seams.random.clone();
-        let (allow, net) = (AllowList::new(&config.allow), seams.net.clone());
-        let proxy = Proxy::named(|name| std::env::var(name).ok());
-        let gate = Arc::new(Gate::new(allow, net, Tls::of_system(seams)).through(proxy));
-        let endpoints = Arc::new(Endpoints {
-            gate: gate.clone(),
+    pub fn start(dependencies: PushDependencies) -> Self {
+        let PushDependencies { api, env, broker, time, config, metrics } = dependencies;
+        let tasks = env.tasks.child("push");
+        let random = env.random.clone();
+        let (allow, net) = (AllowList::new(&config.allow), env.net.clone());
+        let proxy = Proxy::from_env(|name| std::env::var(name).ok());
+        let egress = Arc::new(Egress::new(allow, net, TlsClient::with_system_roots(env)).with_proxy(proxy));
+        let endpoints = Arc::new(EndpointRegistry {
+            egress: egress.clone(),
             tasks: tasks.clone(),
             time,
             metrics: metrics.clone(),
             endpoints: Mutex::default(),
         });
         api.set_pusher(endpoints.clone());
-        let post = PushContext {
+        let context = PushContext {
             api,
-            me: broker,
-            gate,
+            broker_id: broker,
+            egress,
             tasks: tasks.clone(),
             random,
             metrics,
-            load: Load::default(),
-            places: Arc::new(Semaphore::new(match config.max_in_flight {
+            in_flight_bytes: InFlightBytes::default(),
+            request_permits: Arc::new(Semaphore::new(match config.max_in_flight {
                 0 => Semaphore::MAX_PERMITS,
-                most => usize::try_from(most).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS),
+                limit => usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS),
             })),
-            probes: Mutex::new(Rate::every(Duration::from_secs(1) / PROBES_A_SECOND)),
+            probe_limiter: Mutex::new(RateLimiter::with_interval(
+                Duration::from_secs(1) / MAX_PROBES_PER_SECOND,
+            )),
         };
-        tasks.spawn("push queues", 0, supervise(endpoints, Arc::new(post)));
+        tasks.spawn("push queues", 0, supervise(endpoints, Arc::new(context)));
         Self(tasks)
     }
 
     /// Stops leasing records and waits up to `timeout` for responses to in-flight requests. Records without a
     /// response by then are redelivered by another broker with the same ID.
-    pub fn shutdown(&self, within: Duration) -> BoxFuture<'_, bool> {
-        self.0.shutdown(within).boxed()
+    pub fn shutdown(&self, timeout: Duration) -> BoxFuture<'_, bool> {
+        self.0.shutdown(timeout).boxed()
     }
 }

@@ -46,13 +46,13 @@ impl PushMetrics {
     }
 
     /// Returns the number of completed requests since startup, and how many of them succeeded.
-    pub(crate) fn counted(&self) -> (u64, u64) {
+    pub(crate) fn request_totals(&self) -> (u64, u64) {
         let count = |result| self.attempts.get_or_create(&ResultLabel { result }).get();
         (RESULTS.into_iter().map(count).sum(), count(DONE))
     }
 
     /// Counts a completed request.
-    pub(crate) fn attempted(&self, result: &'static str) {
+    pub(crate) fn record_attempt(&self, result: &'static str) {
         self.attempts.get_or_create(&ResultLabel { result }).inc();
     }
 }

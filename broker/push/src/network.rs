@@ -4,15 +4,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A CIDR block: all addresses that share a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Network {
-    first: IpAddr,
+pub(crate) struct Cidr {
+    base: IpAddr,
     /// The prefix length in bits.
-    bits: u8,
+    prefix_len: u8,
 }
 
 /// IPv4 ranges that are not public: the IANA special-purpose address registry, plus one address in the public
 /// range that a cloud provider uses for its metadata service.
-const SPECIAL_V4: [(Network, &str); 16] = [
+const SPECIAL_V4: [(Cidr, &str); 16] = [
     (v4([0, 0, 0, 0], 8), "an address of the local host"),
     (v4([10, 0, 0, 0], 8), "a private address"),
     (v4([100, 64, 0, 0], 10), "a carrier-grade NAT address"),
@@ -32,7 +32,7 @@ const SPECIAL_V4: [(Network, &str); 16] = [
 ];
 
 /// IPv6 ranges that are not public. Any other address outside [`PUBLIC_V6`] is reserved.
-const SPECIAL_V6: [(Network, &str); 8] = [
+const SPECIAL_V6: [(Cidr, &str); 8] = [
     (v6([0, 0, 0, 0, 0, 0, 0, 0], 128), "an address of the local host"),
     (v6([0, 0, 0, 0, 0, 0, 0, 1], 128), "a loopback address"),
     (v6([0xfc00, 0, 0, 0, 0, 0, 0, 0], 7), "a private address"),
@@ -43,35 +43,35 @@ const SPECIAL_V6: [(Network, &str); 8] = [
     (v6([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0], 32), "a documentation address"),
     (v6([0x3fff, 0, 0, 0, 0, 0, 0, 0], 20), "a documentation address"),
 ];
-const PUBLIC_V6: Network = v6([0x2000, 0, 0, 0, 0, 0, 0, 0], 3);
+const PUBLIC_V6: Cidr = v6([0x2000, 0, 0, 0, 0, 0, 0, 0], 3);
 
-const fn v4([a, b, c, d]: [u8; 4], bits: u8) -> Network {
-    Network { first: IpAddr::V4(Ipv4Addr::new(a, b, c, d)), bits }
+const fn v4([a, b, c, d]: [u8; 4], prefix_len: u8) -> Cidr {
+    Cidr { base: IpAddr::V4(Ipv4Addr::new(a, b, c, d)), prefix_len }
 }
 
-const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], bits: u8) -> Network {
-    Network { first: IpAddr::V6(Ipv6Addr::new(a, b, c, d, e, f, g, h)), bits }
+const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], prefix_len: u8) -> Cidr {
+    Cidr { base: IpAddr::V6(Ipv6Addr::new(a, b, c, d, e, f, g, h)), prefix_len }
 }
 
-impl Network {
+impl Cidr {
     /// Creates the block of addresses that share the first `prefix_len` bits of `address`, by default all of
     /// them. Returns `None` if the prefix is longer than the address.
-    pub(crate) fn new(address: IpAddr, bits: Option<u8>) -> Option<Self> {
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(most);
-        (bits <= most).then_some(Self { first: address, bits })
+    pub(crate) fn new(address: IpAddr, prefix_len: Option<u8>) -> Option<Self> {
+        let max_len = if address.is_ipv4() { 32 } else { 128 };
+        let prefix_len = prefix_len.unwrap_or(max_len);
+        (prefix_len <= max_len).then_some(Self { base: address, prefix_len })
     }
 
     /// Returns `true` if the block contains the address. An IPv4 block never contains an IPv6 address, and
     /// vice versa.
-    pub(crate) fn holds(&self, address: IpAddr) -> bool {
-        let bits = u32::from(self.bits);
-        match (self.first, address) {
-            (IpAddr::V4(first), IpAddr::V4(other)) => {
-                (first.to_bits() ^ other.to_bits()).checked_shr(32 - bits).unwrap_or_default() == 0
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        let prefix_len = u32::from(self.prefix_len);
+        match (self.base, address) {
+            (IpAddr::V4(base), IpAddr::V4(other)) => {
+                (base.to_bits() ^ other.to_bits()).checked_shr(32 - prefix_len).unwrap_or_default() == 0
             }
-            (IpAddr::V6(first), IpAddr::V6(other)) => {
-                (first.to_bits() ^ other.to_bits()).checked_shr(128 - bits).unwrap_or_default() == 0
+            (IpAddr::V6(base), IpAddr::V6(other)) => {
+                (base.to_bits() ^ other.to_bits()).checked_shr(128 - prefix_len).unwrap_or_default() == 0
             }
             _ => false,
         }
@@ -79,23 +79,22 @@ impl Network {
 }
 
 /// Describes the special-purpose range of an address, or returns `None` for a public address.
-pub(crate) fn special(address: IpAddr) -> Option<&'static str> {
-    let of = |networks: &[(Network, &'static str)], address| {
-        networks.iter().find(|(network, _)| network.holds(address)).map(|(_, what)| *what)
+pub(crate) fn special_purpose(address: IpAddr) -> Option<&'static str> {
+    let find_in = |networks: &[(Cidr, &'static str)], address| {
+        networks.iter().find(|(network, _)| network.contains(address)).map(|(_, description)| *description)
     };
     match address.to_canonical() {
-        plain @ IpAddr::V4(_) => of(&SPECIAL_V4, plain),
-        plain @ IpAddr::V6(long) => match translated(long) {
-            Some(inner) => of(&SPECIAL_V4, IpAddr::V4(inner)),
-            None => {
-                of(&SPECIAL_V6, plain).or_else(|| (!PUBLIC_V6.holds(plain)).then_some("a reserved address"))
-            }
+        canonical @ IpAddr::V4(_) => find_in(&SPECIAL_V4, canonical),
+        canonical @ IpAddr::V6(ipv6) => match embedded_ipv4(ipv6) {
+            Some(inner) => find_in(&SPECIAL_V4, IpAddr::V4(inner)),
+            None => find_in(&SPECIAL_V6, canonical)
+                .or_else(|| (!PUBLIC_V6.contains(canonical)).then_some("a reserved address")),
         },
     }
 }
 
 /// Returns the IPv4 address embedded in a NAT64 (RFC 6052) or 6to4 (RFC 3056) address.
-fn translated(address: Ipv6Addr) -> Option<Ipv4Addr> {
+fn embedded_ipv4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let (high, low) = match address.segments() {
         [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => (high, low),
         _ => return None,
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_public_addresses_are_ordinary() {
+    fn non_public_addresses_are_classified_as_special_purpose() {
         for address in "0.0.0.0 0.1.2.3 10.0.0.1 10.255.255.255 100.64.0.1 100.100.100.200 100.127.255.255 \
             127.0.0.1 127.255.255.254 168.63.129.16 169.254.169.254 169.254.170.2 172.16.0.1 \
             172.31.255.255 192.0.0.192 192.0.2.1 192.88.99.1 192.168.1.1 198.18.0.1 198.19.255.255 \
@@ -119,7 +118,7 @@ mod tests {
             fe80::1 fec0::1 ff02::1"
             .split_whitespace()
         {
-            assert!(special(address.parse().unwrap()).is_some(), "{address}");
+            assert!(special_purpose(address.parse().unwrap()).is_some(), "{address}");
         }
         for address in "1.1.1.1 9.255.255.255 11.0.0.0 100.63.255.255 100.128.0.0 126.255.255.255 128.0.0.0 \
             168.63.129.17 172.15.255.255 172.32.0.0 192.0.1.1 198.17.255.255 198.20.0.0 \
@@ -127,20 +126,25 @@ mod tests {
             2606:4700::1111 2a00:1450::1 3ffe::1"
             .split_whitespace()
         {
-            assert_eq!(special(address.parse().unwrap()), None, "{address}");
+            assert_eq!(special_purpose(address.parse().unwrap()), None, "{address}");
         }
     }
 
     #[test]
-    fn a_network_holds_what_begins_alike() {
-        let network = |text: &str, bits| Network::new(text.parse().unwrap(), bits);
-        let holds =
-            |network: Option<Network>, address: &str| network.unwrap().holds(address.parse().unwrap());
+    fn cidr_contains_addresses_with_same_prefix() {
+        let network = |text: &str, prefix_len| Cidr::new(text.parse().unwrap(), prefix_len);
+        let contains =
+            |network: Option<Cidr>, address: &str| network.unwrap().contains(address.parse().unwrap());
         assert!(
-            holds(network("10.1.2.3", Some(8)), "10.9.9.9") && !holds(network("10.1.2.3", None), "10.1.2.4")
+            contains(network("10.1.2.3", Some(8)), "10.9.9.9")
+                && !contains(network("10.1.2.3", None), "10.1.2.4")
         );
-        assert!(holds(network("0.0.0.0", Some(0)), "8.8.8.8") && !holds(network("0.0.0.0", Some(0)), "::1"));
-        assert!(holds(network("::", Some(0)), "ff::1") && !holds(network("fd00::", Some(8)), "fc00::1"));
+        assert!(
+            contains(network("0.0.0.0", Some(0)), "8.8.8.8") && !contains(network("0.0.0.0", Some(0)), "::1")
+        );
+        assert!(
+            contains(network("::", Some(0)), "ff::1") && !contains(network("fd00::", Some(8)), "fc00::1")
+        );
         assert!(network("10.0.0.0", Some(33)).is_none() && network("::", Some(129)).is_none());
     }
 }

@@ -23,46 +23,50 @@ use super::allow::AllowList;
 use super::url::{EndpointUrl, Host};
 
 /// Timeout for connecting to the proxy.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of the proxy's response to `CONNECT`, in bytes.
-const ANSWER_BYTES_MAX: usize = 8 << 10;
+const MAX_RESPONSE_BYTES: usize = 8 << 10;
 
 /// An HTTP proxy that opens tunnels with `CONNECT` (RFC 9110, 9.3.6).
 pub struct Proxy {
     /// The proxy's host and port.
     address: String,
     /// The `proxy-authorization` header line, or empty if no credentials are configured.
-    login: String,
+    auth_header: String,
     /// The hosts that are reached without the proxy (`NO_PROXY`).
-    direct: AllowList,
+    no_proxy: AllowList,
 }
 
 impl Proxy {
     /// Reads the proxy configuration from the environment, using `read_env` to look up each variable.
-    pub fn named(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
-        let either = |small: &str, large: &str| {
-            let found = variable(small).or_else(|| variable(large)).unwrap_or_default();
-            found.trim().to_owned()
+    pub fn from_env(read_env: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let read_either = |lowercase: &str, uppercase: &str| {
+            let value = read_env(lowercase).or_else(|| read_env(uppercase)).unwrap_or_default();
+            value.trim().to_owned()
         };
-        let (proxy, except) = (either("https_proxy", "HTTPS_PROXY"), either("no_proxy", "NO_PROXY"));
-        if proxy.is_empty() || except == "*" {
+        let (proxy, exceptions) =
+            (read_either("https_proxy", "HTTPS_PROXY"), read_either("no_proxy", "NO_PROXY"));
+        if proxy.is_empty() || exceptions == "*" {
             return None;
         }
         let rest = proxy.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
         let rest = rest.map_or(proxy.as_str(), |(_, rest)| rest);
-        let (user, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
-        let Ok(EndpointUrl { host, port, .. }) = format!("http://{place}").parse() else {
+        let (user, authority) =
+            rest.rsplit_once('@').map_or((None, rest), |(user, authority)| (Some(user), authority));
+        let Ok(EndpointUrl { host, port, .. }) = format!("http://{authority}").parse() else {
             tracing::warn!("ignoring invalid HTTPS_PROXY: expected a URL such as http://proxy.example:3128");
             return None;
         };
-        let login = user.map(|user| BASE64_STANDARD.encode(decoded(user)));
+        let credentials = user.map(|user| BASE64_STANDARD.encode(percent_decode(user)));
         let names =
-            except.split([',', ' ']).map(|name| name.trim_start_matches("*.").trim_start_matches('.'));
+            exceptions.split([',', ' ']).map(|name| name.trim_start_matches("*.").trim_start_matches('.'));
         let direct: Vec<String> = names.flat_map(|name| [name.to_owned(), format!("*.{name}")]).collect();
         Some(Self {
             address: format!("{host}:{port}"),
-            login: login.map(|login| format!("proxy-authorization: Basic {login}\r\n")).unwrap_or_default(),
-            direct: AllowList::new(&direct),
+            auth_header: credentials
+                .map(|credentials| format!("proxy-authorization: Basic {credentials}\r\n"))
+                .unwrap_or_default(),
+            no_proxy: AllowList::new(&direct),
         })
     }
 
@@ -77,17 +81,17 @@ impl Proxy {
         address: &str,
     ) -> Option<BoxFuture<'a, io::Result<BoxStream>>> {
         let url: EndpointUrl = address.parse().ok()?;
-        let (addresses, is_here) = match &url.host {
+        let (addresses, is_local) = match &url.host {
             Host::Address(address) => (vec![SocketAddr::new(*address, url.port)], address.is_loopback()),
             Host::Name(name) => (Vec::new(), name == "localhost"),
         };
-        let is_served = !is_here && self.serves(&url, &addresses);
-        is_served.then(|| async move { self.connect(net, &url.host, url.port).await }.boxed())
+        let is_proxied = !is_local && self.applies_to(&url, &addresses);
+        is_proxied.then(|| async move { self.connect(net, &url.host, url.port).await }.boxed())
     }
 
     /// Returns `true` if an endpoint with these addresses is reached through the proxy.
-    pub(crate) fn serves(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> bool {
-        url.is_https && !self.direct.has_any(&url.host, addresses)
+    pub(crate) fn applies_to(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> bool {
+        url.is_https && !self.no_proxy.matches(&url.host, addresses)
     }
 
     /// Opens a tunnel to a host through the proxy.
@@ -95,26 +99,27 @@ impl Proxy {
     /// # Errors
     /// Fails if the proxy is unreachable or rejects the request.
     pub(crate) async fn connect(&self, net: &dyn Net, host: &Host, port: u16) -> io::Result<BoxStream> {
-        let mut stream = net.connect(&self.address, CONNECT_WITHIN).await?;
-        let request = format!("CONNECT {host}:{port} HTTP/1.1\r\nhost: {host}:{port}\r\n{}\r\n", self.login);
+        let mut stream = net.connect(&self.address, CONNECT_TIMEOUT).await?;
+        let request =
+            format!("CONNECT {host}:{port} HTTP/1.1\r\nhost: {host}:{port}\r\n{}\r\n", self.auth_header);
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Read byte by byte, because any data after the response belongs to the endpoint.
-        while !answer.ends_with(b"\r\n\r\n") {
-            if answer.len() == ANSWER_BYTES_MAX {
+        while !response.ends_with(b"\r\n\r\n") {
+            if response.len() == MAX_RESPONSE_BYTES {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "the proxy's response headers are too large",
                 ));
             }
-            answer.push(stream.read_u8().await?);
+            response.push(stream.read_u8().await?);
         }
-        let answer = String::from_utf8_lossy(&answer);
-        let status = answer
+        let response = String::from_utf8_lossy(&response);
+        let status = response
             .lines()
             .next()
             .and_then(|line| line.split_once(' '))
-            .map_or("an invalid status line", |(_, said)| said);
+            .map_or("an invalid status line", |(_, status_text)| status_text);
         if status.starts_with('2') {
             return Ok(stream);
         }
@@ -124,7 +129,7 @@ impl Proxy {
 
 /// Decodes percent-encoded text.
 #[must_use]
-pub fn decoded(text: &str) -> Vec<u8> {
+pub fn percent_decode(text: &str) -> Vec<u8> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     while let [first, after @ ..] = rest {
         let code = after.split_at_checked(2).filter(|_| *first == b'%');
@@ -142,34 +147,40 @@ pub fn decoded(text: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn named(proxy: &str, except: &str) -> Option<Proxy> {
-        Proxy::named(|name| match name {
+    fn proxy_from(proxy: &str, exceptions: &str) -> Option<Proxy> {
+        Proxy::from_env(|name| match name {
             "HTTPS_PROXY" => Some(proxy.to_owned()),
-            "no_proxy" => Some(except.to_owned()),
+            "no_proxy" => Some(exceptions.to_owned()),
             _ => None,
         })
     }
 
     #[test]
-    fn the_usual_variables_name_a_proxy() {
-        for (text, address, login) in [
+    fn proxy_is_read_from_standard_environment_variables() {
+        for (text, address, credentials) in [
             ("http://proxy.example:3128", "proxy.example:3128", ""),
             ("proxy.example:3128/", "proxy.example:3128", ""),
             ("http://me:p%40ss@10.0.0.1", "10.0.0.1:80", "bWU6cEBzcw=="),
         ] {
-            let proxy = named(text, "").unwrap();
+            let proxy = proxy_from(text, "").unwrap();
             assert_eq!(proxy.address, address, "{text}");
-            assert!(proxy.login.contains(login) && proxy.login.is_empty() == login.is_empty(), "{text}");
+            assert!(
+                proxy.auth_header.contains(credentials)
+                    && proxy.auth_header.is_empty() == credentials.is_empty(),
+                "{text}"
+            );
         }
-        for (text, except) in [("", ""), ("https://proxy.example", ""), ("socks5://a:1", ""), ("a:1", "*")] {
-            assert!(named(text, except).is_none(), "{text}");
+        for (text, exceptions) in
+            [("", ""), ("https://proxy.example", ""), ("socks5://a:1", ""), ("a:1", "*")]
+        {
+            assert!(proxy_from(text, exceptions).is_none(), "{text}");
         }
     }
 
     #[test]
-    fn who_is_left_out_is_reached_directly() {
-        let proxy = named("proxy:3128", "shop.example, .corp,*.lan,1.1.1.0/24").unwrap();
-        for (url, address, is_served) in [
+    fn no_proxy_hosts_are_reached_directly() {
+        let proxy = proxy_from("proxy:3128", "shop.example, .corp,*.lan,1.1.1.0/24").unwrap();
+        for (url, address, is_proxied) in [
             ("https://hooks.example", "1.2.3.4", true),
             ("http://hooks.example", "1.2.3.4", false),
             ("https://shop.example", "1.2.3.4", false),
@@ -180,7 +191,7 @@ mod tests {
             ("https://one.example", "1.1.1.1", false),
         ] {
             let address = SocketAddr::new(address.parse().unwrap(), 443);
-            assert_eq!(proxy.serves(&url.parse().unwrap(), &[address]), is_served, "{url}");
+            assert_eq!(proxy.applies_to(&url.parse().unwrap(), &[address]), is_proxied, "{url}");
         }
     }
 }

@@ -6,25 +6,25 @@ use tokio::time::Instant;
 
 /// How far ahead of schedule a request may be sent, so that requests that are due close together go out in
 /// one burst.
-const EARLY: Duration = Duration::from_millis(100);
+const BURST_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// A rate limiter based on the generic cell rate algorithm (GCRA): each request delays the next one by a
 /// fixed interval.
 #[derive(Debug, Default)]
-pub(crate) struct Rate {
+pub(crate) struct RateLimiter {
     /// Interval between requests. Zero means unlimited.
     interval: Duration,
     next: Option<Instant>,
 }
 
-impl Rate {
+impl RateLimiter {
     /// Creates a limiter with the given interval between requests.
-    pub(crate) fn every(interval: Duration) -> Self {
+    pub(crate) fn with_interval(interval: Duration) -> Self {
         Self { interval, next: None }
     }
 
     /// Sets the interval between requests. Zero means unlimited.
-    pub(crate) fn set(&mut self, interval: Duration) {
+    pub(crate) fn set_interval(&mut self, interval: Duration) {
         self.interval = interval;
     }
 
@@ -32,21 +32,21 @@ impl Rate {
     ///
     /// # Errors
     /// If none may be sent, returns the time at which the next one is allowed.
-    pub(crate) fn ready(&self, now: Instant) -> Result<usize, Instant> {
+    pub(crate) fn available(&self, now: Instant) -> Result<usize, Instant> {
         if self.interval.is_zero() {
             return Ok(usize::MAX);
         }
         let next = self.next.unwrap_or(now).max(now);
-        let early = next - now;
-        if early > EARLY {
-            return Err(next - EARLY);
+        let ahead = next - now;
+        if ahead > BURST_TOLERANCE {
+            return Err(next - BURST_TOLERANCE);
         }
-        let more = (EARLY - early).as_nanos() / self.interval.as_nanos();
-        Ok(usize::try_from(more).unwrap_or(usize::MAX).saturating_add(1))
+        let extra = (BURST_TOLERANCE - ahead).as_nanos() / self.interval.as_nanos();
+        Ok(usize::try_from(extra).unwrap_or(usize::MAX).saturating_add(1))
     }
 
     /// Records that `requests` requests are being sent now.
-    pub(crate) fn take(&mut self, requests: usize, now: Instant) {
+    pub(crate) fn consume(&mut self, requests: usize, now: Instant) {
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.next = Some(self.next.unwrap_or(now).max(now) + self.interval.saturating_mul(requests));
     }
@@ -57,15 +57,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_keep_to_the_rate_however_many_wait() {
-        for (a_second, least, most) in [(1, 10, 11), (50, 500, 506), (3_000, 30_000, 30_310)] {
-            let (mut rate, begin) = (Rate::default(), Instant::now());
-            rate.set(Duration::from_secs(1) / a_second);
-            let (mut now, mut sent) = (begin, 0);
-            while now < begin + Duration::from_secs(10) {
-                match rate.ready(now) {
+    fn rate_is_enforced_under_sustained_load() {
+        for (per_second, min, max) in [(1, 10, 11), (50, 500, 506), (3_000, 30_000, 30_310)] {
+            let (mut rate, start) = (RateLimiter::default(), Instant::now());
+            rate.set_interval(Duration::from_secs(1) / per_second);
+            let (mut now, mut sent) = (start, 0);
+            while now < start + Duration::from_secs(10) {
+                match rate.available(now) {
                     Ok(count) => {
-                        rate.take(count, now);
+                        rate.consume(count, now);
                         sent += count;
                     }
                     Err(at) => {
@@ -75,16 +75,16 @@ mod tests {
                 }
             }
             assert!(
-                (least..=most).contains(&sent),
-                "{sent} requests in ten seconds at a limit of {a_second} per second"
+                (min..=max).contains(&sent),
+                "{sent} requests in ten seconds at a limit of {per_second} per second"
             );
         }
     }
 
     #[test]
-    fn without_a_rate_everything_goes() {
-        let (mut rate, now) = (Rate::default(), Instant::now());
-        rate.take(1_000_000, now);
-        assert_eq!(rate.ready(now), Ok(usize::MAX));
+    fn zero_interval_is_unlimited() {
+        let (mut rate, now) = (RateLimiter::default(), Instant::now());
+        rate.consume(1_000_000, now);
+        assert_eq!(rate.available(now), Ok(usize::MAX));
     }
 }

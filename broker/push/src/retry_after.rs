@@ -3,11 +3,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Maximum delay that is honored, so that a wrong date cannot stall a subscription indefinitely.
-const LONGEST: Duration = Duration::from_secs(3_600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
 /// Parses a `retry-after` value, either seconds or an HTTP date, into a delay. Returns `None` if it is
 /// neither. `now_ms` is in Unix milliseconds.
-pub fn retry_after(header: &str, now_ms: i64) -> Option<Duration> {
+pub fn parse_retry_after(header: &str, now_ms: i64) -> Option<Duration> {
     let header = header.trim();
     let wait = if !header.is_empty() && header.bytes().all(|byte| byte.is_ascii_digit()) {
         // A number that overflows is treated as a very long delay.
@@ -16,7 +16,7 @@ pub fn retry_after(header: &str, now_ms: i64) -> Option<Duration> {
         let until = httpdate::parse_http_date(header).ok()?.duration_since(UNIX_EPOCH).ok()?;
         until.saturating_sub(Duration::from_millis(u64::try_from(now_ms).unwrap_or_default()))
     };
-    Some(wait.min(LONGEST))
+    Some(wait.min(MAX_RETRY_AFTER))
 }
 
 #[cfg(test)]
@@ -26,9 +26,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seconds_and_dates_are_understood() {
+    fn seconds_and_http_dates_are_parsed() {
         let now_ms = 1_445_412_480_000; // Wed, 21 Oct 2015 07:28:00 GMT
-        let wait = |header| retry_after(header, now_ms).map(|wait| wait.as_secs());
+        let wait = |header| parse_retry_after(header, now_ms).map(|wait| wait.as_secs());
         assert_eq!(wait("120"), Some(120));
         assert_eq!(wait(" 0 "), Some(0));
         assert_eq!(wait("Wed, 21 Oct 2015 07:28:30 GMT"), Some(30));
@@ -36,21 +36,21 @@ mod tests {
         assert_eq!(wait("Wed, 21 Oct 2015 07:00:00 GMT"), Some(0), "in the past");
         assert_eq!(wait("Fri, 31 Dec 9999 23:59:59 GMT"), Some(3_600));
         assert_eq!(wait("99999999999999999999999999"), Some(3_600));
-        for nothing in ["", " ", "-1", "1.5", "+5", "soon", "2015-10-21T07:28:00Z"] {
-            assert_eq!(wait(nothing), None, "{nothing:?}");
+        for invalid in ["", " ", "-1", "1.5", "+5", "soon", "2015-10-21T07:28:00Z"] {
+            assert_eq!(wait(invalid), None, "{invalid:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_header_is_understood_or_not(header in ".{0,40}|[A-Z][a-z]{2}, [0-9]{2} [A-Z][a-z]{2} [0-9]{4} [0-9:]{8} GMT", now_ms: i64) {
-            let wait = retry_after(&header, now_ms);
-            prop_assert!(wait.is_none_or(|wait| wait <= LONGEST));
+        fn arbitrary_header_never_exceeds_max_delay(header in ".{0,40}|[A-Z][a-z]{2}, [0-9]{2} [A-Z][a-z]{2} [0-9]{4} [0-9:]{8} GMT", now_ms: i64) {
+            let wait = parse_retry_after(&header, now_ms);
+            prop_assert!(wait.is_none_or(|wait| wait <= MAX_RETRY_AFTER));
         }
 
         #[test]
-        fn seconds_are_taken_at_their_word(seconds in 0_u64..=3_600) {
-            prop_assert_eq!(retry_after(&seconds.to_string(), 0), Some(Duration::from_secs(seconds)));
+        fn seconds_up_to_limit_are_parsed_exactly(seconds in 0_u64..=3_600) {
+            prop_assert_eq!(parse_retry_after(&seconds.to_string(), 0), Some(Duration::from_secs(seconds)));
         }
     }
 }

@@ -3,38 +3,38 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Attempt, LeasedRecord, Queue, TRACEPARENT, TraceParent};
+use api::{LeasedRecord, Queue, TRACEPARENT, TraceParent, WebhookAttempt};
 use engine::runtime::Tasks;
 use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::OwnedRecord;
 
-use super::connections::Connections;
-use super::envelope::{Envelope, plain};
-use super::fault_code::of_status;
-use super::gate::Gate;
-use super::url::{BadUrl, EndpointUrl};
-use super::verdict::Verdict;
+use super::connections::ConnectionPool;
+use super::envelope::{RequestBuilder, ascii_header_value};
+use super::fault_code::status_fault_code;
+use super::gate::Egress;
+use super::url::{EndpointUrl, InvalidUrl};
+use super::verdict::DeliveryResult;
 
 /// Sends records of one queue to its endpoint.
-pub(crate) struct Sender {
-    envelope: Envelope,
-    connections: Connections,
+pub(crate) struct WebhookSender {
+    request_builder: RequestBuilder,
+    pool: ConnectionPool,
     timeout: Duration,
 }
 
-impl Sender {
+impl WebhookSender {
     /// Creates a sender. Connections are opened on demand.
     ///
     /// # Errors
     /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
-    pub(crate) fn new(queue: &Queue, gate: &Arc<Gate>, tasks: &Tasks) -> Result<Self, String> {
+    pub(crate) fn new(queue: &Queue, egress: &Arc<Egress>, tasks: &Tasks) -> Result<Self, String> {
         let push = queue.settings.push.as_ref().ok_or("the queue has no endpoint")?;
-        let url: EndpointUrl = push.url.parse().map_err(|error: BadUrl| error.to_string())?;
+        let url: EndpointUrl = push.url.parse().map_err(|error: InvalidUrl| error.to_string())?;
         Ok(Self {
-            envelope: Envelope::new(queue, push, &url).map_err(|error| error.to_string())?,
-            connections: Connections::new(
-                gate.clone(),
+            request_builder: RequestBuilder::new(queue, push, &url).map_err(|error| error.to_string())?,
+            pool: ConnectionPool::new(
+                egress.clone(),
                 url,
                 tasks.clone(),
                 Duration::from_millis(u64::from(push.terms.connect_timeout_ms)),
@@ -51,50 +51,54 @@ impl Sender {
     pub(crate) async fn send(
         &self,
         records: &[LeasedRecord],
-        place: Option<TraceParent>,
+        trace_parent: Option<TraceParent>,
         now_ms: i64,
-    ) -> (Attempt, Verdict) {
-        let began = Instant::now();
-        let (id, mut request) = self.envelope.request(records, now_ms);
+    ) -> (WebhookAttempt, DeliveryResult) {
+        let start = Instant::now();
+        let (id, mut request) = self.request_builder.build(records, now_ms);
         // Only a request with a single record has a `traceparent` header.
-        if let (Some(place), Some(told)) = (place, request.headers_mut().get_mut(TRACEPARENT)) {
-            *told = plain(place.to_string());
+        if let (Some(trace_parent), Some(header)) = (trace_parent, request.headers_mut().get_mut(TRACEPARENT))
+        {
+            *header = ascii_header_value(trace_parent.to_string());
         }
-        let answer = self.connections.exchange(request, self.timeout).await;
-        let took = began.elapsed();
-        let verdict = Verdict::of(&answer, now_ms.saturating_add(millis(took)));
-        let is_cut = answer.as_ref().is_ok_and(|answer| !answer.is_whole);
-        let error = match verdict.error() {
-            error if error.is_empty() && is_cut => {
+        let response = self.pool.send(request, self.timeout).await;
+        let elapsed = start.elapsed();
+        let result = DeliveryResult::from_response(&response, now_ms.saturating_add(millis(elapsed)));
+        let is_truncated = response.as_ref().is_ok_and(|response| !response.is_complete);
+        let error = match result.error_message() {
+            error if error.is_empty() && is_truncated => {
                 "the records were delivered, but the connection was closed because the response was \
                      incomplete or larger than 64 KiB"
                     .to_owned()
             }
             error => error,
         };
-        let fault = match &answer {
-            Ok(answer) => of_status(answer.status),
+        let fault = match &response {
+            Ok(response) => status_fault_code(response.status),
             Err(fault) => fault.code().to_owned(),
         };
-        let (status, answer) =
-            answer.map_or_else(|_| (0, String::new()), |answer| (answer.status.as_u16(), answer.text));
-        let took_ms = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
-        (Attempt { time_ms: now_ms, id, status, took_ms, error, fault, answer }, verdict)
+        let (status, response) = response
+            .map_or_else(|_| (0, String::new()), |response| (response.status.as_u16(), response.body_prefix));
+        let took_ms = u32::try_from(elapsed.as_millis()).unwrap_or(u32::MAX);
+        (
+            WebhookAttempt { time_ms: now_ms, id, status, took_ms, error, fault, response_body: response },
+            result,
+        )
     }
 
     /// Opens a connection without sending a request. Returns the error code, or an empty string on success.
     pub(crate) async fn probe(&self) -> &'static str {
-        self.connections.probe().await.err().map_or("", |fault| fault.code())
+        self.pool.probe().await.err().map_or("", |fault| fault.code())
     }
 
     /// Closes connections that have exceeded the idle timeout.
     pub(crate) fn close_idle(&self) {
-        self.connections.close_idle();
+        self.pool.close_idle();
     }
 }
 
 /// Builds a synthetic record for testing whether an endpoint responds.
-pub(crate) fn made_up(queue: &Queue, now_ms: i64) -> LeasedRecord {
+pub(crate) fn test_record(queue: &Queue, now_ms: i64) -> LeasedRecord {
     let topic = queue.settings.topics.topics.first().map_or("test", String::as_str);
     let value = serde_json::json!({ "test": true, "queue": queue.name.0 });
     let record = OwnedRecord {
@@ -115,6 +119,6 @@ pub(crate) fn made_up(queue: &Queue, now_ms: i64) -> LeasedRecord {
     }
 }
 
-fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

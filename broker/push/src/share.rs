@@ -7,68 +7,70 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 /// Timeout for the metadata lookup, which is served from memory.
-const WITHIN: Duration = Duration::from_secs(1);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limits for one broker's requests to an endpoint, chosen so that all brokers together stay within the
 /// queue's limits. A broker's share is proportional to the number of the queue's partitions that it leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Share {
+pub(crate) struct BrokerQuota {
     /// Interval between requests. Zero means unlimited.
     pub(crate) interval: Duration,
     /// Maximum number of concurrent requests. `None` means unlimited.
     pub(crate) in_flight: Option<usize>,
 }
 
-impl Share {
+impl BrokerQuota {
     /// Computes the quota of the broker `broker_id`.
-    pub(crate) fn of(api: &Api, me: BrokerId, queue: &Queue) -> Self {
-        let bounds = queue.settings.push.as_ref().map(|push| (push.rate, push.terms.max_in_flight));
-        let (rate, in_flight) = bounds.unwrap_or_default();
+    pub(crate) fn compute(api: &Api, broker_id: BrokerId, queue: &Queue) -> Self {
+        let limits = queue.settings.push.as_ref().map(|push| (push.rate, push.terms.max_in_flight));
+        let (rate, in_flight) = limits.unwrap_or_default();
         if (rate, in_flight) == (0, 0) {
             return Self::default();
         }
         let topics = &queue.settings.topics;
         // Matching patterns requires the metadata of all topics, which an empty list requests.
-        let named: Vec<String> =
+        let topic_names: Vec<String> =
             if topics.patterns.is_empty() { topics.topics.iter().cloned().collect() } else { Vec::new() };
-        let asker = RequestContext::of_broker("push", Instant::now() + WITHIN);
-        let map = api.metadata(&asker, &named);
-        let read = map.iter().flat_map(|map| &map.topics).filter(|topic| topics.covers(&topic.name));
+        let context = RequestContext::internal("push", Instant::now() + METADATA_TIMEOUT);
+        let metadata = api.metadata(&context, &topic_names);
+        let subscribed =
+            metadata.iter().flat_map(|metadata| &metadata.topics).filter(|topic| topics.covers(&topic.name));
         let partitions =
-            read.filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
-        let mut led = Led::default();
+            subscribed.filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
+        let mut counts = LeaderCounts::default();
         for partition in partitions {
-            led.all += 1;
-            led.own += u32::from(partition.leader == Some(me));
-            led.before += u32::from(partition.leader.is_some_and(|leader| leader < me));
+            counts.total += 1;
+            counts.local += u32::from(partition.leader == Some(broker_id));
+            counts.on_lower_ids += u32::from(partition.leader.is_some_and(|leader| leader < broker_id));
         }
         Self {
-            interval: if rate == 0 { Duration::ZERO } else { led.interval(rate) },
-            in_flight: (in_flight > 0).then(|| led.places(in_flight)),
+            interval: if rate == 0 { Duration::ZERO } else { counts.interval(rate) },
+            in_flight: (in_flight > 0).then(|| counts.in_flight_share(in_flight)),
         }
     }
 }
 
 /// Counts of a queue's partitions by leader.
 #[derive(Debug, Clone, Copy, Default)]
-struct Led {
-    all: u32,
-    own: u32,
+struct LeaderCounts {
+    total: u32,
+    local: u32,
     /// Partitions led by brokers with lower IDs.
-    before: u32,
+    on_lower_ids: u32,
 }
 
-impl Led {
+impl LeaderCounts {
     fn interval(self, rate: u32) -> Duration {
-        Duration::from_secs(1) * self.all.max(1) / rate.saturating_mul(self.own.max(1))
+        Duration::from_secs(1) * self.total.max(1) / rate.saturating_mul(self.local.max(1))
     }
 
     /// Returns this broker's share of a concurrency limit. The shares of all brokers add up to `limit`,
     /// except that each broker gets at least one.
-    fn places(self, most: u32) -> usize {
-        let upto = |led: u32| u64::from(most) * u64::from(led) / u64::from(self.all.max(1));
-        let own = upto(self.before + self.own) - upto(self.before);
-        usize::try_from(own).unwrap_or(usize::MAX).max(1)
+    fn in_flight_share(self, limit: u32) -> usize {
+        let cumulative =
+            |partitions: u32| u64::from(limit) * u64::from(partitions) / u64::from(self.total.max(1));
+        let local = cumulative(self.on_lower_ids + self.local) - cumulative(self.on_lower_ids);
+        usize::try_from(local).unwrap_or(usize::MAX).max(1)
     }
 }
 
@@ -76,25 +78,29 @@ impl Led {
 mod tests {
     use super::*;
 
-    const BROKERS: [Led; 3] = [
-        Led { all: 12, own: 1, before: 0 },
-        Led { all: 12, own: 3, before: 1 },
-        Led { all: 12, own: 8, before: 4 },
+    const BROKERS: [LeaderCounts; 3] = [
+        LeaderCounts { total: 12, local: 1, on_lower_ids: 0 },
+        LeaderCounts { total: 12, local: 3, on_lower_ids: 1 },
+        LeaderCounts { total: 12, local: 8, on_lower_ids: 4 },
     ];
 
     #[test]
-    fn brokers_share_a_rate_by_their_partitions() {
-        let a_second = |interval: Duration| 1.0 / interval.as_secs_f64();
-        let shares = BROKERS.map(|led| a_second(led.interval(50)));
+    fn rate_is_split_in_proportion_to_led_partitions() {
+        let per_second = |interval: Duration| 1.0 / interval.as_secs_f64();
+        let shares = BROKERS.map(|counts| per_second(counts.interval(50)));
         assert!((shares.iter().sum::<f64>() - 50.0).abs() < 0.01, "{shares:?}");
-        assert_eq!(Led::default().interval(1), Duration::from_secs(1));
+        assert_eq!(LeaderCounts::default().interval(1), Duration::from_secs(1));
     }
 
     #[test]
-    fn brokers_share_requests_in_flight_and_each_has_one() {
-        for (most, shares) in [(100, [8, 25, 67]), (7, [1, 2, 5]), (1, [1, 1, 1])] {
-            assert_eq!(BROKERS.map(|led| led.places(most)), shares, "{most}");
+    fn in_flight_limit_is_split_with_at_least_one_per_broker() {
+        for (limit, shares) in [(100, [8, 25, 67]), (7, [1, 2, 5]), (1, [1, 1, 1])] {
+            assert_eq!(BROKERS.map(|counts| counts.in_flight_share(limit)), shares, "{limit}");
         }
-        assert_eq!(Led::default().places(9), 1, "a broker that leads no partitions still gets one");
+        assert_eq!(
+            LeaderCounts::default().in_flight_share(9),
+            1,
+            "a broker that leads no partitions still gets one"
+        );
     }
 }

@@ -11,38 +11,38 @@ use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 /// Prefix of a signing secret.
-const PREFIX: &str = "whsec_";
+const SECRET_PREFIX: &str = "whsec_";
 
 /// Signs requests with the keys of one endpoint.
-pub(crate) struct Signer(Vec<Key>);
+pub(crate) struct Signer(Vec<SigningKey>);
 
-struct Key {
+struct SigningKey {
     key: hmac::Key,
     /// Expiry time in Unix milliseconds.
-    until_ms: i64,
+    expires_ms: i64,
 }
 
 impl Signer {
     /// Creates a signer that uses each secret until it expires.
     pub(crate) fn new(secrets: &[SigningSecret]) -> Self {
-        let key = |signing: &SigningSecret| {
-            let text = &signing.secret.0;
-            let bytes = BASE64_STANDARD.decode(text.strip_prefix(PREFIX).unwrap_or(text)).ok()?;
+        let key = |secret: &SigningSecret| {
+            let text = &secret.secret.0;
+            let bytes = BASE64_STANDARD.decode(text.strip_prefix(SECRET_PREFIX).unwrap_or(text)).ok()?;
             let key = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
-            Some(Key { key, until_ms: signing.until_ms.unwrap_or(i64::MAX) })
+            Some(SigningKey { key, expires_ms: secret.until_ms.unwrap_or(i64::MAX) })
         };
         Self(secrets.iter().filter_map(key).collect())
     }
 
     /// Returns the value of the `webhook-signature` header. `now_ms` is in Unix milliseconds.
     pub(crate) fn sign(&self, id: &str, timestamp: &str, body: &[u8], now_ms: i64) -> String {
-        let valid = self.0.iter().filter(|key| now_ms < key.until_ms);
-        let signatures = valid.map(|Key { key, .. }| {
-            let mut signing = hmac::Context::with_key(key);
+        let valid = self.0.iter().filter(|key| now_ms < key.expires_ms);
+        let signatures = valid.map(|SigningKey { key, .. }| {
+            let mut mac = hmac::Context::with_key(key);
             for part in [id.as_bytes(), b".", timestamp.as_bytes(), b".", body] {
-                signing.update(part);
+                mac.update(part);
             }
-            format!("v1,{}", BASE64_STANDARD.encode(signing.sign()))
+            format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
         });
         signatures.collect::<Vec<_>>().join(" ")
     }
@@ -60,7 +60,7 @@ mod tests {
 
     /// Uses the test vector of the Standard Webhooks libraries.
     #[test]
-    fn a_signature_is_that_of_the_standard() {
+    fn signature_matches_standard_webhooks_test_vector() {
         let signer = Signer::new(&[secret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", None)]);
         let signed = signer.sign(
             "msg_p5jXN8AQM9LWM0D4loKWxJek",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn both_secrets_sign_while_one_replaces_the_other() {
+    fn both_secrets_sign_during_rotation() {
         let signer = Signer::new(&[secret("whsec_bmV3", None), secret("whsec_b2xk", Some(1_000))]);
         let before = signer.sign("a", "0", b"x", 999);
         let after = signer.sign("a", "1", b"x", 1_000);

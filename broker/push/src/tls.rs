@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use engine::runtime::{BoxStream, Seams};
+use engine::runtime::{BoxStream, Env};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
@@ -18,28 +18,28 @@ use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 use super::url::Host;
 
-type Roots = BoxFuture<'static, Vec<CertificateDer<'static>>>;
+type RootsFuture = BoxFuture<'static, Vec<CertificateDer<'static>>>;
 
 /// A TLS client that loads its root certificates on first use.
-pub(crate) struct Tls {
+pub(crate) struct TlsClient {
     connector: OnceCell<TlsConnector>,
-    read_roots: Box<dyn Fn() -> Roots + Send + Sync>,
+    read_roots: Box<dyn Fn() -> RootsFuture + Send + Sync>,
 }
 
 /// Error message for a machine without root certificates, on which no endpoint can be verified.
 const NO_ROOTS: &str =
     "no root certificates found on this machine: install them (ca-certificates) or set SSL_CERT_FILE";
 
-impl Tls {
+impl TlsClient {
     /// Creates a client that trusts the root certificates from `read_roots`, which is called again for each
     /// connection until it returns some.
-    pub(crate) fn new(read_roots: impl Fn() -> Roots + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(read_roots: impl Fn() -> RootsFuture + Send + Sync + 'static) -> Self {
         Self { connector: OnceCell::new(), read_roots: Box::new(read_roots) }
     }
 
     /// Creates a client that trusts the system's root certificates.
-    pub(crate) fn of_system(seams: Seams) -> Self {
-        Self::new(move || system_roots(seams.clone()).boxed())
+    pub(crate) fn with_system_roots(env: Env) -> Self {
+        Self::new(move || system_roots(env.clone()).boxed())
     }
 
     /// Performs the TLS handshake with `host` over `stream`.
@@ -47,7 +47,7 @@ impl Tls {
     /// # Errors
     /// Fails if the certificate is invalid, the endpoint does not support TLS, or there are no root
     /// certificates.
-    pub(crate) async fn secure(&self, host: &Host, stream: BoxStream) -> io::Result<BoxStream> {
+    pub(crate) async fn handshake(&self, host: &Host, stream: BoxStream) -> io::Result<BoxStream> {
         let name = match host {
             Host::Name(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
             Host::Address(address) => ServerName::from(*address),
@@ -59,21 +59,21 @@ impl Tls {
             if trusted == 0 {
                 return Err(io::Error::other(NO_ROOTS));
             }
-            connector(roots).map_err(io::Error::other)
+            build_connector(roots).map_err(io::Error::other)
         });
         Ok(Box::new(connector.await?.connect(name, stream).await?))
     }
 }
 
-async fn system_roots(seams: Seams) -> Vec<CertificateDer<'static>> {
-    let found = seams.io.run(rustls_native_certs::load_native_certs).await;
-    for error in &found.errors {
+async fn system_roots(env: Env) -> Vec<CertificateDer<'static>> {
+    let loaded = env.io.run(rustls_native_certs::load_native_certs).await;
+    for error in &loaded.errors {
         tracing::warn!(%error, "failed to load a system root certificate");
     }
-    found.certs
+    loaded.certs
 }
 
-fn connector(roots: RootCertStore) -> Result<TlsConnector, Error> {
+fn build_connector(roots: RootCertStore) -> Result<TlsConnector, Error> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

@@ -41,33 +41,34 @@ pub(crate) enum Host {
 /// The reason why an endpoint URL is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the URL {0}")]
-pub(crate) struct BadUrl(&'static str);
+pub(crate) struct InvalidUrl(&'static str);
 
 impl FromStr for EndpointUrl {
-    type Err = BadUrl;
+    type Err = InvalidUrl;
 
-    fn from_str(text: &str) -> Result<Self, BadUrl> {
-        check_letters(text)?;
-        let (scheme, rest) = text.split_once("://").ok_or(BadUrl("must begin with https:// or http://"))?;
+    fn from_str(text: &str) -> Result<Self, InvalidUrl> {
+        check_characters(text)?;
+        let (scheme, rest) =
+            text.split_once("://").ok_or(InvalidUrl("must begin with https:// or http://"))?;
         let is_https = match scheme.to_ascii_lowercase().as_str() {
             "https" => true,
             "http" => false,
-            _ => return Err(BadUrl("must begin with https:// or http://")),
+            _ => return Err(InvalidUrl("must begin with https:// or http://")),
         };
-        let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        if place.contains('@') {
-            return Err(BadUrl(
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        if authority.contains('@') {
+            return Err(InvalidUrl(
                 "must not contain a user name or password: send credentials in a header, such as \
                  authorization",
             ));
         }
-        let (host, port) = host_and_port(place)?;
+        let (host, port) = parse_authority(authority)?;
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
         Ok(Self {
             is_https,
             host,
             port: port.unwrap_or(if is_https { 443 } else { 80 }),
-            path: path.parse().map_err(|_| BadUrl("has an invalid path"))?,
+            path: path.parse().map_err(|_| InvalidUrl("has an invalid path"))?,
         })
     }
 }
@@ -92,62 +93,63 @@ impl fmt::Display for Host {
     }
 }
 
-fn check_letters(text: &str) -> Result<(), BadUrl> {
+fn check_characters(text: &str) -> Result<(), InvalidUrl> {
     if text.len() > URL_BYTES_MAX {
-        return Err(BadUrl("is longer than 2,048 bytes"));
+        return Err(InvalidUrl("is longer than 2,048 bytes"));
     }
     if !text.is_ascii() {
-        return Err(BadUrl(
+        return Err(InvalidUrl(
             "contains non-ASCII characters: write the host in Punycode (xn--…) and percent-encode \
                  other characters",
         ));
     }
     if text.contains('#') {
-        return Err(BadUrl("must not contain a fragment (#…), which is never sent"));
+        return Err(InvalidUrl("must not contain a fragment (#…), which is never sent"));
     }
-    if text.contains(|letter: char| !letter.is_ascii_graphic() || letter == '\\') {
-        return Err(BadUrl("must not contain spaces, control characters or backslashes"));
+    if text.contains(|character: char| !character.is_ascii_graphic() || character == '\\') {
+        return Err(InvalidUrl("must not contain spaces, control characters or backslashes"));
     }
     Ok(())
 }
 
-fn host_and_port(place: &str) -> Result<(Host, Option<u16>), BadUrl> {
-    let (host, port) = if let Some(rest) = place.strip_prefix('[') {
-        let (address, port) = rest.split_once(']').ok_or(BadUrl("has a [ without a matching ]"))?;
+fn parse_authority(authority: &str) -> Result<(Host, Option<u16>), InvalidUrl> {
+    let (host, port) = if let Some(rest) = authority.strip_prefix('[') {
+        let (address, port) = rest.split_once(']').ok_or(InvalidUrl("has a [ without a matching ]"))?;
         let address: Ipv6Addr =
-            address.parse().map_err(|_| BadUrl("has an invalid IPv6 address between [ and ]"))?;
+            address.parse().map_err(|_| InvalidUrl("has an invalid IPv6 address between [ and ]"))?;
         let port = match port.strip_prefix(':') {
             None if !port.is_empty() => {
-                return Err(BadUrl("has unexpected characters after the IPv6 address"));
+                return Err(InvalidUrl("has unexpected characters after the IPv6 address"));
             }
             port => port,
         };
         (Host::Address(IpAddr::V6(address)), port)
     } else {
-        let (name, port) = place.split_once(':').map_or((place, None), |(name, port)| (name, Some(port)));
-        (named(name)?, port)
+        let (name, port) =
+            authority.split_once(':').map_or((authority, None), |(name, port)| (name, Some(port)));
+        (parse_host(name)?, port)
     };
-    Ok((host, port.map(port_number).transpose()?))
+    Ok((host, port.map(parse_port).transpose()?))
 }
 
-fn port_number(text: &str) -> Result<u16, BadUrl> {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.parse().ok().filter(|port| is_plain && *port > 0);
-    number.ok_or(BadUrl("has an invalid port: must be a number from 1 to 65535"))
+fn parse_port(text: &str) -> Result<u16, InvalidUrl> {
+    let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
+    let number = text.parse().ok().filter(|port| is_decimal && *port > 0);
+    number.ok_or(InvalidUrl("has an invalid port: must be a number from 1 to 65535"))
 }
 
 /// Parses a host name or a dotted-decimal IPv4 address.
-fn named(text: &str) -> Result<Host, BadUrl> {
+fn parse_host(text: &str) -> Result<Host, InvalidUrl> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     if name.is_empty() {
-        return Err(BadUrl("has no host"));
+        return Err(InvalidUrl("has no host"));
     }
     // Resolvers and browsers interpret 2130706433, 0177.1 and 0x7f.1 as IP addresses.
     let last = name.rsplit('.').next().unwrap_or_default();
     if last.bytes().all(|byte| byte.is_ascii_digit()) || last.starts_with("0x") {
         let address = name.parse::<Ipv4Addr>();
         return address.map(|address| Host::Address(IpAddr::V4(address))).map_err(|_| {
-            BadUrl(
+            InvalidUrl(
                 "has a numeric host that is not a valid IPv4 address: use dotted-decimal form, such as \
                      192.0.2.7",
             )
@@ -155,12 +157,12 @@ fn named(text: &str) -> Result<Host, BadUrl> {
     }
     let is_label = |label: &str| {
         let fits = (1..=LABEL_BYTES_MAX).contains(&label.len());
-        let is_inside = !label.starts_with('-') && !label.ends_with('-');
-        fits && is_inside
+        let has_no_edge_hyphen = !label.starts_with('-') && !label.ends_with('-');
+        fits && has_no_edge_hyphen
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     if name.len() > NAME_BYTES_MAX || !name.split('.').all(is_label) {
-        return Err(BadUrl("has an invalid host name"));
+        return Err(InvalidUrl("has an invalid host name"));
     }
     Ok(Host::Name(name))
 }
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_taken_apart() {
+    fn url_is_parsed_into_components() {
         for (text, is_https, host, port, path) in [
             ("https://example.com", true, "example.com", 443, "/"),
             ("HTTP://Example.COM.:8080/a/b?c=d", false, "example.com", 8080, "/a/b?c=d"),
@@ -197,7 +199,7 @@ mod tests {
 
     /// Different URL parsers disagree about the host or address of these URLs.
     #[test]
-    fn what_programs_read_in_several_ways_is_refused() {
+    fn ambiguous_urls_are_rejected() {
         for text in [
             "",
             "example.com",
@@ -255,16 +257,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,60}") {
+        fn url_parser_never_panics(text in ".{0,60}") {
             let _ = text.parse::<EndpointUrl>();
         }
 
         #[test]
-        fn what_was_read_reads_the_same_again(text in "https?://[a-z0-9.:@\\[\\]-]{1,20}[/?a-z%0-9]{0,10}") {
+        fn parsed_url_round_trips(text in "https?://[a-z0-9.:@\\[\\]-]{1,20}[/?a-z%0-9]{0,10}") {
             if let Ok(url) = text.parse::<EndpointUrl>() {
                 let scheme = if url.is_https { "https" } else { "http" };
-                let again = format!("{scheme}://{}{}", url.authority(), url.path);
-                prop_assert_eq!(again.parse::<EndpointUrl>(), Ok(url));
+                let formatted = format!("{scheme}://{}{}", url.authority(), url.path);
+                prop_assert_eq!(formatted.parse::<EndpointUrl>(), Ok(url));
             }
         }
     }

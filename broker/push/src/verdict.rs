@@ -4,80 +4,82 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use super::connections::{Answer, Fault};
-use super::retry_after::retry_after;
+use super::connections::{EndpointResponse, RequestError};
+use super::retry_after::parse_retry_after;
 
 /// Minimum delay for `retry-after`. Without it, a value of zero would cause a tight retry loop.
-const WAIT_LEAST: Duration = Duration::from_secs(1);
+const MIN_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of characters of a response body that are quoted in an error message.
-const WORDS_MAX: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 
 /// The result of a delivery attempt. It determines how the records are settled and how the endpoint's health
 /// is updated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DeliveryResult {
     /// The records were delivered.
-    Done,
+    Delivered,
     /// The endpoint asked for a delay, of the given duration if it specified one.
-    Later(Option<Duration>),
+    RetryLater(Option<Duration>),
     /// The endpoint is permanently gone (410).
     Gone,
     /// The endpoint rejected these records, for the given reason.
-    Refused(String),
-    /// The target topic rejects these records as invalid. Unlike [`Verdict::Refused`], this says nothing about other records.
+    Rejected(String),
+    /// The target topic rejects these records as invalid. Unlike [`DeliveryResult::Rejected`], this says nothing about other records.
     Invalid(String),
     /// The endpoint is unreachable or failing, for the given reason.
-    Down(String),
+    Failed(String),
 }
 
-impl Verdict {
+impl DeliveryResult {
     /// Classifies a response, or the failure to get one. `now_ms` is in Unix milliseconds.
-    pub(crate) fn of(answer: &Result<Answer, Fault>, now_ms: i64) -> Self {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(fault) => return Self::Down(fault.to_string()),
+    pub(crate) fn from_response(response: &Result<EndpointResponse, RequestError>, now_ms: i64) -> Self {
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return Self::Failed(error.to_string()),
         };
-        let wait = answer.retry_after.as_deref().and_then(|header| retry_after(header, now_ms));
-        let wait = wait.map(|wait| wait.max(WAIT_LEAST));
-        match (answer.status, wait) {
-            (status, _) if status.is_success() => Self::Done,
+        let wait = response.retry_after.as_deref().and_then(|header| parse_retry_after(header, now_ms));
+        let wait = wait.map(|wait| wait.max(MIN_RETRY_AFTER));
+        match (response.status, wait) {
+            (status, _) if status.is_success() => Self::Delivered,
             // A 503 without `retry-after` may be caused by a single record: proxies return it when their
             // backend crashes on a request.
             (StatusCode::TOO_MANY_REQUESTS, _) | (StatusCode::SERVICE_UNAVAILABLE, Some(_)) => {
-                Self::Later(wait)
+                Self::RetryLater(wait)
             }
             (StatusCode::GONE, _) => Self::Gone,
-            (status, _) if is_about_the_records(status) => Self::Refused(in_words(answer)),
-            _ => Self::Down(in_words(answer)),
+            (status, _) if is_record_rejection(status) => Self::Rejected(format_response(response)),
+            _ => Self::Failed(format_response(response)),
         }
     }
 
     /// Returns the error message, or an empty string on success.
-    pub(crate) fn error(&self) -> String {
+    pub(crate) fn error_message(&self) -> String {
         match self {
-            Self::Done => String::new(),
-            Self::Later(Some(wait)) => format!("the endpoint requested a delay of {} s", wait.as_secs()),
-            Self::Later(None) => "the endpoint responded with 429 Too Many Requests; backing off".to_owned(),
+            Self::Delivered => String::new(),
+            Self::RetryLater(Some(wait)) => format!("the endpoint requested a delay of {} s", wait.as_secs()),
+            Self::RetryLater(None) => {
+                "the endpoint responded with 429 Too Many Requests; backing off".to_owned()
+            }
             Self::Gone => "the endpoint responded with 410 Gone".to_owned(),
-            Self::Refused(error) | Self::Invalid(error) | Self::Down(error) => error.clone(),
+            Self::Rejected(error) | Self::Invalid(error) | Self::Failed(error) => error.clone(),
         }
     }
 
     /// Returns the value of the `result` metric label.
-    pub(crate) fn name(&self) -> &'static str {
+    pub(crate) fn metric_label(&self) -> &'static str {
         match self {
-            Self::Done => "done",
-            Self::Later(_) => "later",
+            Self::Delivered => "done",
+            Self::RetryLater(_) => "later",
             Self::Gone => "gone",
-            Self::Refused(_) | Self::Invalid(_) => "refused",
-            Self::Down(_) => "down",
+            Self::Rejected(_) | Self::Invalid(_) => "refused",
+            Self::Failed(_) => "down",
         }
     }
 }
 
 /// Returns `true` for statuses that reject the records themselves. Other statuses concern the URL, the
 /// headers or the endpoint, which are the same for all records.
-fn is_about_the_records(status: StatusCode) -> bool {
+fn is_record_rejection(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::BAD_REQUEST
@@ -92,66 +94,67 @@ fn is_about_the_records(status: StatusCode) -> bool {
 }
 
 /// Formats the status and the start of the response body as a single line.
-fn in_words(answer: &Answer) -> String {
-    let mut words = format!("the endpoint responded with {}", answer.status);
-    if answer.status.is_redirection() {
-        words.push_str(", and redirects are not followed");
+fn format_response(response: &EndpointResponse) -> String {
+    let mut message = format!("the endpoint responded with {}", response.status);
+    if response.status.is_redirection() {
+        message.push_str(", and redirects are not followed");
     }
-    let text = answer.text.split(|letter: char| letter.is_whitespace() || letter.is_control());
+    let text =
+        response.body_prefix.split(|character: char| character.is_whitespace() || character.is_control());
     let text = text.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
     if !text.is_empty() {
-        words.push_str(": ");
-        words.extend(text.chars().take(WORDS_MAX));
+        message.push_str(": ");
+        message.extend(text.chars().take(MAX_QUOTED_CHARS));
     }
-    words
+    message
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn verdict(status: u16, retry_after: Option<&str>, text: &str) -> Verdict {
-        let answer = Answer {
+    fn classify(status: u16, retry_after: Option<&str>, text: &str) -> DeliveryResult {
+        let response = EndpointResponse {
             status: StatusCode::from_u16(status).unwrap(),
             retry_after: retry_after.map(str::to_owned),
-            text: text.to_owned(),
-            is_whole: true,
+            body_prefix: text.to_owned(),
+            is_complete: true,
         };
-        Verdict::of(&Ok(answer), 0)
+        DeliveryResult::from_response(&Ok(response), 0)
     }
 
     #[test]
-    fn each_answer_has_its_meaning() {
+    fn responses_are_classified_by_status() {
         for status in [200, 201, 202, 204, 299] {
-            assert_eq!(verdict(status, Some("60"), "anything"), Verdict::Done);
+            assert_eq!(classify(status, Some("60"), "anything"), DeliveryResult::Delivered);
         }
-        let seconds = |wait| Verdict::Later(Some(Duration::from_secs(wait)));
-        assert_eq!(verdict(429, Some("7"), ""), seconds(7));
-        assert_eq!(verdict(503, Some("Thu, 01 Jan 1970 00:00:30 GMT"), ""), seconds(30));
-        assert_eq!(verdict(503, Some("0"), ""), seconds(1), "the minimum delay applies");
-        for nothing in [None, Some("soon")] {
+        let seconds = |wait| DeliveryResult::RetryLater(Some(Duration::from_secs(wait)));
+        assert_eq!(classify(429, Some("7"), ""), seconds(7));
+        assert_eq!(classify(503, Some("Thu, 01 Jan 1970 00:00:30 GMT"), ""), seconds(30));
+        assert_eq!(classify(503, Some("0"), ""), seconds(1), "the minimum delay applies");
+        for no_delay in [None, Some("soon")] {
             assert_eq!(
-                verdict(429, nothing, ""),
-                Verdict::Later(None),
+                classify(429, no_delay, ""),
+                DeliveryResult::RetryLater(None),
                 "throttling does not count against the record"
             );
         }
-        assert_eq!(verdict(410, None, ""), Verdict::Gone);
+        assert_eq!(classify(410, None, ""), DeliveryResult::Gone);
         for status in [100, 101, 301, 302, 307, 401, 403, 404, 408, 500, 502, 503, 504, 599, 999] {
-            assert!(matches!(verdict(status, None, ""), Verdict::Down(_)), "{status}");
+            assert!(matches!(classify(status, None, ""), DeliveryResult::Failed(_)), "{status}");
         }
-        assert!(matches!(verdict(500, Some("60"), ""), Verdict::Down(_)));
+        assert!(matches!(classify(500, Some("60"), ""), DeliveryResult::Failed(_)));
         for status in [400, 409, 413, 415, 422, 431] {
-            assert!(matches!(verdict(status, None, ""), Verdict::Refused(_)), "{status}");
+            assert!(matches!(classify(status, None, ""), DeliveryResult::Rejected(_)), "{status}");
         }
     }
 
     #[test]
-    fn an_error_has_the_status_and_the_first_words_on_one_line() {
-        let error = verdict(500, None, "no\r\n\u{1b}[31m  room \0").error();
+    fn error_message_has_status_and_body_prefix_on_one_line() {
+        let error = classify(500, None, "no\r\n\u{1b}[31m  room \0").error_message();
         assert_eq!(error, "the endpoint responded with 500 Internal Server Error: no [31m room");
-        assert!(verdict(500, None, &"ü".repeat(1_000)).error().chars().count() < 300);
-        let moved = verdict(302, None, "").error();
-        assert_eq!(moved, "the endpoint responded with 302 Found, and redirects are not followed");
+        assert!(classify(500, None, &"ü".repeat(1_000)).error_message().chars().count() < 300);
+        let redirect = classify(302, None, "").error_message();
+        assert_eq!(redirect, "the endpoint responded with 302 Found, and redirects are not followed");
     }
 }

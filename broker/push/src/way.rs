@@ -3,35 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, Attempt, LeasedRecord, Queue, TraceParent};
+use api::{Api, LeasedRecord, Queue, TraceParent, WebhookAttempt};
 use engine::runtime::Tasks;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::gate::Gate;
-use super::sender::Sender;
-use super::verdict::Verdict;
+use super::gate::Egress;
+use super::sender::WebhookSender;
+use super::verdict::DeliveryResult;
 
 /// Backoff after a transient failure to write to the destination topic.
-const PASSING: Duration = Duration::from_secs(1);
+const TOPIC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The destination of a queue's records, according to one version of its settings.
-pub(crate) enum Way {
-    Endpoint(Box<Sender>),
+pub(crate) enum Destination {
+    Endpoint(Box<WebhookSender>),
     /// The topic with this name.
     Topic(String),
 }
 
-impl Way {
+impl Destination {
     /// Creates the destination that the queue's settings specify.
     ///
     /// # Errors
     /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
-    pub(crate) fn of(queue: &Queue, gate: &Arc<Gate>, tasks: &Tasks) -> Result<Self, String> {
-        match queue.settings.to_topic() {
+    pub(crate) fn from_queue(queue: &Queue, egress: &Arc<Egress>, tasks: &Tasks) -> Result<Self, String> {
+        match queue.settings.target_topic() {
             Some(topic) => Ok(Self::Topic(topic.to_owned())),
-            None => Sender::new(queue, gate, tasks).map(|sender| Self::Endpoint(Box::new(sender))),
+            None => WebhookSender::new(queue, egress, tasks).map(|sender| Self::Endpoint(Box::new(sender))),
         }
     }
 
@@ -44,35 +44,38 @@ impl Way {
         &self,
         (api, queue): (&Api, &Queue),
         records: &[LeasedRecord],
-        place: Option<TraceParent>,
-    ) -> (Attempt, Verdict, Option<Vec<Verdict>>) {
-        let (now_ms, began) = (api.now_ms(), Instant::now());
+        trace_parent: Option<TraceParent>,
+    ) -> (WebhookAttempt, DeliveryResult, Option<Vec<DeliveryResult>>) {
+        let (now_ms, start) = (api.now_ms(), Instant::now());
         let topic = match self {
             Self::Endpoint(sender) => {
-                let (attempt, verdict) = sender.send(records, place, now_ms).await;
-                return (attempt, verdict, None);
+                let (attempt, result) = sender.send(records, trace_parent, now_ms).await;
+                return (attempt, result, None);
             }
             Self::Topic(topic) => topic,
         };
         let timeout = queue.settings.push.as_ref().map_or(0, |push| push.timeout_ms);
-        let deadline = began + Duration::from_millis(u64::from(timeout));
-        let results = api.copy_to(queue, topic, records, deadline).await;
+        let deadline = start + Duration::from_millis(u64::from(timeout));
+        let results = api.copy_to_topic(queue, topic, records, deadline).await;
         let failed =
             results.iter().zip(records).find_map(|(result, record)| Some((result.as_ref().err()?, record)));
-        let about = failed.map(|(_, record)| record).or(records.first());
-        let attempt = Attempt {
+        let reported_record = failed.map(|(_, record)| record).or(records.first());
+        let attempt = WebhookAttempt {
             time_ms: now_ms,
-            id: about
-                .map(|one| format!("{}/{}@{}", one.topic, one.partition, one.record.offset))
+            id: reported_record
+                .map(|leased| format!("{}/{}@{}", leased.topic, leased.partition, leased.record.offset))
                 .unwrap_or_default(),
-            took_ms: u32::try_from(began.elapsed().as_millis()).unwrap_or(u32::MAX),
+            took_ms: u32::try_from(start.elapsed().as_millis()).unwrap_or(u32::MAX),
             error: failed.map(|(error, _)| error.to_string()).unwrap_or_default(),
-            ..Attempt::default()
+            ..WebhookAttempt::default()
         };
-        let verdicts: Vec<Verdict> = results.iter().map(verdict).collect();
+        let record_results: Vec<DeliveryResult> = results.iter().map(classify_write).collect();
         // The destination is healthy if it accepted at least one record.
-        let whole = verdicts.iter().find(|one| **one == Verdict::Done).or(verdicts.first());
-        (attempt, whole.cloned().unwrap_or(Verdict::Done), Some(verdicts))
+        let overall = record_results
+            .iter()
+            .find(|result| **result == DeliveryResult::Delivered)
+            .or(record_results.first());
+        (attempt, overall.cloned().unwrap_or(DeliveryResult::Delivered), Some(record_results))
     }
 
     /// Probes an HTTP endpoint by connecting to it. Returns the error code (empty on success), or `None` for
@@ -93,14 +96,14 @@ impl Way {
 }
 
 /// Classifies the result of writing one record to the destination topic.
-fn verdict(written: &Result<(), ApiError>) -> Verdict {
+fn classify_write(write_result: &Result<(), ApiError>) -> DeliveryResult {
     use ErrorCode::{InvalidRecord, RecordTooLarge, RequestTooLarge};
-    let Err(error) = written else { return Verdict::Done };
+    let Err(error) = write_result else { return DeliveryResult::Delivered };
     match error.code {
-        InvalidRecord | RecordTooLarge | RequestTooLarge => Verdict::Invalid(error.to_string()),
+        InvalidRecord | RecordTooLarge | RequestTooLarge => DeliveryResult::Invalid(error.to_string()),
         // A transient error, such as an unavailable leader, does not count against the record.
-        _ if error.retriable() || !error.definite() => Verdict::Later(Some(PASSING)),
-        _ => Verdict::Down(error.to_string()),
+        _ if error.retriable() || !error.definite() => DeliveryResult::RetryLater(Some(TOPIC_RETRY_BACKOFF)),
+        _ => DeliveryResult::Failed(error.to_string()),
     }
 }
 
@@ -109,12 +112,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_will_not_pass_counts_as_failed() {
-        let of = |code| verdict(&Err(ApiError::new(code, "no")));
-        assert!(matches!(of(ErrorCode::RecordTooLarge), Verdict::Invalid(_)));
-        assert!(matches!(of(ErrorCode::UnknownTopic), Verdict::Down(_)));
-        for passing in [ErrorCode::NoLeader, ErrorCode::Unavailable, ErrorCode::OutcomeUnknown] {
-            assert_eq!(of(passing), Verdict::Later(Some(PASSING)), "{passing:?}");
+    fn only_permanent_errors_count_as_failures() {
+        let classify = |code| classify_write(&Err(ApiError::new(code, "no")));
+        assert!(matches!(classify(ErrorCode::RecordTooLarge), DeliveryResult::Invalid(_)));
+        assert!(matches!(classify(ErrorCode::UnknownTopic), DeliveryResult::Failed(_)));
+        for transient in [ErrorCode::NoLeader, ErrorCode::Unavailable, ErrorCode::OutcomeUnknown] {
+            assert_eq!(
+                classify(transient),
+                DeliveryResult::RetryLater(Some(TOPIC_RETRY_BACKOFF)),
+                "{transient:?}"
+            );
         }
     }
 }

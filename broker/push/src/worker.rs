@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Attempt, LeasedRecord, Mode, Outcome, Queue, ReceiveRequest, RequestContext, SettleRequest, Settlement,
+    LeasedRecord, Queue, QueueMode, ReceiveRequest, RequestContext, SettleOutcome, SettleRequest, Settlement,
+    WebhookAttempt,
 };
 use futures::FutureExt as _;
 use futures::StreamExt as _;
@@ -23,37 +24,37 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
-use super::delivery::{Delivery, PushContext, bytes_of};
-use super::endpoint::{Endpoint, Turn};
-use super::share::Share;
-use super::way::Way;
+use super::delivery::{Delivery, PushContext, estimated_size};
+use super::endpoint::{EndpointTracker, SendDecision};
+use super::share::BrokerQuota;
+use super::way::Destination;
 
 /// Long-poll time of a receive request. An idle worker does nothing but wait for it.
 const RECEIVE_WAIT: Duration = Duration::from_secs(50);
 /// Backoff after a receive request that returned early without records.
-const REST: Duration = Duration::from_millis(500);
+const RECEIVE_BACKOFF: Duration = Duration::from_millis(500);
 /// Lease time in addition to the request timeout: half for the wait before sending, and half for settling.
-const LEASE_SPARE: Duration = Duration::from_secs(20);
+const LEASE_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum number of records, and of bytes, per receive request.
-const RECORDS_MAX: usize = 10_000;
-const BYTES_MAX: usize = 4 << 20;
+const MAX_RECEIVE_RECORDS: usize = 10_000;
+const MAX_RECEIVE_BYTES: usize = 4 << 20;
 /// Maximum number of settlements that are not persisted yet. Reaching it means that the broker is the
 /// bottleneck, so the worker stops receiving.
-const UNSETTLED_MAX: usize = 10_000;
+const MAX_PENDING_SETTLEMENTS: usize = 10_000;
 /// With two or more settle requests in flight, another one is only sent once this many settlements per
 /// in-flight request are waiting.
-const WORTH_A_WRITE: usize = 64;
+const SETTLE_BATCH_THRESHOLD: usize = 64;
 /// Timeout of a settle request. A leader failover takes less than a second.
-const SETTLE_WITHIN: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which this broker's share of the queue's limits is recomputed.
-const SHARE_EVERY: Duration = Duration::from_secs(10);
+const QUOTA_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delivers the records of one push queue.
-pub(crate) struct Worker {
-    post: Arc<PushContext>,
+pub(crate) struct PushWorker {
+    context: Arc<PushContext>,
     queue: Arc<Queue>,
     changes: watch::Receiver<Arc<Queue>>,
-    endpoint: Arc<Endpoint>,
+    endpoint: Arc<EndpointTracker>,
     /// `None` if the queue's settings are invalid, so that nothing can be sent.
     delivery: Option<Arc<Delivery>>,
     /// `false` once this broker no longer serves the queue.
@@ -61,83 +62,83 @@ pub(crate) struct Worker {
     receiving: Option<BoxFuture<'static, Result<Vec<LeasedRecord>, ApiError>>>,
     /// When the last receive request started, and the batch size at that time. The settings may have changed
     /// since.
-    asked: Instant,
-    asked_batch: usize,
+    receive_started_at: Instant,
+    receive_batch_size: usize,
     /// When records were last received.
-    leased: Instant,
-    rests_until: Option<Instant>,
-    share_until: Option<Instant>,
+    leased_at: Instant,
+    backoff_until: Option<Instant>,
+    quota_valid_until: Option<Instant>,
     /// When to probe the endpoint, unless a request completes before then.
     probe_at: Instant,
     probing: Option<BoxFuture<'static, ()>>,
     /// A broker-wide request permit that was acquired after waiting.
-    place: Option<OwnedSemaphorePermit>,
-    entering: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
+    permit: Option<OwnedSemaphorePermit>,
+    acquiring_permit: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
     /// Leased records, grouped into requests, that are sent as soon as the endpoint has capacity.
     ready: VecDeque<Vec<LeasedRecord>>,
     sending: FuturesUnordered<BoxFuture<'static, (usize, Vec<Settlement>)>>,
     /// Total size of the records that are ready or in flight.
     held_bytes: usize,
-    noted: Vec<Settlement>,
+    pending_settlements: Vec<Settlement>,
     settling: FuturesUnordered<BoxFuture<'static, usize>>,
     settling_records: usize,
 }
 
-impl Worker {
+impl PushWorker {
     /// Creates a worker for a queue. It receives updates to the queue through `changes` until the sender is
     /// dropped.
     pub(crate) fn new(
-        post: Arc<PushContext>,
-        endpoint: Arc<Endpoint>,
+        context: Arc<PushContext>,
+        endpoint: Arc<EndpointTracker>,
         mut changes: watch::Receiver<Arc<Queue>>,
     ) -> Self {
         let queue = changes.borrow_and_update().clone();
         let mut worker = Self {
-            post,
+            context,
             queue,
             changes,
             endpoint,
             delivery: None,
             is_open: true,
             receiving: None,
-            asked: Instant::now(),
-            asked_batch: 1,
-            leased: Instant::now(),
-            rests_until: None,
-            share_until: None,
+            receive_started_at: Instant::now(),
+            receive_batch_size: 1,
+            leased_at: Instant::now(),
+            backoff_until: None,
+            quota_valid_until: None,
             probe_at: Instant::now(),
             probing: None,
-            place: None,
-            entering: None,
+            permit: None,
+            acquiring_permit: None,
             ready: VecDeque::new(),
             sending: FuturesUnordered::new(),
             held_bytes: 0,
-            noted: Vec::new(),
+            pending_settlements: Vec::new(),
             settling: FuturesUnordered::new(),
             settling_records: 0,
         };
         worker.delivery = worker.new_delivery();
-        worker.put_off_probe(Instant::now());
+        worker.schedule_probe(Instant::now());
         worker
     }
 
     /// Runs until `changes` is closed and all in-flight requests are settled.
     pub(crate) async fn run(mut self) {
         loop {
-            let wake = [self.send_and_receive(), self.probe()].into_iter().flatten().min();
+            let wake_at = [self.send_and_receive(), self.probe()].into_iter().flatten().min();
             self.settle();
             tokio::select! {
                 biased;
                 changed = self.changes.changed(), if self.is_open => match changed {
-                    Ok(()) => self.change(),
+                    Ok(()) => self.on_queue_changed(),
                     Err(_) => self.close(),
                 },
-                Some((bytes, settlements)) = self.sending.next() => self.sent(bytes, settlements),
+                Some((bytes, settlements)) = self.sending.next() => self.on_request_complete(bytes, settlements),
                 Some(records) = self.settling.next() => self.settling_records -= records,
-                Some(received) = OptionFuture::from(self.receiving.as_mut()) => self.received(received),
-                Some(place) = OptionFuture::from(self.entering.as_mut()) => (self.entering, self.place) = (None, place),
+                Some(result) = OptionFuture::from(self.receiving.as_mut()) => self.on_received(result),
+                Some(permit) = OptionFuture::from(self.acquiring_permit.as_mut()) => (self.acquiring_permit, self.permit) = (None, permit),
                 Some(()) = OptionFuture::from(self.probing.as_mut()) => self.probing = None,
-                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
                 else => break,
             }
         }
@@ -148,45 +149,48 @@ impl Worker {
     fn send_and_receive(&mut self) -> Option<Instant> {
         let now = Instant::now();
         while !self.ready.is_empty() {
-            match (self.delivery.clone(), self.endpoint.closed_until(now)) {
-                (Some(delivery), None) => match self.endpoint.turn(now) {
-                    Turn::Now(_) => match self.take_place() {
-                        Some(place) => self.send(&delivery, now, place),
+            match (self.delivery.clone(), self.endpoint.blocked_until(now)) {
+                (Some(delivery), None) => match self.endpoint.send_decision(now) {
+                    SendDecision::Now(_) => match self.take_permit() {
+                        Some(permit) => self.send(&delivery, now, permit),
                         None => return None,
                     },
-                    Turn::At(at) => return Some(at),
-                    Turn::Answered => return None,
+                    SendDecision::WaitUntil(at) => return Some(at),
+                    SendDecision::WaitForResponse => return None,
                 },
-                (_, until) => self.give_back(until.map_or(REST, |until| until - now)),
+                (_, until) => self.release_ready(until.map_or(RECEIVE_BACKOFF, |until| until - now)),
             }
         }
-        (self.place, self.entering) = (None, None);
+        (self.permit, self.acquiring_permit) = (None, None);
         self.receive(now)
     }
 
     /// Takes a broker-wide request permit, or starts waiting for one and returns `None`. Permits are granted
     /// in FIFO order, which is fair across endpoints.
-    fn take_place(&mut self) -> Option<OwnedSemaphorePermit> {
-        if self.place.is_none() && self.entering.is_none() {
-            let places = self.post.places.clone();
-            match places.clone().try_acquire_owned() {
-                Ok(place) => return Some(place),
-                Err(_) => self.entering = Some(async move { places.acquire_owned().await.ok() }.boxed()),
+    fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
+        if self.permit.is_none() && self.acquiring_permit.is_none() {
+            let permits = self.context.request_permits.clone();
+            match permits.clone().try_acquire_owned() {
+                Ok(permit) => return Some(permit),
+                Err(_) => {
+                    self.acquiring_permit = Some(async move { permits.acquire_owned().await.ok() }.boxed())
+                }
             }
         }
-        self.place.take()
+        self.permit.take()
     }
 
     /// Probes an idle endpoint when a probe is due, to check that it is reachable. Returns the time of the
     /// next probe.
     fn probe(&mut self) -> Option<Instant> {
         let is_idle = self.ready.is_empty() && self.sending.is_empty() && self.probing.is_none();
-        let is_off = !self.is_open || self.queue.settings.paused.is_some() || self.probe_every().is_zero();
-        let delivery = self.delivery.clone().filter(|_| is_idle && !is_off)?;
+        let is_disabled =
+            !self.is_open || self.queue.settings.paused.is_some() || self.probe_interval().is_zero();
+        let delivery = self.delivery.clone().filter(|_| is_idle && !is_disabled)?;
         let now = Instant::now();
         if self.probe_at <= now {
-            self.put_off_probe(now);
-            if self.post.api.leads_first(&self.queue) && self.post.may_probe(now) {
+            self.schedule_probe(now);
+            if self.context.api.leads_first_partition(&self.queue) && self.context.try_acquire_probe(now) {
                 self.probing = Some(delivery.probe().boxed());
                 return None;
             }
@@ -194,73 +198,81 @@ impl Worker {
         Some(self.probe_at)
     }
 
-    fn probe_every(&self) -> Duration {
+    fn probe_interval(&self) -> Duration {
         let ms = self.queue.settings.push.as_ref().map_or(0, |push| push.terms.probe_every_ms);
         Duration::from_millis(u64::from(ms))
     }
 
     /// Schedules the next probe after a random 0.5 to 1.5 times the probe interval, so that the probes of
     /// many endpoints do not coincide.
-    fn put_off_probe(&mut self, now: Instant) {
-        let every = self.probe_every();
-        let chance = u32::try_from(self.post.random.u64() % 1_024).unwrap_or_default();
-        self.probe_at = now + every / 2 + every / 1_024 * chance;
+    fn schedule_probe(&mut self, now: Instant) {
+        let interval = self.probe_interval();
+        let jitter = u32::try_from(self.context.random.u64() % 1_024).unwrap_or_default();
+        self.probe_at = now + interval / 2 + interval / 1_024 * jitter;
     }
 
     fn receive(&mut self, now: Instant) -> Option<Instant> {
-        let is_off = !self.is_open || self.delivery.is_none() || self.queue.settings.paused.is_some();
-        let is_full = self.noted.len() + self.settling_records >= UNSETTLED_MAX;
-        if is_off || is_full || self.receiving.is_some() || self.post.load.is_too_much(self.held_bytes) {
+        let is_disabled = !self.is_open || self.delivery.is_none() || self.queue.settings.paused.is_some();
+        let is_full = self.pending_settlements.len() + self.settling_records >= MAX_PENDING_SETTLEMENTS;
+        if is_disabled
+            || is_full
+            || self.receiving.is_some()
+            || self.context.in_flight_bytes.is_over_limit(self.held_bytes)
+        {
             return None;
         }
-        if let Some(at) = self.rests_until.filter(|at| *at > now) {
+        if let Some(at) = self.backoff_until.filter(|at| *at > now) {
             return Some(at);
         }
-        self.look_at_share(now);
-        let requests = match self.endpoint.turn(now) {
-            Turn::Now(requests) => requests,
-            Turn::At(at) => return Some(at),
-            Turn::Answered => return None,
+        self.refresh_quota(now);
+        let requests = match self.endpoint.send_decision(now) {
+            SendDecision::Now(requests) => requests,
+            SendDecision::WaitUntil(at) => return Some(at),
+            SendDecision::WaitForResponse => return None,
         };
-        let (batch, timeout) = self.terms();
+        let (batch, timeout) = self.batch_size_and_timeout();
         // Records with the same key must go in one request, because two requests could overtake each other.
         // So lease only one request's worth.
-        let in_order = batch > 1 && self.queue.settings.mode == Mode::KeyedQueue;
+        let in_order = batch > 1 && self.queue.settings.mode == QueueMode::KeyedQueue;
         let requests = if in_order { 1 } else { requests };
         let request = ReceiveRequest {
             queue: self.queue.name.0.clone(),
             // Records that would have to wait for a permit are better left to another broker.
             max_records: requests
-                .min(self.post.places.available_permits().max(1))
+                .min(self.context.request_permits.available_permits().max(1))
                 .saturating_mul(batch)
-                .min(RECORDS_MAX),
-            max_bytes: BYTES_MAX,
-            lease: Some(timeout + LEASE_SPARE),
+                .min(MAX_RECEIVE_RECORDS),
+            max_bytes: MAX_RECEIVE_BYTES,
+            lease: Some(timeout + LEASE_MARGIN),
             wait: RECEIVE_WAIT,
             in_order,
         };
-        let (api, queue) = (self.post.api.clone(), self.queue.id);
-        self.receiving = Some(async move { api.receive_here(queue, &request).await }.boxed());
-        (self.asked, self.asked_batch) = (now, batch);
+        let (api, queue) = (self.context.api.clone(), self.queue.id);
+        self.receiving = Some(async move { api.receive_local(queue, &request).await }.boxed());
+        (self.receive_started_at, self.receive_batch_size) = (now, batch);
         None
     }
 
     /// Returns the batch size and the request timeout.
-    fn terms(&self) -> (usize, Duration) {
+    fn batch_size_and_timeout(&self) -> (usize, Duration) {
         self.queue.settings.push.as_ref().map_or((1, Duration::ZERO), |push| {
             let batch = usize::try_from(push.batch).unwrap_or(usize::MAX).max(1);
             (batch, Duration::from_millis(u64::from(push.timeout_ms)))
         })
     }
 
-    fn look_at_share(&mut self, now: Instant) {
-        if self.share_until.is_none_or(|until| until <= now) {
-            self.share_until = Some(now + SHARE_EVERY);
-            self.endpoint.set_share(Share::of(&self.post.api, self.post.me, &self.queue));
+    fn refresh_quota(&mut self, now: Instant) {
+        if self.quota_valid_until.is_none_or(|until| until <= now) {
+            self.quota_valid_until = Some(now + QUOTA_REFRESH_INTERVAL);
+            self.endpoint.set_quota(BrokerQuota::compute(
+                &self.context.api,
+                self.context.broker_id,
+                &self.queue,
+            ));
         }
     }
 
-    fn received(&mut self, result: Result<Vec<LeasedRecord>, ApiError>) {
+    fn on_received(&mut self, result: Result<Vec<LeasedRecord>, ApiError>) {
         self.receiving = None;
         let records = result.unwrap_or_else(|error| {
             // Another broker has become the leader of the partitions, or this broker is not serving them yet.
@@ -268,83 +280,86 @@ impl Worker {
             Vec::new()
         });
         let now = Instant::now();
-        self.leased = now;
+        self.leased_at = now;
         if records.is_empty() {
-            if now.saturating_duration_since(self.asked) < RECEIVE_WAIT / 2 {
-                self.rests_until = Some(now + REST);
+            if now.saturating_duration_since(self.receive_started_at) < RECEIVE_WAIT / 2 {
+                self.backoff_until = Some(now + RECEIVE_BACKOFF);
             }
-            self.delivery.iter().for_each(|delivery| delivery.way.close_idle());
+            self.delivery.iter().for_each(|delivery| delivery.destination.close_idle());
         }
-        let bytes = records.iter().map(bytes_of).sum();
+        let bytes = records.iter().map(estimated_size).sum();
         self.held_bytes += bytes;
-        self.post.load.add(bytes);
-        self.ready.extend(requests_of(records, self.asked_batch));
+        self.context.in_flight_bytes.add(bytes);
+        self.ready.extend(split_into_requests(records, self.receive_batch_size));
     }
 
-    fn send(&mut self, delivery: &Arc<Delivery>, now: Instant, place: OwnedSemaphorePermit) {
+    fn send(&mut self, delivery: &Arc<Delivery>, now: Instant, permit: OwnedSemaphorePermit) {
         let Some(records) = self.ready.pop_front() else { return };
-        if now.saturating_duration_since(self.leased) > LEASE_SPARE / 2 {
+        if now.saturating_duration_since(self.leased_at) > LEASE_MARGIN / 2 {
             // The records have waited so long that their leases could expire before the response arrives.
-            self.note(records, &Outcome::Release(Duration::ZERO));
+            self.settle_unsent(records, &SettleOutcome::Release(Duration::ZERO));
             return;
         }
-        let bytes = records.iter().map(bytes_of).sum();
-        self.post.metrics.in_flight.inc();
-        self.endpoint.begin(now);
+        let bytes = records.iter().map(estimated_size).sum();
+        self.context.metrics.in_flight.inc();
+        self.endpoint.start_request(now);
         let delivering = delivery.clone().deliver(records);
         let sending = async move {
             let settlements = delivering.await;
-            drop(place);
+            drop(permit);
             (bytes, settlements)
         };
         self.sending.push(sending.boxed());
     }
 
-    fn sent(&mut self, bytes: usize, settlements: Vec<Settlement>) {
-        self.put_off_probe(Instant::now());
-        self.let_go(bytes);
-        self.post.metrics.in_flight.dec();
-        self.noted.extend(settlements);
+    fn on_request_complete(&mut self, bytes: usize, settlements: Vec<Settlement>) {
+        self.schedule_probe(Instant::now());
+        self.release_bytes(bytes);
+        self.context.metrics.in_flight.dec();
+        self.pending_settlements.extend(settlements);
     }
 
-    fn let_go(&mut self, bytes: usize) {
+    fn release_bytes(&mut self, bytes: usize) {
         self.held_bytes -= bytes;
-        self.post.load.remove(bytes);
+        self.context.in_flight_bytes.remove(bytes);
     }
 
     /// Releases the records that were leased but not sent.
-    fn give_back(&mut self, after: Duration) {
+    fn release_ready(&mut self, delay: Duration) {
         for records in std::mem::take(&mut self.ready) {
-            self.note(records, &Outcome::Release(after));
+            self.settle_unsent(records, &SettleOutcome::Release(delay));
         }
     }
 
     /// Queues settlements for records that will not be sent.
-    fn note(&mut self, records: Vec<LeasedRecord>, outcome: &Outcome) {
-        self.let_go(records.iter().map(bytes_of).sum());
+    fn settle_unsent(&mut self, records: Vec<LeasedRecord>, outcome: &SettleOutcome) {
+        self.release_bytes(records.iter().map(estimated_size).sum());
         let settlement = |record: LeasedRecord| Settlement { lease: record.lease, outcome: outcome.clone() };
-        self.noted.extend(records.into_iter().map(settlement));
+        self.pending_settlements.extend(records.into_iter().map(settlement));
     }
 
     /// Submits the pending settlements. While two or more settle requests are in flight, settlements are
     /// batched.
     fn settle(&mut self) {
         let writes = self.settling.len();
-        if self.noted.is_empty() || (writes >= 2 && self.noted.len() < writes * WORTH_A_WRITE) {
+        if self.pending_settlements.is_empty()
+            || (writes >= 2 && self.pending_settlements.len() < writes * SETTLE_BATCH_THRESHOLD)
+        {
             return;
         }
-        let rest = self.noted.split_off(self.noted.len().min(RECORDS_MAX));
-        let settlements = std::mem::replace(&mut self.noted, rest);
-        let (api, queue, records) = (self.post.api.clone(), self.queue.name.clone(), settlements.len());
+        let rest =
+            self.pending_settlements.split_off(self.pending_settlements.len().min(MAX_RECEIVE_RECORDS));
+        let settlements = std::mem::replace(&mut self.pending_settlements, rest);
+        let (api, queue, records) = (self.context.api.clone(), self.queue.name.clone(), settlements.len());
         self.settling_records += records;
         let settling = async move {
-            let asker = RequestContext::of_broker("push", Instant::now() + SETTLE_WITHIN);
+            let request_context = RequestContext::internal("push", Instant::now() + SETTLE_TIMEOUT);
             let request = SettleRequest { queue: queue.0.clone(), settlements };
-            let failed = match api.settle(&asker, request).await {
-                Ok(answers) => answers.into_iter().find_map(Result::err),
+            let first_error = match api.settle(&request_context, request).await {
+                Ok(results) => results.into_iter().find_map(Result::err),
                 Err(error) => Some(error),
             };
-            if let Some(error) = failed {
+            if let Some(error) = first_error {
                 // The records are redelivered with the same IDs when their leases expire.
                 tracing::debug!(%queue, %error, "failed to settle some webhook deliveries");
             }
@@ -353,31 +368,31 @@ impl Worker {
         self.settling.push(settling.boxed());
     }
 
-    fn change(&mut self) {
+    fn on_queue_changed(&mut self) {
         let queue = self.changes.borrow_and_update().clone();
         if queue.version == self.queue.version {
             return;
         }
         self.queue = queue;
-        self.share_until = None;
-        self.rests_until = None;
-        if self.endpoint.begin_anew() {
-            self.post.metrics.circuits_open.dec();
+        self.quota_valid_until = None;
+        self.backoff_until = None;
+        if self.endpoint.reset() {
+            self.context.metrics.circuits_open.dec();
         }
         self.delivery = self.new_delivery();
-        self.put_off_probe(Instant::now());
+        self.schedule_probe(Instant::now());
         if self.queue.settings.paused.is_some() {
-            self.give_back(Duration::ZERO);
+            self.release_ready(Duration::ZERO);
         }
     }
 
     fn new_delivery(&self) -> Option<Arc<Delivery>> {
-        let (post, queue, endpoint) = (self.post.clone(), self.queue.clone(), self.endpoint.clone());
-        match Way::of(&queue, &post.gate, &post.tasks) {
-            Ok(way) => Some(Arc::new(Delivery { post, queue, endpoint, way })),
+        let (context, queue, endpoint) = (self.context.clone(), self.queue.clone(), self.endpoint.clone());
+        match Destination::from_queue(&queue, &context.egress, &context.tasks) {
+            Ok(destination) => Some(Arc::new(Delivery { context, queue, endpoint, destination })),
             Err(error) => {
-                let time_ms = post.api.now_ms();
-                endpoint.note(Attempt { time_ms, error, ..Attempt::default() });
+                let time_ms = context.api.now_ms();
+                endpoint.record_attempt(WebhookAttempt { time_ms, error, ..WebhookAttempt::default() });
                 None
             }
         }
@@ -388,32 +403,32 @@ impl Worker {
         self.is_open = false;
         self.receiving = None;
         self.probing = None;
-        self.give_back(Duration::ZERO);
+        self.release_ready(Duration::ZERO);
     }
 }
 
-impl Drop for Worker {
+impl Drop for PushWorker {
     fn drop(&mut self) {
-        self.post.load.remove(self.held_bytes);
-        self.post.metrics.in_flight.dec_by(i64::try_from(self.sending.len()).unwrap_or(i64::MAX));
-        if self.endpoint.begin_anew() {
-            self.post.metrics.circuits_open.dec();
+        self.context.in_flight_bytes.remove(self.held_bytes);
+        self.context.metrics.in_flight.dec_by(i64::try_from(self.sending.len()).unwrap_or(i64::MAX));
+        if self.endpoint.reset() {
+            self.context.metrics.circuits_open.dec();
         }
     }
 }
 
 /// Splits records into requests. The batch size halves with each previous failure, and records are only
 /// batched with others that failed equally often, so a poison record eventually fails alone.
-fn requests_of(mut records: Vec<LeasedRecord>, batch: usize) -> Vec<Vec<LeasedRecord>> {
+fn split_into_requests(mut records: Vec<LeasedRecord>, batch: usize) -> Vec<Vec<LeasedRecord>> {
     if batch > 1 {
         records.sort_by_key(|record| record.failures);
     }
     let mut requests: Vec<Vec<LeasedRecord>> = Vec::new();
     for record in records {
-        let most = batch.checked_shr(record.failures).unwrap_or_default();
+        let max_batch = batch.checked_shr(record.failures).unwrap_or_default();
         match requests.last_mut() {
             Some(last)
-                if last.len() < most
+                if last.len() < max_batch
                     && last.first().is_some_and(|first| first.failures == record.failures) =>
             {
                 last.push(record);
@@ -432,7 +447,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_fails_again_and_again_ends_up_alone() {
+    fn repeatedly_failing_record_is_eventually_sent_alone() {
         let record = |failures| LeasedRecord {
             topic: "orders".into(),
             partition: PartitionIndex(0),
@@ -449,7 +464,7 @@ mod tests {
             lease_until_ms: 0,
         };
         let sizes = |failures: &[u32], batch| {
-            let requests = requests_of(failures.iter().copied().map(record).collect(), batch);
+            let requests = split_into_requests(failures.iter().copied().map(record).collect(), batch);
             requests.iter().map(|request| (request[0].failures, request.len())).collect::<Vec<_>>()
         };
         assert_eq!(sizes(&[1, 1, 1], 1), [(1, 1); 3]);

@@ -3,19 +3,19 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// Maximum lengths of a DNS name and of one of its labels.
-const NAME_MAX: usize = 253;
-const LABEL_MAX: usize = 63;
+const MAX_HOSTNAME_LEN: usize = 253;
+const MAX_LABEL_LEN: usize = 63;
 
 /// Validates a `host:port` address.
 ///
 /// # Errors
 /// Returns a description of the problem, phrased to follow the address in a message.
-pub fn host_and_port(address: &str) -> Result<(), &'static str> {
+pub fn validate_host_port(address: &str) -> Result<(), &'static str> {
     let Some((host, port)) = address.rsplit_once(':') else {
         return Err("has no port");
     };
     // The system resolver also accepts IPv6 addresses without brackets.
-    if address.parse::<SocketAddr>().is_err() && host.parse::<IpAddr>().is_err() && !is_name(host) {
+    if address.parse::<SocketAddr>().is_err() && host.parse::<IpAddr>().is_err() && !is_hostname(host) {
         return Err("has no valid host name or IP address");
     }
     match port.parse::<u16>() {
@@ -28,8 +28,8 @@ pub fn host_and_port(address: &str) -> Result<(), &'static str> {
 ///
 /// # Errors
 /// Returns a description of the problem, phrased to follow the address in a message.
-pub fn reachable(address: &str) -> Result<(), &'static str> {
-    host_and_port(address)?;
+pub fn validate_advertised(address: &str) -> Result<(), &'static str> {
+    validate_host_port(address)?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     if host.contains(':') && !host.starts_with('[') {
         return Err("cannot be parsed by all clients: put an IPv6 address in brackets, as in [::1]:7400");
@@ -41,13 +41,13 @@ pub fn reachable(address: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn is_name(host: &str) -> bool {
+fn is_hostname(host: &str) -> bool {
     let labels = host.strip_suffix('.').unwrap_or(host);
-    let fits = |label: &str| {
-        (1..=LABEL_MAX).contains(&label.len())
+    let is_valid_label = |label: &str| {
+        (1..=MAX_LABEL_LEN).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
-    labels.len() <= NAME_MAX && labels.split('.').all(fits)
+    labels.len() <= MAX_HOSTNAME_LEN && labels.split('.').all(is_valid_label)
 }
 
 #[cfg(test)]
@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_that_cannot_work_are_told_from_those_that_can() {
-        for fine in ["altair-1:7500", "a_b.c.:1", "10.0.0.1:7400", "[::1]:7400", "[fe80::1%3]:7400"] {
-            assert_eq!(reachable(fine), Ok(()), "{fine}");
+    fn advertised_addresses_are_validated() {
+        for valid in ["altair-1:7500", "a_b.c.:1", "10.0.0.1:7400", "[::1]:7400", "[fe80::1%3]:7400"] {
+            assert_eq!(validate_advertised(valid), Ok(()), "{valid}");
         }
-        for wrong in [
+        for invalid in [
             "",
             ":1",
             "a",
@@ -79,9 +79,9 @@ mod tests {
             "0.0.0.0:7400",
             "[::]:7400",
         ] {
-            assert!(reachable(wrong).is_err(), "{wrong}");
+            assert!(validate_advertised(invalid).is_err(), "{invalid}");
         }
-        assert!(reachable("::1:7400").unwrap_err().contains("[::1]:7400"));
-        assert_eq!(host_and_port("::1:7400"), Ok(()), "the system resolver accepts this as a seed");
+        assert!(validate_advertised("::1:7400").unwrap_err().contains("[::1]:7400"));
+        assert_eq!(validate_host_port("::1:7400"), Ok(()), "the system resolver accepts this as a seed");
     }
 }

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::Raw;
+use crate::RawValue;
 
 /// Defines how one type of setting is parsed and formatted. The [`section!`](crate::section) macro assigns a
-/// `Kind` to each key.
-pub trait Kind {
+/// `SettingType` to each key.
+pub trait SettingType {
     /// The Rust type of the parsed value.
     type Value: Clone;
     /// Name of the type in the configuration reference.
@@ -17,13 +17,13 @@ pub trait Kind {
     /// True if the value must never appear in a message.
     const IS_SECRET: bool = false;
     /// True if the setting can be `none`.
-    const MAY_BE_NONE: bool = false;
+    const IS_OPTIONAL: bool = false;
 
     /// Parses a value as the user wrote it.
-    fn read(raw: &Raw) -> Result<Self::Value, String>;
-    /// Formats a value in a form that [`Kind::read`] accepts.
+    fn read(raw: &RawValue) -> Result<Self::Value, String>;
+    /// Formats a value in a form that [`SettingType::read`] accepts.
     fn show(value: &Self::Value) -> String;
-    /// Returns the number to check against the key's [`Range`], or `None` if the value is not numeric.
+    /// Returns the number to check against the key's [`AllowedRange`], or `None` if the value is not numeric.
     fn magnitude(_value: &Self::Value) -> Option<u64> {
         None
     }
@@ -31,7 +31,7 @@ pub trait Kind {
 
 /// The allowed range of a numeric setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Range {
+pub enum AllowedRange {
     /// Any value of the type is allowed.
     Any,
     /// An inclusive lower bound.
@@ -40,9 +40,9 @@ pub enum Range {
     Between(u64, u64),
 }
 
-impl Range {
+impl AllowedRange {
     /// Returns true if `number` is in the range.
-    pub fn holds(self, number: u64) -> bool {
+    pub fn contains(self, number: u64) -> bool {
         match self {
             Self::Any => true,
             Self::AtLeast(low) => number >= low,
@@ -51,24 +51,24 @@ impl Range {
     }
 
     /// Describes the range as text, using `format_bound` to format its bounds.
-    pub fn words(self, show: impl Fn(u64) -> String) -> String {
+    pub fn describe(self, format_bound: impl Fn(u64) -> String) -> String {
         match self {
             Self::Any => String::new(),
-            Self::AtLeast(low) => format!("{} or more", show(low)),
-            Self::Between(low, high) => format!("{} to {}", show(low), show(high)),
+            Self::AtLeast(low) => format!("{} or more", format_bound(low)),
+            Self::Between(low, high) => format!("{} to {}", format_bound(low), format_bound(high)),
         }
     }
 }
 
 /// Builds the error message for a value of the wrong type.
-pub fn wrong(expected: &str, raw: &Raw) -> String {
+pub fn type_mismatch(expected: &str, raw: &RawValue) -> String {
     format!("expected {expected}, found {}", raw.describe())
 }
 
-fn whole_number(raw: &Raw) -> Option<u64> {
+fn parse_u64(raw: &RawValue) -> Option<u64> {
     match raw {
-        Raw::Int(number) => u64::try_from(*number).ok(),
-        Raw::Text(text) => text.trim().parse().ok(),
+        RawValue::Int(number) => u64::try_from(*number).ok(),
+        RawValue::Text(text) => text.trim().parse().ok(),
         _ => None,
     }
 }
@@ -76,14 +76,14 @@ fn whole_number(raw: &Raw) -> Option<u64> {
 /// An unsigned 32-bit integer.
 pub struct Number;
 
-impl Kind for Number {
+impl SettingType for Number {
     type Value = u32;
     const NAME: &'static str = "integer";
 
-    fn read(raw: &Raw) -> Result<u32, String> {
-        whole_number(raw)
+    fn read(raw: &RawValue) -> Result<u32, String> {
+        parse_u64(raw)
             .and_then(|number| u32::try_from(number).ok())
-            .ok_or_else(|| wrong("an integer from 0 to 4294967295", raw))
+            .ok_or_else(|| type_mismatch("an integer from 0 to 4294967295", raw))
     }
 
     fn show(value: &u32) -> String {
@@ -98,12 +98,12 @@ impl Kind for Number {
 /// A value of type `K`, or `none`.
 pub struct Optional<K>(PhantomData<K>);
 
-impl<K: Kind> Kind for Optional<K> {
+impl<K: SettingType> SettingType for Optional<K> {
     type Value = Option<K::Value>;
     const NAME: &'static str = K::NAME;
-    const MAY_BE_NONE: bool = true;
+    const IS_OPTIONAL: bool = true;
 
-    fn read(raw: &Raw) -> Result<Self::Value, String> {
+    fn read(raw: &RawValue) -> Result<Self::Value, String> {
         if raw.is_none() { Ok(None) } else { K::read(raw).map(Some) }
     }
 
@@ -123,21 +123,21 @@ pub type OptionalMillis = Optional<Millis>;
 /// A size in bytes, or `none`.
 pub type OptionalSize = Optional<Size>;
 /// A listen address, or `none`.
-pub type OptionalListen = Optional<Listen>;
+pub type OptionalListenAddress = Optional<ListenAddress>;
 
 /// A boolean: `true` or `false`.
-pub struct Switch;
+pub struct Boolean;
 
-impl Kind for Switch {
+impl SettingType for Boolean {
     type Value = bool;
     const NAME: &'static str = "boolean";
 
-    fn read(raw: &Raw) -> Result<bool, String> {
+    fn read(raw: &RawValue) -> Result<bool, String> {
         match raw {
-            Raw::Bool(value) => Ok(*value),
-            Raw::Text(text) if text.eq_ignore_ascii_case("true") => Ok(true),
-            Raw::Text(text) if text.eq_ignore_ascii_case("false") => Ok(false),
-            other => Err(wrong("true or false", other)),
+            RawValue::Bool(value) => Ok(*value),
+            RawValue::Text(text) if text.eq_ignore_ascii_case("true") => Ok(true),
+            RawValue::Text(text) if text.eq_ignore_ascii_case("false") => Ok(false),
+            other => Err(type_mismatch("true or false", other)),
         }
     }
 
@@ -149,15 +149,15 @@ impl Kind for Switch {
 /// A string.
 pub struct Text;
 
-impl Kind for Text {
+impl SettingType for Text {
     type Value = String;
     const NAME: &'static str = "string";
 
-    fn read(raw: &Raw) -> Result<String, String> {
+    fn read(raw: &RawValue) -> Result<String, String> {
         match raw {
-            Raw::Text(text) => Ok(text.clone()),
-            Raw::Null => Ok(String::new()),
-            other => Err(format!("{} (put it in quotes)", wrong("a string", other))),
+            RawValue::Text(text) => Ok(text.clone()),
+            RawValue::Null => Ok(String::new()),
+            other => Err(format!("{} (put it in quotes)", type_mismatch("a string", other))),
         }
     }
 
@@ -169,20 +169,20 @@ impl Kind for Text {
 /// A list of strings, written as a list or as one comma-separated string.
 pub struct TextList;
 
-impl Kind for TextList {
+impl SettingType for TextList {
     type Value = Vec<String>;
     const NAME: &'static str = "list of strings";
 
-    fn read(raw: &Raw) -> Result<Vec<String>, String> {
+    fn read(raw: &RawValue) -> Result<Vec<String>, String> {
         match raw {
-            Raw::Null => Ok(Vec::new()),
-            Raw::Text(text) => Ok(text
+            RawValue::Null => Ok(Vec::new()),
+            RawValue::Text(text) => Ok(text
                 .split(',')
                 .map(|part| part.trim().to_owned())
                 .filter(|part| !part.is_empty())
                 .collect()),
-            Raw::List(items) => items.iter().map(Text::read).collect(),
-            other => Err(wrong("a list", other)),
+            RawValue::List(items) => items.iter().map(Text::read).collect(),
+            other => Err(type_mismatch("a list", other)),
         }
     }
 
@@ -194,22 +194,22 @@ impl Kind for TextList {
 /// A duration, stored in milliseconds.
 pub struct Millis;
 
-impl Kind for Millis {
+impl SettingType for Millis {
     type Value = u64;
     const NAME: &'static str = "duration";
 
-    fn read(raw: &Raw) -> Result<u64, String> {
-        if let Some(number) = whole_number(raw) {
+    fn read(raw: &RawValue) -> Result<u64, String> {
+        if let Some(number) = parse_u64(raw) {
             return Ok(number);
         }
         let expected = "a duration such as 500ms, 30s or 7d, or a number of milliseconds";
-        let Raw::Text(text) = raw else {
-            return Err(wrong(expected, raw));
+        let RawValue::Text(text) = raw else {
+            return Err(type_mismatch(expected, raw));
         };
         humantime::parse_duration(text)
             .ok()
             .and_then(|duration| u64::try_from(duration.as_millis()).ok())
-            .ok_or_else(|| wrong(expected, raw))
+            .ok_or_else(|| type_mismatch(expected, raw))
     }
 
     fn show(value: &u64) -> String {
@@ -227,19 +227,19 @@ impl Kind for Millis {
 /// A size in bytes.
 pub struct Size;
 
-impl Kind for Size {
+impl SettingType for Size {
     type Value = u64;
     const NAME: &'static str = "size";
 
-    fn read(raw: &Raw) -> Result<u64, String> {
-        if let Some(number) = whole_number(raw) {
+    fn read(raw: &RawValue) -> Result<u64, String> {
+        if let Some(number) = parse_u64(raw) {
             return Ok(number);
         }
         let expected = "a size such as 64KiB, 16MiB or 1GiB, or a number of bytes";
-        let Raw::Text(text) = raw else {
-            return Err(wrong(expected, raw));
+        let RawValue::Text(text) = raw else {
+            return Err(type_mismatch(expected, raw));
         };
-        text.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| wrong(expected, raw))
+        text.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| type_mismatch(expected, raw))
     }
 
     fn show(value: &u64) -> String {
@@ -258,18 +258,18 @@ impl Kind for Size {
 }
 
 /// A socket address to listen on.
-pub struct Listen;
+pub struct ListenAddress;
 
-impl Kind for Listen {
+impl SettingType for ListenAddress {
     type Value = SocketAddr;
     const NAME: &'static str = "address";
 
-    fn read(raw: &Raw) -> Result<SocketAddr, String> {
+    fn read(raw: &RawValue) -> Result<SocketAddr, String> {
         let expected = "an address such as 127.0.0.1:7400 or 0.0.0.0:7400";
-        let Raw::Text(text) = raw else {
-            return Err(wrong(expected, raw));
+        let RawValue::Text(text) = raw else {
+            return Err(type_mismatch(expected, raw));
         };
-        text.trim().parse().map_err(|_| wrong(expected, raw))
+        text.trim().parse().map_err(|_| type_mismatch(expected, raw))
     }
 
     fn show(value: &SocketAddr) -> String {
@@ -280,11 +280,11 @@ impl Kind for Listen {
 /// A directory path.
 pub struct Directory;
 
-impl Kind for Directory {
+impl SettingType for Directory {
     type Value = PathBuf;
     const NAME: &'static str = "path";
 
-    fn read(raw: &Raw) -> Result<PathBuf, String> {
+    fn read(raw: &RawValue) -> Result<PathBuf, String> {
         Text::read(raw).map(PathBuf::from)
     }
 

@@ -9,12 +9,12 @@ mod secret;
 mod section;
 mod tree;
 
-pub use kind::Range;
+pub use kind::AllowedRange;
 pub use secret::{Secret, SecretText};
 #[doc(hidden)]
 pub use section::join_docs;
-pub use section::{Key, Section};
-pub use tree::{Entry, Malformed, Raw, lookalike, parse};
+pub use section::{KeyInfo, Section};
+pub use tree::{MapEntry, RawValue, SyntaxError, find_confusable_char, parse};
 
 /// One kibibyte, in bytes.
 pub const KIB: u64 = 1 << 10;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::Raw;
-use crate::kind::Kind;
+use crate::RawValue;
+use crate::kind::SettingType;
 
 /// A string whose `Display` and `Debug` output reveal only whether it is set. Empty if the secret is not set.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -38,19 +38,20 @@ impl fmt::Debug for SecretText {
     }
 }
 
-/// The [`Kind`] of a secret setting. With the suffix `_file`, its key names a file that contains the secret.
+/// The [`SettingType`] of a secret setting. With the suffix `_file`, its key names a file that contains the
+/// secret.
 pub struct Secret;
 
-impl Kind for Secret {
+impl SettingType for Secret {
     type Value = SecretText;
     const NAME: &'static str = "secret";
     const IS_SECRET: bool = true;
 
-    fn read(raw: &Raw) -> Result<SecretText, String> {
+    fn read(raw: &RawValue) -> Result<SecretText, String> {
         match raw {
-            Raw::Text(text) => Ok(SecretText::new(text)),
-            Raw::Null => Ok(SecretText::default()),
-            other => Err(format!("expected a string, found {} (put it in quotes)", other.kind())),
+            RawValue::Text(text) => Ok(SecretText::new(text)),
+            RawValue::Null => Ok(SecretText::default()),
+            other => Err(format!("expected a string, found {} (put it in quotes)", other.type_name())),
         }
     }
 
@@ -64,13 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_prints_only_whether_it_is_set() {
-        let secret = Secret::read(&Raw::Text("hunter2".to_owned())).expect("a string is accepted");
+    fn secret_prints_only_whether_it_is_set() {
+        let secret = Secret::read(&RawValue::Text("hunter2".to_owned())).expect("a string is accepted");
         assert_eq!((secret.reveal(), Secret::show(&secret).as_str()), ("hunter2", "(set)"));
         assert_eq!(format!("{secret:?}"), "SecretText(set)");
-        let none = Secret::read(&Raw::Null).expect("null is accepted");
-        assert_eq!((none.is_set(), Secret::show(&none).as_str()), (false, ""));
-        let refused = Secret::read(&Raw::Int(12345)).expect_err("a number is rejected");
-        assert_eq!(refused, "expected a string, found a number (put it in quotes)");
+        let unset = Secret::read(&RawValue::Null).expect("null is accepted");
+        assert_eq!((unset.is_set(), Secret::show(&unset).as_str()), (false, ""));
+        let error = Secret::read(&RawValue::Int(12345)).expect_err("a number is rejected");
+        assert_eq!(error, "expected a string, found a number (put it in quotes)");
     }
 }

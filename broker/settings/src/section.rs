@@ -1,16 +1,16 @@
 //! The `section!` macro, which declares each key's type, default, range and documentation in one place, so
 //! that the struct, parser, formatter and reference documentation cannot diverge.
 
-use crate::kind::{Kind, Millis, Range, Size};
-use crate::tree::Raw;
+use crate::kind::{AllowedRange, Millis, SettingType, Size};
+use crate::tree::RawValue;
 
 /// The metadata and current value of one configuration key, used for documentation, tools and validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct KeyInfo {
     /// Full name, for example `storage.data_dir`.
     pub path: &'static str,
     /// Name of the value's type, for example `size`.
-    pub kind: String,
+    pub type_name: String,
     /// True if the value must never appear in a message.
     pub is_secret: bool,
     /// The value, formatted as it would be written in a configuration file.
@@ -18,30 +18,36 @@ pub struct Key {
     /// Description of the allowed range. Empty if any value of the type is allowed.
     pub range: String,
     /// The error message if the value is out of range.
-    pub complaint: Option<String>,
+    pub range_error: Option<String>,
     /// The key's documentation.
-    pub meaning: String,
+    pub description: String,
 }
 
-impl Key {
+impl KeyInfo {
     #[doc(hidden)]
-    pub fn of<K: Kind>(path: &'static str, value: &K::Value, range: Range, docs: &[&str]) -> Self {
+    pub fn new<K: SettingType>(
+        path: &'static str,
+        value: &K::Value,
+        range: AllowedRange,
+        docs: &[&str],
+    ) -> Self {
         // Format the bounds of the range in the unit of the key's type.
-        let show = |number: u64| match K::NAME {
+        let format_number = |number: u64| match K::NAME {
             "duration" => Millis::show(&number),
             "size" => Size::show(&number),
             _ => number.to_string(),
         };
-        let words = range.words(show);
-        let outside = K::magnitude(value).filter(|number| !range.holds(*number));
+        let range_text = range.describe(format_number);
+        let out_of_range = K::magnitude(value).filter(|number| !range.contains(*number));
         Self {
             path,
-            kind: if K::MAY_BE_NONE { format!("{} or none", K::NAME) } else { K::NAME.to_owned() },
+            type_name: if K::IS_OPTIONAL { format!("{} or none", K::NAME) } else { K::NAME.to_owned() },
             is_secret: K::IS_SECRET,
             value: K::show(value),
-            complaint: outside.map(|number| format!("{} is out of range: must be {words}", show(number))),
-            range: words,
-            meaning: join_docs(docs),
+            range_error: out_of_range
+                .map(|number| format!("{} is out of range: must be {range_text}", format_number(number))),
+            range: range_text,
+            description: join_docs(docs),
         }
     }
 }
@@ -53,9 +59,9 @@ pub trait Section {
     /// Returns the section's documentation.
     fn about(&self) -> String;
     /// Returns all keys of the section with their current values.
-    fn keys(&self) -> Vec<Key>;
+    fn keys(&self) -> Vec<KeyInfo>;
     /// Parses `raw` and stores it in `field`. Returns `None` if the section has no such key.
-    fn read(&mut self, field: &str, raw: &Raw) -> Option<Result<(), String>>;
+    fn read(&mut self, field: &str, raw: &RawValue) -> Option<Result<(), String>>;
 }
 
 /// Joins doc comment lines into one string, removing the leading space of each line.
@@ -65,7 +71,7 @@ pub fn join_docs(lines: &[&str]) -> String {
 }
 
 /// Defines a configuration section. Each key is declared as `/// Doc. pub field: Type as Kind [Range] =
-/// default;`, where `Kind` must be in scope.
+/// default;`, where `SettingType` must be in scope.
 #[macro_export]
 macro_rules! section {
     ($(#[doc = $about:literal])+ pub struct $name:ident = $section:literal {
@@ -92,7 +98,7 @@ macro_rules! section {
                 $crate::join_docs(&[$( $about ),+])
             }
 
-            fn keys(&self) -> Vec<$crate::Key> {
+            fn keys(&self) -> Vec<$crate::KeyInfo> {
                 vec![ $( $crate::KeyInfo::new::<$kind>(
                     concat!($section, ".", stringify!($field)),
                     &self.$field,
@@ -101,10 +107,10 @@ macro_rules! section {
                 ), )+ ]
             }
 
-            fn read(&mut self, field: &str, raw: &$crate::Raw) -> Option<Result<(), String>> {
+            fn read(&mut self, field: &str, raw: &$crate::RawValue) -> Option<Result<(), String>> {
                 match field {
                     $( stringify!($field) => {
-                        Some(<$kind as $crate::kind::Kind>::read(raw).map(|value| self.$field = value))
+                        Some(<$kind as $crate::kind::SettingType>::read(raw).map(|value| self.$field = value))
                     } )+
                     _ => None,
                 }

@@ -9,7 +9,7 @@ use serde_saphyr::{Error, Spanned};
 
 /// An untyped configuration value, before it is converted to the type of its key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Raw {
+pub enum RawValue {
     /// A null or missing value.
     Null,
     /// `true` or `false`.
@@ -21,14 +21,14 @@ pub enum Raw {
     /// A string.
     Text(String),
     /// A sequence of values.
-    List(Vec<Raw>),
+    List(Vec<RawValue>),
     /// A mapping from keys to values.
-    Map(Vec<Entry>),
+    Map(Vec<MapEntry>),
 }
 
 /// A key-value pair of a mapping, with the key's position in the file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Entry {
+pub struct MapEntry {
     /// The key.
     pub key: String,
     /// Line number of the key, starting at 1.
@@ -36,10 +36,10 @@ pub struct Entry {
     /// Column number of the key, starting at 1.
     pub column: u64,
     /// The key's value.
-    pub value: Raw,
+    pub value: RawValue,
 }
 
-impl Raw {
+impl RawValue {
     /// Returns true if the value is null or the string `none`.
     pub fn is_none(&self) -> bool {
         match self {
@@ -50,7 +50,7 @@ impl Raw {
     }
 
     /// Names the value's type, for messages that must not reveal the value itself.
-    pub fn kind(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "no value",
             Self::Bool(_) => "a boolean",
@@ -67,18 +67,18 @@ impl Raw {
             Self::Bool(value) => value.to_string(),
             Self::Int(number) => format!("the number {number}"),
             Self::Float(number) => format!("the number {number}"),
-            Self::Text(text) => format!("{:?}", shorten(text)),
-            Self::Null | Self::List(_) | Self::Map(_) => self.kind().to_owned(),
+            Self::Text(text) => format!("{:?}", truncate(text)),
+            Self::Null | Self::List(_) | Self::Map(_) => self.type_name().to_owned(),
         }
     }
 }
 
-fn shorten(text: &str) -> String {
-    const SHOWN: usize = 60;
-    if text.chars().count() <= SHOWN {
+fn truncate(text: &str) -> String {
+    const MAX_CHARS: usize = 60;
+    if text.chars().count() <= MAX_CHARS {
         return text.to_owned();
     }
-    let mut short: String = text.chars().take(SHOWN).collect();
+    let mut short: String = text.chars().take(MAX_CHARS).collect();
     short.push('…');
     short
 }
@@ -86,7 +86,7 @@ fn shorten(text: &str) -> String {
 /// A YAML syntax error and its position. The message may quote keys but never values, because any value could
 /// be a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Malformed {
+pub struct SyntaxError {
     /// Line number, starting at 1, or 0 if the position is unknown.
     pub line: u64,
     /// Column number, starting at 1.
@@ -95,9 +95,9 @@ pub struct Malformed {
     pub message: String,
 }
 
-impl From<Error> for Malformed {
+impl From<Error> for SyntaxError {
     fn from(error: Error) -> Self {
-        let (line, column) = error.location().map_or((0, 0), |at| (at.line(), at.column()));
+        let (line, column) = error.location().map_or((0, 0), |location| (location.line(), location.column()));
         let message = match error.without_snippet() {
             // These errors are safe to show: they state what the parser expected, and quote at most one
             // character or a key.
@@ -122,7 +122,7 @@ impl From<Error> for Malformed {
 /// Finds a character that is invisible or easily mistaken for another, and returns a description of it.
 ///
 /// Only the character is described, because the surrounding text may be a secret.
-pub fn lookalike(line: &str) -> Option<&'static str> {
+pub fn find_confusable_char(line: &str) -> Option<&'static str> {
     line.chars().find_map(|c| match c {
         '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{2018}' | '\u{2019}' | '\u{201a}'
         | '\u{ab}' | '\u{bb}' => {
@@ -141,27 +141,27 @@ pub fn lookalike(line: &str) -> Option<&'static str> {
 
 /// Improves a syntax error that was caused by a tab or a confusable character. The parser itself only reports
 /// what it expected.
-fn explain(text: &str, malformed: Malformed) -> Malformed {
+fn refine_error(text: &str, syntax_error: SyntaxError) -> SyntaxError {
     let is_json = text.trim_start().starts_with(['{', '[']);
     let lines = || (1..).zip(text.lines());
     let is_indented_with_tab =
         |line: &str| line.trim_start_matches([' ', '\t']).len() < line.trim_start_matches(' ').len();
     // The parser may report the error one line away from the tab.
     let tab = lines()
-        .take_while(|(number, _)| malformed.line == 0 || *number <= malformed.line + 1)
+        .take_while(|(number, _)| syntax_error.line == 0 || *number <= syntax_error.line + 1)
         .find(|(_, line)| !is_json && is_indented_with_tab(line) && !line.trim().is_empty());
     if let Some((line, text)) = tab {
-        let column = text.find('\t').map_or(1, |at| at as u64 + 1);
-        return Malformed {
+        let column = text.find('\t').map_or(1, |index| index as u64 + 1);
+        return SyntaxError {
             line,
             column,
             message: "line is indented with a tab; YAML allows only spaces".to_owned(),
         };
     }
-    let line = lines().find(|(number, _)| *number == malformed.line).map_or("", |(_, line)| line);
-    match lookalike(line) {
-        Some(found) => Malformed { message: format!("line contains {found}"), ..malformed },
-        None => malformed,
+    let line = lines().find(|(number, _)| *number == syntax_error.line).map_or("", |(_, line)| line);
+    match find_confusable_char(line) {
+        Some(found) => SyntaxError { message: format!("line contains {found}"), ..syntax_error },
+        None => syntax_error,
     }
 }
 
@@ -169,14 +169,14 @@ fn explain(text: &str, malformed: Malformed) -> Malformed {
 ///
 /// # Errors
 /// Returns the position and cause if the text is not valid YAML.
-pub fn parse(text: &str) -> Result<Raw, Malformed> {
+pub fn parse(text: &str) -> Result<RawValue, SyntaxError> {
     if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
-        return Ok(Raw::Map(Vec::new()));
+        return Ok(RawValue::Map(Vec::new()));
     }
-    serde_saphyr::from_str::<Raw>(text).map_err(|error| explain(text, error.into()))
+    serde_saphyr::from_str::<RawValue>(text).map_err(|error| refine_error(text, error.into()))
 }
 
-impl<'de> Deserialize<'de> for Raw {
+impl<'de> Deserialize<'de> for RawValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(RawVisitor)
     }
@@ -185,67 +185,67 @@ impl<'de> Deserialize<'de> for Raw {
 struct RawVisitor;
 
 impl<'de> Visitor<'de> for RawVisitor {
-    type Value = Raw;
+    type Value = RawValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a config value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Raw, E> {
-        Ok(Raw::Bool(value))
+    fn visit_bool<E>(self, value: bool) -> Result<RawValue, E> {
+        Ok(RawValue::Bool(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Raw, E> {
-        Ok(Raw::Int(i128::from(value)))
+    fn visit_i64<E>(self, value: i64) -> Result<RawValue, E> {
+        Ok(RawValue::Int(i128::from(value)))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Raw, E> {
-        Ok(Raw::Int(i128::from(value)))
+    fn visit_u64<E>(self, value: u64) -> Result<RawValue, E> {
+        Ok(RawValue::Int(i128::from(value)))
     }
 
-    fn visit_i128<E>(self, value: i128) -> Result<Raw, E> {
-        Ok(Raw::Int(value))
+    fn visit_i128<E>(self, value: i128) -> Result<RawValue, E> {
+        Ok(RawValue::Int(value))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<Raw, E> {
-        Ok(Raw::Float(value))
+    fn visit_f64<E>(self, value: f64) -> Result<RawValue, E> {
+        Ok(RawValue::Float(value))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Raw, E> {
-        Ok(Raw::Text(value.to_owned()))
+    fn visit_str<E>(self, value: &str) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_owned()))
     }
 
-    fn visit_unit<E>(self) -> Result<Raw, E> {
-        Ok(Raw::Null)
+    fn visit_unit<E>(self) -> Result<RawValue, E> {
+        Ok(RawValue::Null)
     }
 
-    fn visit_none<E>(self) -> Result<Raw, E> {
-        Ok(Raw::Null)
+    fn visit_none<E>(self) -> Result<RawValue, E> {
+        Ok(RawValue::Null)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Raw, D::Error> {
-        Raw::deserialize(deserializer)
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RawValue, D::Error> {
+        RawValue::deserialize(deserializer)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Raw, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawValue, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = seq.next_element::<Raw>()? {
+        while let Some(item) = seq.next_element::<RawValue>()? {
             items.push(item);
         }
-        Ok(Raw::List(items))
+        Ok(RawValue::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Raw, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawValue, A::Error> {
         let mut entries = Vec::new();
         while let Some(key) = map.next_key::<Spanned<String>>()? {
-            let value = map.next_value::<Raw>()?;
-            entries.push(Entry {
+            let value = map.next_value::<RawValue>()?;
+            entries.push(MapEntry {
                 line: key.referenced.line(),
                 column: key.referenced.column(),
                 key: key.value,
                 value,
             });
         }
-        Ok(Raw::Map(entries))
+        Ok(RawValue::Map(entries))
     }
 }

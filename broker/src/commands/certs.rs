@@ -17,17 +17,17 @@ use time::OffsetDateTime;
 
 /// P-256 is as strong as the key exchange. P-384, the library's default, would make every TLS handshake more
 /// expensive.
-const KEYS: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+const KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 /// Common name of the CA certificate.
-const AUTHORITY: &str = "Altair cluster";
+const CA_COMMON_NAME: &str = "Altair cluster";
 /// Validity periods of the CA and of the certificates that it issues.
-const AUTHORITY_FOR: Duration = Duration::from_secs(10 * 365 * 86_400);
-const GOOD_FOR: Duration = Duration::from_secs(825 * 86_400);
+const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 86_400);
+const CERT_VALIDITY: Duration = Duration::from_secs(825 * 86_400);
 /// Certificates are backdated by this much to tolerate clock skew.
-const EARLIER: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Certs {
+pub(super) enum CertsCommand {
     /// Create a broker certificate, and the certificate authority (CA) that signs it if the directory has
     /// none yet
     #[command(
@@ -35,14 +35,14 @@ pub(super) enum Certs {
          and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
          it can issue certificates for the cluster"
     )]
-    Create(Create),
+    Create(CreateArgs),
     /// Create a client certificate for mTLS authentication of a user. It cannot be used as a broker
     /// certificate
-    User(User),
+    User(UserArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Create {
+pub(super) struct CreateArgs {
     /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs")]
     out: PathBuf,
@@ -57,7 +57,7 @@ pub(super) struct Create {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct User {
+pub(super) struct UserArgs {
     /// Name of the user
     name: String,
     /// Directory that contains the CA; the new files are written there too
@@ -65,12 +65,12 @@ pub(super) struct User {
     out: PathBuf,
 }
 
-pub(super) fn run(command: &Certs) -> Result<ExitCode> {
-    let made = match command {
-        Certs::Create(Create { out, hosts }) => create(out, hosts)?,
-        Certs::User(User { name, out }) => user(out, name)?,
+pub(super) fn run(command: &CertsCommand) -> Result<ExitCode> {
+    let message = match command {
+        CertsCommand::Create(CreateArgs { out, hosts }) => create(out, hosts)?,
+        CertsCommand::User(UserArgs { name, out }) => create_user_cert(out, name)?,
     };
-    writeln!(io::stdout(), "{made}")?;
+    writeln!(io::stdout(), "{message}")?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,53 +80,53 @@ pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     let key_file = out.join("ca.key");
     if !key_file.exists() {
-        let key = KeyPair::generate_for(KEYS)?;
-        let certificate = authority()?.self_signed(&key)?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
+        let certificate = ca_params()?.self_signed(&key)?;
         write_key(&key_file, &key)?;
-        write(&out.join("ca.crt"), &certificate.pem())?;
+        write_file(&out.join("ca.crt"), &certificate.pem())?;
     }
-    let mut params = params("altair-broker", hosts)?;
+    let mut params = cert_params("altair-broker", hosts)?;
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    sign(out, "broker", &params)?;
-    let folder = out.display();
+    issue_certificate(out, "broker", &params)?;
+    let dir = out.display();
     Ok(format!(
-        "wrote certificates for {} to {folder}\n\ntls:\n  mode: required\n  cert: \
-             {folder}/broker.crt\n  key: {folder}/broker.key\n  ca: {folder}/ca.crt",
+        "wrote certificates for {} to {dir}\n\ntls:\n  mode: required\n  cert: \
+             {dir}/broker.crt\n  key: {dir}/broker.key\n  ca: {dir}/ca.crt",
         hosts.join(", ")
     ))
 }
 
-fn user(out: &Path, name: &str) -> Result<String> {
-    let is_file = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
+fn create_user_cert(out: &Path, name: &str) -> Result<String> {
+    let is_valid_file_name = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     ensure!(
-        is_file && !["ca", "broker", "*"].contains(&name) && !name.starts_with("role:"),
+        is_valid_file_name && !["ca", "broker", "*"].contains(&name) && !name.starts_with("role:"),
         "invalid user name for a certificate: {name:?}"
     );
-    let mut params = params(name, &[])?;
+    let mut params = cert_params(name, &[])?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    sign(out, name, &params)?;
-    let folder = out.display();
+    issue_certificate(out, name, &params)?;
+    let dir = out.display();
     Ok(format!(
-        "to authenticate as {name}, set ALTAIR_CERT={folder}/{name}.crt ALTAIR_KEY={folder}/{name}.key \
-             ALTAIR_CA={folder}/ca.crt"
+        "to authenticate as {name}, set ALTAIR_CERT={dir}/{name}.crt ALTAIR_KEY={dir}/{name}.key \
+             ALTAIR_CA={dir}/ca.crt"
     ))
 }
 
-fn authority() -> Result<CertificateParams> {
-    let mut params = params(AUTHORITY, &[])?;
+fn ca_params() -> Result<CertificateParams> {
+    let mut params = cert_params(CA_COMMON_NAME, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_after = now() + AUTHORITY_FOR;
+    params.not_after = now() + CA_VALIDITY;
     Ok(params)
 }
 
-fn params(name: &str, hosts: &[String]) -> Result<CertificateParams> {
+fn cert_params(name: &str, hosts: &[String]) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts).context("a host is not a valid DNS name or IP address")?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = now() - EARLIER;
-    params.not_after = now() + GOOD_FOR;
+    params.not_before = now() - CLOCK_SKEW_MARGIN;
+    params.not_after = now() + CERT_VALIDITY;
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
@@ -137,7 +137,7 @@ fn now() -> OffsetDateTime {
 }
 
 /// Generates a key pair, signs a certificate for it with the CA in `out`, and writes both files.
-fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
+fn issue_certificate(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
     let key_file = out.join("ca.key");
     let key = std::fs::read_to_string(&key_file).with_context(|| {
         format!(
@@ -147,14 +147,14 @@ fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
         )
     })?;
     let issuer =
-        Issuer::new(authority()?, KeyPair::from_pem(&key).context("ca.key is not a valid private key")?);
-    let own = KeyPair::generate_for(KEYS)?;
-    let certificate = params.signed_by(&own, &issuer)?;
-    write_key(&out.join(format!("{name}.key")), &own)?;
-    write(&out.join(format!("{name}.crt")), &certificate.pem())
+        Issuer::new(ca_params()?, KeyPair::from_pem(&key).context("ca.key is not a valid private key")?);
+    let key_pair = KeyPair::generate_for(KEY_ALGORITHM)?;
+    let certificate = params.signed_by(&key_pair, &issuer)?;
+    write_key(&out.join(format!("{name}.key")), &key_pair)?;
+    write_file(&out.join(format!("{name}.crt")), &certificate.pem())
 }
 
-fn write(path: &Path, text: &str) -> Result<()> {
+fn write_file(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use broker::config::{self, Loaded};
+use broker::config::{self, LoadedConfig};
 use clap::Args;
 
 use super::config_args::{ConfigArgs, Output};
@@ -27,7 +27,7 @@ pub(crate) struct CheckConfigArgs {
 /// Fails if the configuration is invalid.
 pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     let text = if args.reference {
-        config::reference()
+        config::render_reference()
     } else {
         let mut loaded = args.config.load()?;
         resolve_listen_addresses(&mut loaded);
@@ -36,8 +36,8 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
             let _ = writeln!(std::io::stderr(), "warning: {warning}");
         }
         match args.output {
-            Output::Table => table(&loaded),
-            Output::Json => json(&loaded),
+            Output::Table => format_table(&loaded),
+            Output::Json => format_json(&loaded),
         }
     };
     let is_written = std::io::stdout().write_all(text.as_bytes()).is_ok();
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Shows the address that each listener uses. A default that is derived from another setting would otherwise read as `none`.
-fn resolve_listen_addresses(loaded: &mut Loaded) {
+fn resolve_listen_addresses(loaded: &mut LoadedConfig) {
     for listener in loaded.config.listeners() {
         if let Some(setting) = loaded.settings.iter_mut().find(|setting| setting.path == listener.addr_key) {
             setting.value = listener.address.to_string();
@@ -53,29 +53,31 @@ fn resolve_listen_addresses(loaded: &mut Loaded) {
     }
 }
 
-fn table(loaded: &Loaded) -> String {
-    let width = |of: &dyn Fn(&config::Setting) -> usize| loaded.settings.iter().map(of).max().unwrap_or(0);
-    let (keys, values) = (width(&|s| s.path.len()), width(&|s| s.value.chars().count()).min(60));
-    let mut text = format!("{:keys$}  {:values$}  ORIGIN\n", "KEY", "VALUE");
+fn format_table(loaded: &LoadedConfig) -> String {
+    let width = |cell_width: &dyn Fn(&config::Setting) -> usize| {
+        loaded.settings.iter().map(cell_width).max().unwrap_or(0)
+    };
+    let (key_width, value_width) = (width(&|s| s.path.len()), width(&|s| s.value.chars().count()).min(60));
+    let mut text = format!("{:key_width$}  {:value_width$}  ORIGIN\n", "KEY", "VALUE");
     for config::Setting { path, value, origin } in &loaded.settings {
         // A newline in a value would break the table.
-        let value = cli::visible::line(value);
-        text.push_str(&format!("{path:keys$}  {value:values$}  {origin}\n"));
+        let value = cli::visible::escape_line(value);
+        text.push_str(&format!("{path:key_width$}  {value:value_width$}  {origin}\n"));
     }
     text
 }
 
-fn json(loaded: &Loaded) -> String {
+fn format_json(loaded: &LoadedConfig) -> String {
     let settings: serde_json::Map<_, _> = loaded
         .settings
         .iter()
         .map(|setting| {
-            let about = serde_json::json!({
+            let details = serde_json::json!({
                 "value": setting.value,
                 "origin": setting.origin.layer(),
                 "source": setting.origin.to_string(),
             });
-            (setting.path.to_owned(), about)
+            (setting.path.to_owned(), details)
         })
         .collect();
     let file = loaded.file.as_ref().map(|path| path.display().to_string());

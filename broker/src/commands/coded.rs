@@ -8,19 +8,19 @@ use wire::error_code::ErrorCode;
 
 /// Prints an error and its causes to standard error. On a terminal, the text is sanitized so that untrusted
 /// content, such as a server's response, cannot control the terminal.
-pub(super) fn report(error: &anyhow::Error) {
-    let text = match code_of(error) {
+pub(super) fn print_error(error: &anyhow::Error) {
+    let text = match error_code(error) {
         Some(code) => format!("error[{code}]: {error:#}"),
         None => format!("error: {error:#}"),
     };
     let mut err = std::io::stderr();
-    let text = if err.is_terminal() { cli::visible::text(&text) } else { text.as_str().into() };
+    let text = if err.is_terminal() { cli::visible::escape_text(&text) } else { text.as_str().into() };
     // Ignore the error: there is nowhere to report it if standard error is closed.
     let _ = writeln!(err, "{text}");
 }
 
 /// Returns the code of an error, or `None` for a local failure that has no entry in the error table.
-fn code_of(error: &anyhow::Error) -> Option<ErrorCode> {
+fn error_code(error: &anyhow::Error) -> Option<ErrorCode> {
     if error.is::<ConfigError>() {
         return Some(ErrorCode::InvalidConfig);
     }
@@ -32,10 +32,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_keeps_its_code_under_a_context() {
+    fn error_code_survives_added_context() {
         let locked = || anyhow::Error::from(StartError::new(Some(ErrorCode::DirectoryLocked), "locked"));
-        assert_eq!(code_of(&locked()), Some(ErrorCode::DirectoryLocked));
-        assert_eq!(code_of(&locked().context("starting")), Some(ErrorCode::DirectoryLocked));
-        assert_eq!(code_of(&anyhow::anyhow!("no port")), None);
+        assert_eq!(error_code(&locked()), Some(ErrorCode::DirectoryLocked));
+        assert_eq!(error_code(&locked().context("starting")), Some(ErrorCode::DirectoryLocked));
+        assert_eq!(error_code(&anyhow::anyhow!("no port")), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use broker::config::{self, ConfigError, LoadArgs, Loaded};
+use broker::config::{self, ConfigError, LoadArgs, LoadedConfig};
 use clap::{Args, ValueEnum};
 
 /// Output format of a command's result.
@@ -50,7 +50,7 @@ pub(crate) struct ConfigArgs {
     log_level: Option<String>,
 }
 
-fn key_value(text: &str) -> Result<(String, String), String> {
+fn parse_key_value(text: &str) -> Result<(String, String), String> {
     text.split_once('=')
         .map(|(key, value)| (key.trim().to_owned(), value.to_owned()))
         .ok_or_else(|| "expected KEY=VALUE, for example node.id=2".to_owned())
@@ -61,13 +61,13 @@ impl ConfigArgs {
     ///
     /// # Errors
     /// See [`config::load`].
-    pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
+    pub(crate) fn load(&self) -> Result<LoadedConfig, ConfigError> {
         let mut flags: Vec<_> = self
             .set
             .iter()
             .map(|(key, value)| (key.clone(), value.clone(), format!("--set {key}")))
             .collect();
-        let direct = [
+        let dedicated = [
             ("node.id", "--id", &self.id),
             ("storage.data_dir", "--data-dir", &self.data_dir),
             ("cluster.seeds", "--seeds", &self.seeds),
@@ -78,7 +78,7 @@ impl ConfigArgs {
             ("storage.mode", "--storage", &self.storage),
             ("telemetry.log_level", "--log-level", &self.log_level),
         ];
-        flags.extend(direct.iter().filter_map(|(key, flag, value)| {
+        flags.extend(dedicated.iter().filter_map(|(key, flag, value)| {
             value.as_ref().map(|value| ((*key).to_owned(), value.clone(), (*flag).to_owned()))
         }));
         // Invalid UTF-8 in a value becomes replacement characters, which the configuration loader rejects.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use broker::certificates;
 use clap::Args;
 use engine::runtime::Tls;
-use local_cluster::supervise::{HttpAnswer, http_get, http_get_over};
+use local_cluster::supervise::{ProbeResponse, http_get, http_get_over};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -39,47 +39,49 @@ pub(crate) struct HealthArgs {
 pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let address = match args.addr {
         Some(address) => address,
-        None => reachable(args.config.load()?.config.http.addr),
+        None => connect_address(args.config.load()?.config.http.addr),
     };
     let path = if args.live { "/health/live" } else { "/health/ready" };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // With `--addr`, the broker's configuration may not be available here, so a load error just means no TLS.
     let tls =
         args.config.load().map_or_else(|_| Ok(None), |loaded| certificates::load(&loaded.config.tls))?;
-    let answer = runtime.block_on(async {
+    let response = runtime.block_on(async {
         match tls {
-            Some(tls) => timeout(args.timeout, visit(&tls, address, path)).await?,
+            Some(tls) => timeout(args.timeout, https_get(&tls, address, path)).await?,
             None => http_get(address, path, args.timeout).await,
         }
     });
-    let answer = answer.with_context(|| format!("requesting {address}{path}"))?;
-    if answer.status != 200 {
-        bail!("{address}{path} returned HTTP {}: {}", answer.status, answer.body.trim());
+    let response = response.with_context(|| format!("requesting {address}{path}"))?;
+    if response.status != 200 {
+        bail!("{address}{path} returned HTTP {}: {}", response.status, response.body.trim());
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns true if an Altair broker is listening on this HTTP address, with or without TLS.
-pub(super) async fn is_alive(address: SocketAddr, within: Duration) -> bool {
-    let answer = http_get(reachable(address), "/health/live", within).await;
+pub(super) async fn is_alive(address: SocketAddr, probe_timeout: Duration) -> bool {
+    let response = http_get(connect_address(address), "/health/live", probe_timeout).await;
     // A broker that requires TLS answers a plaintext request with this text.
-    answer.is_ok_and(|answer| answer.body.contains("\"alive\"") || answer.body.contains("speaks TLS only"))
+    response.is_ok_and(|response| {
+        response.body.contains("\"alive\"") || response.body.contains("speaks TLS only")
+    })
 }
 
-async fn visit(tls: &Tls, address: SocketAddr, path: &str) -> io::Result<HttpAnswer> {
-    let stream = tls.visit(Box::new(TcpStream::connect(address).await?), "http/1.1").await?;
+async fn https_get(tls: &Tls, address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {
+    let stream = tls.connect_to_broker(Box::new(TcpStream::connect(address).await?), "http/1.1").await?;
     http_get_over(stream, address, path).await
 }
 
 /// Returns the local gRPC address of the configured broker, or `None` if the configuration is invalid or its
 /// port is 0.
-pub(super) fn own_broker() -> Option<SocketAddr> {
+pub(super) fn local_broker_address() -> Option<SocketAddr> {
     let address = ConfigArgs::default().load().ok()?.config.grpc.addr;
-    (address.port() != 0).then(|| reachable(address))
+    (address.port() != 0).then(|| connect_address(address))
 }
 
 /// Replaces a wildcard listen address with loopback, so that it can be connected to.
-fn reachable(address: SocketAddr) -> SocketAddr {
+fn connect_address(address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), address.port())
     } else {

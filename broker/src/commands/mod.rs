@@ -40,7 +40,7 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Create certificates for TLS and mTLS authentication.
     #[command(subcommand)]
-    Certs(certs::Certs),
+    Certs(certs::CertsCommand),
     /// Run a local development cluster with an interactive prompt.
     Dev(local_cluster::dev::DevArgs),
     /// Run a failover demo: kill a leader under load and verify that no record is lost.
@@ -66,12 +66,14 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Command::Doctor(args) => doctor::run(&args),
         Command::Certs(command) => certs::run(&command),
         Command::Health(args) => health::run(&args),
-        Command::Dev(args) => local_cluster::dev::run(args, cli::dev_cluster::file(), certs::create),
+        Command::Dev(args) => {
+            local_cluster::dev::run(args, cli::dev_cluster::discovery_file(), certs::create)
+        }
         Command::Demo(args) => local_cluster::demo::run(args),
-        Command::Cli { args } => return cli::run_beside(health::own_broker(), args),
+        Command::Cli { args } => return cli::run_as_subcommand(health::local_broker_address(), args),
     };
     outcome.unwrap_or_else(|error| {
-        coded::report(&error);
+        coded::print_error(&error);
         if error.is::<ConfigError>() && !is_health { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     })
 }

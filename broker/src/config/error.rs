@@ -5,18 +5,18 @@ use std::path::PathBuf;
 
 /// One error in the configuration, and where the offending value was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct ConfigProblem {
     /// Full name of the key; empty if the problem is not about one key.
     pub key: String,
     /// Where the value was set.
-    pub origin: Origin,
+    pub origin: ConfigOrigin,
     /// Description of the error.
     pub message: String,
     /// A suggested fix. May be empty.
     pub hint: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.origin)?;
         if !self.key.is_empty() {
@@ -32,7 +32,7 @@ impl fmt::Display for Problem {
 
 /// The source of a configuration value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum ConfigOrigin {
     /// The key was not set and has its default value.
     Default,
     /// Set in the configuration file.
@@ -50,7 +50,7 @@ pub enum Origin {
     Flag(String),
 }
 
-impl Origin {
+impl ConfigOrigin {
     /// Returns the machine-readable name of the layer: `default`, `file`, `env` or `flag`.
     pub fn layer(&self) -> &'static str {
         match self {
@@ -62,7 +62,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ConfigOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
@@ -88,13 +88,13 @@ pub enum ConfigError {
     },
     /// The configuration was read but is invalid.
     #[error("{}", list(.0))]
-    Invalid(Vec<Problem>),
+    Invalid(Vec<ConfigProblem>),
 }
 
-fn list(problems: &[Problem]) -> String {
+fn list(problems: &[ConfigProblem]) -> String {
     let head = match problems.len() {
         1 => "the configuration has 1 problem".to_owned(),
-        many => format!("the configuration has {many} problems"),
+        count => format!("the configuration has {count} problems"),
     };
     problems.iter().fold(head, |text, problem| format!("{text}\n{problem}"))
 }

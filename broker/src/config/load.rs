@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use plain_text::Misread;
-use settings::Key;
+use plain_text::ReadTextError;
+use settings::KeyInfo;
 
-use super::error::{ConfigError, Origin, Problem};
-use super::layers::{Layered, Layers};
+use super::error::{ConfigError, ConfigOrigin, ConfigProblem};
+use super::layers::{ConfigLayers, MergeOutcome};
 use super::{BrokerConfig, validate};
 
 /// Maximum size of a configuration file. A larger file is almost certainly the wrong file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Paths that are tried, in order, when no configuration file is specified.
-const USUAL_FILES: [&str; 2] = ["altair.yaml", "/etc/altair/altair.yaml"];
+const DEFAULT_PATHS: [&str; 2] = ["altair.yaml", "/etc/altair/altair.yaml"];
 
 /// The inputs from which the configuration is loaded.
 #[derive(Debug, Clone, Default)]
@@ -35,12 +35,12 @@ pub struct Setting {
     /// Value, as it could be written in a file, except that secrets and the credentials in URLs are hidden.
     pub value: String,
     /// Where it was set.
-    pub origin: Origin,
+    pub origin: ConfigOrigin,
 }
 
 /// A successfully loaded and validated configuration.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The effective configuration.
     pub config: BrokerConfig,
     /// Every key with its value and origin, in the order of the documentation.
@@ -55,23 +55,23 @@ pub struct Loaded {
 ///
 /// # Errors
 /// [`ConfigError::Unreadable`] for a file that cannot be read, [`ConfigError::Invalid`] with every problem found.
-pub fn load(args: &LoadArgs) -> Result<Loaded, ConfigError> {
+pub fn load(args: &LoadArgs) -> Result<LoadedConfig, ConfigError> {
     let file = find_file(args);
     let mut config = BrokerConfig::default();
-    let mut layers = Layers::new(config.sections(), &args.env);
+    let mut layers = ConfigLayers::new(config.sections(), &args.env);
     match &file {
         Some(path) => layers.add_file(path, &read_file(path)?),
-        None => overlooked().into_iter().for_each(|warning| layers.warn(warning)),
+        None => ignored_file_warnings().into_iter().for_each(|warning| layers.warn(warning)),
     }
     layers.add_env();
     layers.add_flags(&args.flags);
-    let Layered { origins, mut problems, mut warnings } = layers.finish();
-    let origin = |key: &str| origins.get(key).cloned().unwrap_or(Origin::Default);
+    let MergeOutcome { origins, mut problems, mut warnings } = layers.finish();
+    let origin = |key: &str| origins.get(key).cloned().unwrap_or(ConfigOrigin::Default);
     // A value that failed to parse keeps its default, so validating combinations of keys after such an error
     // could blame the wrong key.
     if problems.is_empty() {
-        let found = validate::problems(&config).into_iter();
-        problems.extend(found.map(|(key, message, hint)| Problem {
+        let violations = validate::problems(&config).into_iter();
+        problems.extend(violations.map(|(key, message, hint)| ConfigProblem {
             key: key.to_owned(),
             origin: origin(key),
             message,
@@ -82,12 +82,12 @@ pub fn load(args: &LoadArgs) -> Result<Loaded, ConfigError> {
         return Err(ConfigError::Invalid(problems));
     }
     warnings.extend(validate::warnings(&config));
-    let setting = |Key { path, value, .. }| {
+    let setting = |KeyInfo { path, value, .. }| {
         let value = if value.contains("://") { crate::web::redact(&value) } else { value };
         Setting { path, value, origin: origin(path) }
     };
     let settings = config.keys().into_iter().map(setting).collect();
-    Ok(Loaded { config, settings, file, warnings })
+    Ok(LoadedConfig { config, settings, file, warnings })
 }
 
 fn find_file(args: &LoadArgs) -> Option<PathBuf> {
@@ -97,48 +97,48 @@ fn find_file(args: &LoadArgs) -> Option<PathBuf> {
     if let Some(path) = args.env.get("ALTAIR_CONFIG").filter(|path| !path.is_empty()) {
         return Some(PathBuf::from(path));
     }
-    USUAL_FILES.iter().map(PathBuf::from).find(|path| path.is_file())
+    DEFAULT_PATHS.iter().map(PathBuf::from).find(|path| path.is_file())
 }
 
 /// Common names for a configuration file that are not loaded automatically.
-const OTHER_FILES: [&str; 4] = ["altair.yml", "altair.json", "altair.yaml.txt", "/etc/altair/altair.yml"];
+const IGNORED_PATHS: [&str; 4] = ["altair.yml", "altair.json", "altair.yaml.txt", "/etc/altair/altair.yml"];
 
 /// Returns warnings about paths that may have been meant as the configuration file, for use when none was
 /// found. For example, a container runtime creates a directory when a mounted file is missing.
-fn overlooked() -> Vec<String> {
-    let is_there = |path: &&str| std::fs::symlink_metadata(path).is_ok();
-    let usual = USUAL_FILES.into_iter().filter(is_there);
-    let usual = usual.map(|path| format!("{path} is ignored because it is not a regular file"));
-    let others = OTHER_FILES.into_iter().filter(is_there);
+fn ignored_file_warnings() -> Vec<String> {
+    let exists = |path: &&str| std::fs::symlink_metadata(path).is_ok();
+    let defaults = DEFAULT_PATHS.into_iter().filter(exists);
+    let defaults = defaults.map(|path| format!("{path} is ignored because it is not a regular file"));
+    let others = IGNORED_PATHS.into_iter().filter(exists);
     let others =
         others.map(|path| format!("{path} is ignored: rename it to altair.yaml, or pass it with --config"));
-    usual.chain(others).collect()
+    defaults.chain(others).collect()
 }
 
 // This file is read without the `Disk` abstraction, because it is the configuration that selects the disk.
 fn read_file(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
-    let about = std::fs::metadata(path).map_err(unreadable)?;
-    if about.is_dir() {
-        return Err(in_file(path, (0, 0), "this is a directory, not a file".to_owned(), ""));
+    let metadata = std::fs::metadata(path).map_err(unreadable)?;
+    if metadata.is_dir() {
+        return Err(file_error(path, (0, 0), "this is a directory, not a file".to_owned(), ""));
     }
-    if !about.is_file() {
+    if !metadata.is_file() {
         let message = "this is a pipe or a device, not a file".to_owned();
-        return Err(in_file(path, (0, 0), message, "write it to a file first"));
+        return Err(file_error(path, (0, 0), message, "write it to a file first"));
     }
-    if about.len() > FILE_BYTES_MAX {
-        let len = about.len();
+    if metadata.len() > FILE_BYTES_MAX {
+        let len = metadata.len();
         let message = format!("the file is too large: {len} bytes, but the limit is {FILE_BYTES_MAX}");
-        return Err(in_file(path, (0, 0), message, "check that this is the configuration file"));
+        return Err(file_error(path, (0, 0), message, "check that this is the configuration file"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    plain_text::read(&bytes).map_err(|Misread { place, reason }| {
-        in_file(path, (place.line(), place.column()), reason.to_string(), "save the file as UTF-8 text")
+    plain_text::decode(&bytes).map_err(|ReadTextError { position: place, reason }| {
+        file_error(path, (place.line(), place.column()), reason.to_string(), "save the file as UTF-8 text")
     })
 }
 
 /// Builds an error for the given line and column of a file. Line 0 refers to the whole file.
-fn in_file(path: &Path, (line, column): (u64, u64), message: String, hint: &str) -> ConfigError {
-    let origin = Origin::File { path: path.to_owned(), line, column };
-    ConfigError::Invalid(vec![Problem { key: String::new(), origin, message, hint: hint.to_owned() }])
+fn file_error(path: &Path, (line, column): (u64, u64), message: String, hint: &str) -> ConfigError {
+    let origin = ConfigOrigin::File { path: path.to_owned(), line, column };
+    ConfigError::Invalid(vec![ConfigProblem { key: String::new(), origin, message, hint: hint.to_owned() }])
 }

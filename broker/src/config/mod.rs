@@ -13,20 +13,20 @@ mod load;
 mod telemetry;
 mod validate;
 
-pub use advertised::Advertised;
-pub use docs::reference;
+pub use advertised::AdvertisedAddresses;
+pub use docs::render_reference;
 pub use engine::config::{
     AdminConfig, ClusterConfig, EngineConfig, GroupsConfig, LimitsConfig, NodeConfig, OidcConfig, PeerConfig,
     ReplicaConfig, SecurityConfig, StorageConfig, StorageMode, TlsConfig, TopicsConfig,
 };
-pub use error::{ConfigError, Origin, Problem};
+pub use error::{ConfigError, ConfigOrigin, ConfigProblem};
 pub use grpc_server::GrpcConfig;
 pub use http_server::HttpConfig;
 pub use kafka_server::KafkaConfig;
 pub use listeners::ListenerSettings;
-pub use load::{LoadArgs, Loaded, Setting, load};
+pub use load::{LoadArgs, LoadedConfig, Setting, load};
 pub use push::PushConfig;
-use settings::{Key, Section};
+use settings::{KeyInfo, Section};
 pub use telemetry::{LogFormat, TelemetryConfig};
 
 /// The complete configuration of a broker.
@@ -93,7 +93,7 @@ impl BrokerConfig {
     }
 
     /// Returns all keys with their current values.
-    fn keys(&self) -> Vec<Key> {
+    fn keys(&self) -> Vec<KeyInfo> {
         self.clone().sections().iter().flat_map(|section| section.keys()).collect()
     }
 

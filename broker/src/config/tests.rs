@@ -8,7 +8,7 @@ use super::*;
 mod secrets;
 
 /// Loads a configuration from the given file contents, environment variables and `--set` flags.
-fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<LoadedConfig, ConfigError> {
     let dir = tempfile::tempdir().expect("create a temporary directory");
     let path = dir.path().join("altair.yaml");
     std::fs::write(&path, text).expect("write the configuration file");
@@ -23,31 +23,31 @@ fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Resul
     load(&args)
 }
 
-fn problems(text: &str) -> Vec<Problem> {
+fn load_problems(text: &str) -> Vec<ConfigProblem> {
     match load_text(text.as_bytes(), &[], &[]) {
         Err(ConfigError::Invalid(problems)) => problems,
         other => panic!("expected problems, got {other:?}"),
     }
 }
 
-fn line(problem: &Problem) -> u64 {
+fn line_number(problem: &ConfigProblem) -> u64 {
     match &problem.origin {
-        Origin::File { line, .. } => *line,
+        ConfigOrigin::File { line, .. } => *line,
         other => panic!("expected a file origin, got {other:?}"),
     }
 }
 
 #[test]
-fn defaults_are_valid_and_every_one_reads_back_as_itself() {
+fn defaults_are_valid_and_round_trip() {
     let loaded = load_text(b"", &[], &[]).expect("the defaults are valid");
     assert_eq!(loaded.config, BrokerConfig::default());
     let flags: Vec<_> = loaded.settings.iter().map(|s| (s.path, s.value.as_str())).collect();
-    let again = load_text(b"", &[], &flags).expect("printed values can be parsed");
-    assert_eq!(again.config, loaded.config);
+    let reloaded = load_text(b"", &[], &flags).expect("printed values can be parsed");
+    assert_eq!(reloaded.config, loaded.config);
 }
 
 #[test]
-fn flag_beats_environment_beats_file_beats_default() {
+fn precedence_is_flag_then_environment_then_file_then_default() {
     let file = b"node:\n  id: 2\n  rack: a\ntopics:\n  retention_ms: 3d\n";
     let loaded =
         load_text(file, &[("ALTAIR_NODE__ID", "3"), ("ALTAIR_NODE__RACK", "b")], &[("node.id", "4")])
@@ -56,40 +56,40 @@ fn flag_beats_environment_beats_file_beats_default() {
     assert_eq!(loaded.config.topics.retention_ms, Some(3 * 86_400_000));
     let origin =
         |path: &str| loaded.settings.iter().find(|s| s.path == path).expect("the key exists").origin.clone();
-    assert_eq!(origin("node.id"), Origin::Flag("--set".to_owned()));
-    assert_eq!(origin("node.rack"), Origin::Env("ALTAIR_NODE__RACK".to_owned()));
-    assert!(matches!(origin("topics.retention_ms"), Origin::File { line: 5, .. }));
-    assert_eq!(origin("storage.mode"), Origin::Default);
+    assert_eq!(origin("node.id"), ConfigOrigin::Flag("--set".to_owned()));
+    assert_eq!(origin("node.rack"), ConfigOrigin::Env("ALTAIR_NODE__RACK".to_owned()));
+    assert!(matches!(origin("topics.retention_ms"), ConfigOrigin::File { line: 5, .. }));
+    assert_eq!(origin("storage.mode"), ConfigOrigin::Default);
 }
 
 /// Loads the same file in each encoding and line-ending style that editors produce. The settings and their
 /// line numbers must be identical.
 #[test]
-fn a_file_says_the_same_however_it_was_saved() {
+fn file_is_parsed_the_same_in_every_encoding() {
     let text = "# Größe\nnode:\n  id: 7\n  rack: \"grün\"\n";
-    let wide =
+    let utf16 =
         |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<u8>>();
-    let marked = format!("\u{feff}{text}");
-    let forms = [
+    let with_bom = format!("\u{feff}{text}");
+    let variants = [
         text.into(),
-        marked.clone().into(),
+        with_bom.clone().into(),
         text.replace('\n', "\r\n").into(),
         text.replace('\n', "\r").into(),
-        marked.replace('\n', "\r\n").into(),
-        wide(&marked, u16::to_le_bytes),
-        wide(&marked, u16::to_be_bytes),
-        wide(text, u16::to_le_bytes),
-        wide(text, u16::to_be_bytes),
+        with_bom.replace('\n', "\r\n").into(),
+        utf16(&with_bom, u16::to_le_bytes),
+        utf16(&with_bom, u16::to_be_bytes),
+        utf16(text, u16::to_le_bytes),
+        utf16(text, u16::to_be_bytes),
         text.replace("node", "NODE").replace("rack", "Rack").into(),
         "# Größe\n\nnode.id: 7\nnode.rack: grün\n".into(),
     ];
-    for form in forms {
-        let loaded = load_text(&form, &[], &[]).unwrap_or_else(|error| panic!("{form:?}: {error}"));
-        assert_eq!((loaded.config.node.id, loaded.config.node.rack.as_str()), (7, "grün"), "{form:?}");
+    for variant in variants {
+        let loaded = load_text(&variant, &[], &[]).unwrap_or_else(|error| panic!("{variant:?}: {error}"));
+        assert_eq!((loaded.config.node.id, loaded.config.node.rack.as_str()), (7, "grün"), "{variant:?}");
         let origin =
             &loaded.settings.iter().find(|setting| setting.path == "node.id").expect("the key exists").origin;
-        assert!(matches!(origin, Origin::File { line: 3, .. }), "{form:?}: {origin}");
-        assert_eq!(loaded.warnings, [""; 0], "{form:?}");
+        assert!(matches!(origin, ConfigOrigin::File { line: 3, .. }), "{variant:?}: {origin}");
+        assert_eq!(loaded.warnings, [""; 0], "{variant:?}");
     }
     let dashes =
         load_text(b"Storage:\n  Segment-Bytes: 64MiB\n", &[], &[("peer.dead-ms", "5s")]).expect("valid");
@@ -97,7 +97,7 @@ fn a_file_says_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn what_no_editor_shows_is_named_with_its_line() {
+fn invisible_characters_are_reported_with_their_line() {
     let cases: [(&[u8], u64, &str); 8] = [
         (b"node:\n  id: 1\n\track: a\n", 3, "indented with a tab"),
         (b"node:\n\tid: 1\n", 2, "indented with a tab"),
@@ -108,25 +108,27 @@ fn what_no_editor_shows_is_named_with_its_line() {
         (b"node:\n  id: 1\n\0", 3, "NUL"),
         (b"node:\n  \"\\e[31m\": 1\n", 2, "unknown key"),
     ];
-    for (text, at, said) in cases {
-        let Err(ConfigError::Invalid(found)) = load_text(text, &[], &[]) else {
+    for (text, expected_line, expected_message) in cases {
+        let Err(ConfigError::Invalid(errors)) = load_text(text, &[], &[]) else {
             panic!("{text:?} was accepted")
         };
-        assert!(found[0].to_string().contains(said), "{text:?}: {}", found[0]);
-        assert_eq!(line(&found[0]), at, "{text:?}: {}", found[0]);
-        assert!(!found[0].to_string().contains('\u{1b}'), "{}", found[0]);
+        assert!(errors[0].to_string().contains(expected_message), "{text:?}: {}", errors[0]);
+        assert_eq!(line_number(&errors[0]), expected_line, "{text:?}: {}", errors[0]);
+        assert!(!errors[0].to_string().contains('\u{1b}'), "{}", errors[0]);
     }
-    let warned =
+    let warnings_for =
         |text: &str, flags: &[(&str, &str)]| load_text(text.as_bytes(), &[], flags).expect("valid").warnings;
-    assert!(warned(" \n", &[])[0].contains("is empty"));
-    assert!(warned("node:\n  rack: “a”\n", &[])[0].contains("node.rack begins with a typographic quote"));
-    assert!(warned("node:\n  id: 1\nNode:\n  ID: 2\n", &[])[0].contains("overrides the one on line 2"));
-    assert!(warned("# nothing\n", &[("storage.data_dir", "data\r")])[0].contains("control character"));
-    assert!(warned("tls:\n  cert: broker.pem\n", &[])[0].contains("nothing is encrypted"));
+    assert!(warnings_for(" \n", &[])[0].contains("is empty"));
+    assert!(
+        warnings_for("node:\n  rack: “a”\n", &[])[0].contains("node.rack begins with a typographic quote")
+    );
+    assert!(warnings_for("node:\n  id: 1\nNode:\n  ID: 2\n", &[])[0].contains("overrides the one on line 2"));
+    assert!(warnings_for("# nothing\n", &[("storage.data_dir", "data\r")])[0].contains("control character"));
+    assert!(warnings_for("tls:\n  cert: broker.pem\n", &[])[0].contains("nothing is encrypted"));
 }
 
 #[test]
-fn json_is_read_like_yaml() {
+fn json_file_is_accepted() {
     let loaded = load_text(
         br#"{"node": {"id": 7}, "cluster": {"seeds": ["a:1", "b:2"], "bootstrap_expect": 2}}"#,
         &[],
@@ -143,13 +145,13 @@ fn variables_are_expanded_with_defaults_and_escapes() {
     let config = load_text(file, &[("ID", "5")], &[]).expect("valid").config;
     assert_eq!((config.node.id, config.node.rack.as_str()), (5, "r1-${x}"));
     assert_eq!(config.storage.data_dir, PathBuf::from("/tmp/altair"));
-    let missing = problems("node:\n  id: ${ID}\n");
-    assert_eq!(line(&missing[0]), 2);
+    let missing = load_problems("node:\n  id: ${ID}\n");
+    assert_eq!(line_number(&missing[0]), 2);
     assert!(missing[0].message.contains("ID is not set"), "{}", missing[0]);
 }
 
 #[test]
-fn durations_and_sizes_are_read_with_units_and_without() {
+fn durations_and_sizes_parse_with_and_without_units() {
     let file = b"storage:\n  flush_interval_ms: 250ms\n  segment_bytes: 64MiB\n  wal_outstanding_max: 2147483648\ntopics:\n  retention_ms: none\n  retention_bytes: 10GiB\npeer:\n  dead_ms: 900\n";
     let config = load_text(file, &[], &[]).expect("valid").config;
     assert_eq!(config.storage.flush_interval_ms, 250);
@@ -160,7 +162,7 @@ fn durations_and_sizes_are_read_with_units_and_without() {
 }
 
 #[test]
-fn an_unknown_key_names_its_line_and_the_nearest_right_name() {
+fn unknown_key_reports_its_line_and_a_suggestion() {
     let cases = [
         ("node:\n  id: 1\n  rak: a\n", 3, "node.rack"),
         ("storage:\n  datadir: x\n", 2, "storage.data_dir"),
@@ -168,46 +170,51 @@ fn an_unknown_key_names_its_line_and_the_nearest_right_name() {
         ("strage:\n  mode: disk\n", 1, "storage"),
         ("node:\n  segment_bytes: 1GiB\n", 2, "storage.segment_bytes"),
     ];
-    for (text, at, name) in cases {
-        let found = problems(text);
-        assert_eq!((line(&found[0]), found[0].hint.as_str()), (at, name), "{text:?}: {}", found[0]);
+    for (text, expected_line, name) in cases {
+        let errors = load_problems(text);
+        assert_eq!(
+            (line_number(&errors[0]), errors[0].hint.as_str()),
+            (expected_line, name),
+            "{text:?}: {}",
+            errors[0]
+        );
     }
-    assert_eq!(problems("wibblewobble: 1\n")[0].hint, "");
+    assert_eq!(load_problems("wibblewobble: 1\n")[0].hint, "");
 }
 
 #[test]
-fn an_unknown_environment_key_or_flag_is_refused_with_its_name() {
-    let refused = load_text(b"", &[("ALTAIR_STORAGE__DATADIR", "x")], &[]).expect_err("unknown");
-    assert!(refused.to_string().contains("env ALTAIR_STORAGE__DATADIR"), "{refused}");
-    assert!(refused.to_string().contains("try: storage.data_dir"), "{refused}");
-    let refused = load_text(b"", &[], &[("grpc.adr", "x")]).expect_err("unknown");
-    assert!(refused.to_string().contains("try: grpc.addr"), "{refused}");
-    let refused =
+fn unknown_environment_key_or_flag_is_rejected_by_name() {
+    let error = load_text(b"", &[("ALTAIR_STORAGE__DATADIR", "x")], &[]).expect_err("unknown");
+    assert!(error.to_string().contains("env ALTAIR_STORAGE__DATADIR"), "{error}");
+    assert!(error.to_string().contains("try: storage.data_dir"), "{error}");
+    let error = load_text(b"", &[], &[("grpc.adr", "x")]).expect_err("unknown");
+    assert!(error.to_string().contains("try: grpc.addr"), "{error}");
+    let error =
         load_text(b"", &[("ALTAIR_STORAGE__DATA_DIR", "/srv/caf\u{fffd}")], &[]).expect_err("invalid UTF-8");
-    assert!(refused.to_string().contains("not UTF-8"), "{refused}");
+    assert!(error.to_string().contains("not UTF-8"), "{error}");
     assert!(load_text(b"", &[("ALTAIR_IMAGE", "x"), ("ALTAIR_ADDR", "y")], &[]).is_ok());
 }
 
 #[test]
-fn a_variable_with_one_underscore_for_the_dot_is_not_ignored_in_silence() {
-    for (written, meant) in
+fn variable_with_single_underscore_separator_causes_a_warning() {
+    for (misspelled, correct) in
         [("ALTAIR_NODE_ID", "ALTAIR_NODE__ID"), ("ALTAIR_STORAGE_DATA_DIR", "ALTAIR_STORAGE__DATA_DIR")]
     {
-        let warnings = load_text(b"", &[(written, "7")], &[]).expect("valid").warnings;
-        let is_named = |warning: &String| warning.contains(written) && warning.contains(meant);
-        assert!(warnings.iter().any(is_named), "{written}: {warnings:?}");
+        let warnings = load_text(b"", &[(misspelled, "7")], &[]).expect("valid").warnings;
+        let mentions_both = |warning: &String| warning.contains(misspelled) && warning.contains(correct);
+        assert!(warnings.iter().any(mentions_both), "{misspelled}: {warnings:?}");
     }
 }
 
 #[test]
-fn a_key_that_stands_twice_is_explained_to_the_author_of_the_file() {
-    let found = problems("node:\n  id: 1\n  id: 2\n");
-    assert_eq!(line(&found[0]), 3);
-    assert!(!found[0].message.contains("Options"), "the message exposes parser options: {}", found[0]);
+fn duplicate_key_error_is_written_for_operators() {
+    let errors = load_problems("node:\n  id: 1\n  id: 2\n");
+    assert_eq!(line_number(&errors[0]), 3);
+    assert!(!errors[0].message.contains("Options"), "the message exposes parser options: {}", errors[0]);
 }
 
 #[test]
-fn wrong_types_and_impossible_values_name_key_and_line() {
+fn invalid_values_report_key_and_line() {
     let cases = [
         ("node:\n  id: one\n", 2, "node.id"),
         ("node:\n  id: 0\n", 2, "node.id"),
@@ -231,26 +238,31 @@ fn wrong_types_and_impossible_values_name_key_and_line() {
         ("peer:\n  beat_ms: 500ms\n  dead_ms: 600ms\n", 3, "peer.dead_ms"),
         ("http:\n  addr: 127.0.0.1:7400\n", 2, "http.addr"),
     ];
-    for (text, at, key) in cases {
-        let found = problems(text);
-        assert_eq!((line(&found[0]), found[0].key.as_str()), (at, key), "{text:?}: {}", found[0]);
+    for (text, expected_line, key) in cases {
+        let errors = load_problems(text);
+        assert_eq!(
+            (line_number(&errors[0]), errors[0].key.as_str()),
+            (expected_line, key),
+            "{text:?}: {}",
+            errors[0]
+        );
     }
 }
 
 #[test]
-fn seeds_without_bootstrap_expect_are_refused() {
-    let found = problems("cluster:\n  seeds: [\"a:7500\", \"b:7500\", \"c:7500\"]\n");
-    assert_eq!(found[0].key, "cluster.bootstrap_expect");
-    assert_eq!(found[0].hint, "cluster.bootstrap_expect: 3");
+fn seeds_without_bootstrap_expect_are_rejected() {
+    let errors = load_problems("cluster:\n  seeds: [\"a:7500\", \"b:7500\", \"c:7500\"]\n");
+    assert_eq!(errors[0].key, "cluster.bootstrap_expect");
+    assert_eq!(errors[0].hint, "cluster.bootstrap_expect: 3");
     // With one seed, the hint counts this broker and the seed, or only one broker if this broker is the seed.
-    let found = problems("cluster:\n  seeds: [\"a:7500\"]\n");
-    assert_eq!(found[0].hint, "cluster.bootstrap_expect: 2");
-    let found = problems("cluster:\n  seeds: [\"127.0.0.1:7500\"]\n");
-    assert_eq!(found[0].hint, "cluster.bootstrap_expect: 1");
+    let errors = load_problems("cluster:\n  seeds: [\"a:7500\"]\n");
+    assert_eq!(errors[0].hint, "cluster.bootstrap_expect: 2");
+    let errors = load_problems("cluster:\n  seeds: [\"127.0.0.1:7500\"]\n");
+    assert_eq!(errors[0].hint, "cluster.bootstrap_expect: 1");
 }
 
 #[test]
-fn texts_that_cannot_work_are_refused() {
+fn invalid_string_settings_are_rejected() {
     let cases = [
         ("telemetry.log_level", "verbose"),
         ("telemetry.log_level", ""),
@@ -270,7 +282,7 @@ fn texts_that_cannot_work_are_refused() {
     ];
     for (key, value) in cases {
         match load_text(b"", &[], &[(key, value)]) {
-            Err(ConfigError::Invalid(found)) => assert_eq!(found[0].key, key, "{value:?}: {}", found[0]),
+            Err(ConfigError::Invalid(errors)) => assert_eq!(errors[0].key, key, "{value:?}: {}", errors[0]),
             other => panic!("{key}={value:?} was accepted: {other:?}"),
         }
     }
@@ -282,25 +294,25 @@ fn texts_that_cannot_work_are_refused() {
 }
 
 #[test]
-fn clients_are_told_a_host_or_the_start_is_refused() {
-    let any = ("grpc.addr", "0.0.0.0:7400");
-    assert!(load_text(b"", &[], &[any]).is_ok(), "peer.addr names a host");
-    let nowhere = load_text(b"", &[], &[any, ("peer.addr", "0.0.0.0:7500")]).expect_err("no host");
-    assert!(nowhere.to_string().contains("grpc.advertise: <name of this host>:7400"), "{nowhere}");
-    let named = [any, ("peer.addr", "0.0.0.0:7500"), ("peer.advertise", "altair-1:7500")];
-    assert!(load_text(b"", &[], &named).is_ok());
+fn wildcard_listener_requires_a_host_to_advertise() {
+    let wildcard = ("grpc.addr", "0.0.0.0:7400");
+    assert!(load_text(b"", &[], &[wildcard]).is_ok(), "peer.addr names a host");
+    let error = load_text(b"", &[], &[wildcard, ("peer.addr", "0.0.0.0:7500")]).expect_err("no host");
+    assert!(error.to_string().contains("grpc.advertise: <name of this host>:7400"), "{error}");
+    let with_advertise = [wildcard, ("peer.addr", "0.0.0.0:7500"), ("peer.advertise", "altair-1:7500")];
+    assert!(load_text(b"", &[], &with_advertise).is_ok());
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
-    let found = problems("node:\n  id: x\n  rak: y\nstorage:\n  mode: tape\n");
-    assert_eq!(found.len(), 3, "{found:?}");
-    let found = problems("node:\n  id: 0\ncluster:\n  metadata_voters: 2\n");
-    assert_eq!(found.len(), 2, "{found:?}");
+fn all_problems_are_reported_together() {
+    let errors = load_problems("node:\n  id: x\n  rak: y\nstorage:\n  mode: tape\n");
+    assert_eq!(errors.len(), 3, "{errors:?}");
+    let errors = load_problems("node:\n  id: 0\ncluster:\n  metadata_voters: 2\n");
+    assert_eq!(errors.len(), 2, "{errors:?}");
 }
 
 #[test]
-fn garbage_is_refused_and_never_panics() {
+fn malformed_files_are_rejected_without_panicking() {
     let cases: [&[u8]; 9] = [
         b"\xff\xfe\x00\x01",
         b"\x00\x00\x00",
@@ -313,8 +325,8 @@ fn garbage_is_refused_and_never_panics() {
         b"{{{{{{{{{{{{{{{{",
     ];
     for text in cases {
-        let refused = load_text(text, &[], &[]).expect_err("garbage");
-        assert!(matches!(refused, ConfigError::Invalid(_)), "{text:?}: {refused}");
+        let error = load_text(text, &[], &[]).expect_err("garbage");
+        assert!(matches!(error, ConfigError::Invalid(_)), "{text:?}: {error}");
     }
     let huge = vec![b'#'; (1 << 20) + 1];
     assert!(load_text(&huge, &[], &[]).expect_err("too large").to_string().contains("bytes"));
@@ -324,13 +336,13 @@ fn garbage_is_refused_and_never_panics() {
 
 proptest::proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "[ -~\n]{0,200}") {
+    fn arbitrary_text_never_panics(text in "[ -~\n]{0,200}") {
         let _ = load_text(text.as_bytes(), &[], &[]);
     }
 }
 
 #[test]
-fn a_named_file_that_is_missing_is_an_error_and_a_usual_one_is_not() {
+fn missing_file_is_an_error_only_if_specified() {
     let args = LoadArgs {
         file: Some(PathBuf::from("/nonexistent/altair.yaml")),
         env: BTreeMap::new(),
@@ -345,7 +357,7 @@ fn every_key_is_documented() {
     for section in BrokerConfig::default().sections() {
         assert!(!section.about().is_empty() && !section.keys().is_empty(), "{}", section.name());
         for key in section.keys() {
-            assert!(key.meaning.len() > 10, "{}", key.path);
+            assert!(key.description.len() > 10, "{}", key.path);
         }
     }
 }
@@ -353,6 +365,6 @@ fn every_key_is_documented() {
 #[test]
 fn docs_config_md_is_up_to_date() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/config.md");
-    let stale = std::fs::read_to_string(page).expect("docs/config.md") != reference();
+    let stale = std::fs::read_to_string(page).expect("docs/config.md") != render_reference();
     assert!(!stale, "run: cargo run --bin altair -- check-config --reference > docs/config.md");
 }

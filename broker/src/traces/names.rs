@@ -12,9 +12,9 @@ pub(super) const OPERATION_TYPE: &str = "messaging.operation.type";
 pub(super) const TOPIC: &str = "messaging.destination.name";
 pub(super) const PARTITION: &str = "messaging.destination.partition.id";
 pub(super) const GROUP: &str = "messaging.consumer.group.name";
-pub(super) const RECORDS: &str = "messaging.batch.message_count";
+pub(super) const MESSAGE_COUNT: &str = "messaging.batch.message_count";
 /// The position of a record, formatted as `orders/3@4711` (topic, partition and offset).
-pub(super) const MESSAGE: &str = "messaging.message.id";
+pub(super) const MESSAGE_ID: &str = "messaging.message.id";
 
-pub(super) const STATUS: &str = "http.response.status_code";
-pub(super) const ERROR: &str = "error.type";
+pub(super) const HTTP_STATUS_CODE: &str = "http.response.status_code";
+pub(super) const ERROR_TYPE: &str = "error.type";

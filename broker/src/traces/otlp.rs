@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use api::{Deed, Span, SpanFacts};
+use api::{Span, SpanAttributes, SpanOperation};
 use prost::{Enumeration, Message, Oneof};
 
 use super::names;
 
 /// `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest`
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Export {
+pub(super) struct ExportRequest {
     #[prost(message, repeated, tag = "1")]
-    of: Vec<ResourceSpans>,
+    resource_spans: Vec<ResourceSpans>,
 }
 
 /// `opentelemetry.proto.collector.trace.v1.ExportTraceServiceResponse`
@@ -86,7 +86,7 @@ struct SpanMessage {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
-enum Kind {
+enum SpanKind {
     Unspecified = 0,
     Server = 2,
     Client = 3,
@@ -125,18 +125,22 @@ enum Value {
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-fn text(key: &str, value: impl Into<String>) -> KeyValue {
+fn string_attribute(key: &str, value: impl Into<String>) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(Value::Text(value.into())) }) }
 }
 
-fn number(key: &str, value: impl TryInto<i64>) -> KeyValue {
+fn int_attribute(key: &str, value: impl TryInto<i64>) -> KeyValue {
     let value = Value::Number(value.try_into().unwrap_or(i64::MAX));
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
 /// Builds an export request for a broker's spans. The attributes in `resource` override the broker's
 /// defaults.
-pub(super) fn export(resource: &BTreeMap<String, String>, broker: u32, spans: &[Span]) -> Export {
+pub(super) fn build_export_request(
+    resource: &BTreeMap<String, String>,
+    broker: u32,
+    spans: &[Span],
+) -> ExportRequest {
     let broker = broker.to_string();
     let mut attributes = BTreeMap::from([
         (names::SERVICE, "altair"),
@@ -144,57 +148,61 @@ pub(super) fn export(resource: &BTreeMap<String, String>, broker: u32, spans: &[
         (names::SERVICE_INSTANCE, broker.as_str()),
     ]);
     attributes.extend(resource.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-    let attributes = attributes.into_iter().map(|(key, value)| text(key, value)).collect();
+    let attributes = attributes.into_iter().map(|(key, value)| string_attribute(key, value)).collect();
     let scope = Scope { name: "altair".to_owned(), version: VERSION.to_owned() };
-    let spans = spans.iter().map(message).collect();
+    let spans = spans.iter().map(to_span_message).collect();
     let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
-    Export { of: vec![ResourceSpans { resource: Some(Resource { attributes }), scopes }] }
+    ExportRequest { resource_spans: vec![ResourceSpans { resource: Some(Resource { attributes }), scopes }] }
 }
 
-fn message(span: &Span) -> SpanMessage {
-    let Span { parent, id, began_ns, took, facts } = span;
-    let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+fn to_span_message(span: &Span) -> SpanMessage {
+    let Span { parent, id, start_ns: began_ns, duration: took, attributes: facts } = span;
+    let duration_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
     // Map the broker's operation to its operation name, OpenTelemetry operation type and span kind.
-    let (deed, operation, kind) = match facts.deed {
-        Deed::Write => ("write", "send", Kind::Server),
-        Deed::Push => ("push", "process", Kind::Client),
-        Deed::HandOut => ("hand out", "receive", Kind::Server),
+    let (operation_name, operation_type, kind) = match facts.operation {
+        SpanOperation::Write => ("write", "send", SpanKind::Server),
+        SpanOperation::Push => ("push", "process", SpanKind::Client),
+        SpanOperation::Deliver => ("hand out", "receive", SpanKind::Server),
     };
-    let status = (!facts.fault.is_empty()).then(|| Status { message: facts.fault.clone(), code: 2 });
+    let status =
+        (!facts.error_type.is_empty()).then(|| Status { message: facts.error_type.clone(), code: 2 });
     let mut attributes = vec![
-        text(names::SYSTEM, "altair"),
-        text(names::OPERATION, deed),
-        text(names::OPERATION_TYPE, operation),
+        string_attribute(names::SYSTEM, "altair"),
+        string_attribute(names::OPERATION, operation_name),
+        string_attribute(names::OPERATION_TYPE, operation_type),
     ];
-    attributes.extend(told(facts));
+    attributes.extend(span_attributes(facts));
     SpanMessage {
         trace_id: parent.trace_id.to_be_bytes().to_vec(),
         span_id: id.to_be_bytes().to_vec(),
         parent_span_id: parent.parent_id.to_be_bytes().to_vec(),
-        name: format!("{deed} {}", facts.topic).trim_end().to_owned(),
+        name: format!("{operation_name} {}", facts.topic).trim_end().to_owned(),
         kind: i32::from(kind),
         start_time_unix_nano: *began_ns,
-        end_time_unix_nano: began_ns.saturating_add(took_ns),
+        end_time_unix_nano: began_ns.saturating_add(duration_ns),
         attributes,
         status,
         flags: u32::from(parent.flags),
     }
 }
 
-fn told(facts: &SpanFacts) -> Vec<KeyValue> {
-    let SpanFacts { topic, place, records, queue, status, fault, deed: _ } = facts;
-    let mut told = vec![number(names::RECORDS, *records)];
-    for (name, value) in [(names::TOPIC, topic), (names::GROUP, queue), (names::ERROR, fault)] {
+fn span_attributes(facts: &SpanAttributes) -> Vec<KeyValue> {
+    let SpanAttributes { topic, position: place, records, queue, status, error_type: fault, operation: _ } =
+        facts;
+    let mut attributes = vec![int_attribute(names::MESSAGE_COUNT, *records)];
+    for (name, value) in [(names::TOPIC, topic), (names::GROUP, queue), (names::ERROR_TYPE, fault)] {
         if !value.is_empty() {
-            told.push(text(name, value));
+            attributes.push(string_attribute(name, value));
         }
     }
     if let Some((partition, offset)) = place {
-        told.push(text(names::PARTITION, partition.to_string()));
-        told.extend(offset.map(|offset| text(names::MESSAGE, format!("{topic}/{partition}@{offset}"))));
+        attributes.push(string_attribute(names::PARTITION, partition.to_string()));
+        attributes.extend(
+            offset.map(|offset| string_attribute(names::MESSAGE_ID, format!("{topic}/{partition}@{offset}"))),
+        );
     }
     if *status > 0 {
-        told.push(number(names::STATUS, *status));
+        attributes.push(int_attribute(names::HTTP_STATUS_CODE, *status));
     }
-    told
+    attributes
 }

@@ -22,8 +22,8 @@ async fn check_delivery(mut log: TestLog<'_>, mut received: impl AsyncFnMut(&Tes
             log.finish().await;
         }
         let expected = log.visible();
-        let found = poll_until(async || received(&log).await, |found| found.len() >= expected.len()).await;
-        assert_eq!(contents(found), contents(expected), "finished: {is_finished}");
+        let actual = poll_until(async || received(&log).await, |actual| actual.len() >= expected.len()).await;
+        assert_eq!(contents(actual), contents(expected), "finished: {is_finished}");
     }
 }
 

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use api::{
-    Acks, BeginProducerRequest, Identity, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
-    TransactionOutcome,
+    Acks, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity,
+    RequestContext, TransactionOutcome,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 use crate::support::rest::{self, http};
-use crate::support::{PATIENCE, TestBroker};
+use crate::support::{TEST_TIMEOUT, TestBroker};
 
 /// Timestamp of offset 0. It is earlier than the wall-clock timestamps of transaction markers.
 const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
@@ -74,16 +74,16 @@ pub struct TestLog<'a> {
     /// Non-transactional and committed records that neither compaction nor truncation has removed.
     records: Vec<Record>,
     /// The producer and first offset of the open transaction.
-    open: Option<(Identity, u64)>,
+    open_transaction: Option<(ProducerIdentity, u64)>,
 }
 
 pub fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + PATIENCE)
+    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
 /// Polls `observe` until `done` accepts its result, and returns that result.
 pub async fn poll_until<T: Debug>(mut observe: impl AsyncFnMut() -> T, done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let observed = observe().await;
         if done(&observed) {
@@ -97,8 +97,14 @@ pub async fn poll_until<T: Debug>(mut observe: impl AsyncFnMut() -> T, done: imp
 impl<'a> TestLog<'a> {
     pub async fn build(broker: &'a TestBroker, topic: &str, steps: &[Step]) -> Self {
         broker.topic(topic, 1).await;
-        let mut log =
-            Self { broker, topic: topic.to_owned(), start: 0, end: 0, records: Vec::new(), open: None };
+        let mut log = Self {
+            broker,
+            topic: topic.to_owned(),
+            start: 0,
+            end: 0,
+            records: Vec::new(),
+            open_transaction: None,
+        };
         for step in steps {
             log.apply(*step).await;
         }
@@ -107,7 +113,7 @@ impl<'a> TestLog<'a> {
 
     /// The model: the records that a `read_committed` consumer sees.
     pub fn visible(&self) -> Vec<Record> {
-        let last_stable_offset = self.open.map_or(self.end, |(_, first)| first);
+        let last_stable_offset = self.open_transaction.map_or(self.end, |(_, first)| first);
         self.records.iter().filter(|record| record.offset < last_stable_offset).cloned().collect()
     }
 
@@ -117,7 +123,7 @@ impl<'a> TestLog<'a> {
     }
 
     pub fn has_open_transaction(&self) -> bool {
-        self.open.is_some()
+        self.open_transaction.is_some()
     }
 
     /// Aborts the open transaction, if any, and appends a sentinel record. Once a reader has received the
@@ -128,10 +134,10 @@ impl<'a> TestLog<'a> {
     }
 
     /// Sends a REST request that must succeed. `request_line` is a method and a path relative to `/api/v1`.
-    pub async fn send(&self, line: &str, body: Value) -> Value {
+    pub async fn send(&self, request_line: &str, body: Value) -> Value {
         let (status, response) =
-            rest::send(http(self.broker), &line.replacen(' ', " /api/v1/", 1), body).await;
-        assert!(status < 300, "{line}: {response}");
+            rest::send(http(self.broker), &request_line.replacen(' ', " /api/v1/", 1), body).await;
+        assert!(status < 300, "{request_line}: {response}");
         response
     }
 
@@ -142,11 +148,11 @@ impl<'a> TestLog<'a> {
     }
 
     /// Runs an `altair cli` command that must succeed, and returns its output.
-    pub async fn cli(&self, line: &str) -> String {
+    pub async fn cli(&self, args: &str) -> String {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_altair"));
-        command.args(["cli", "--addr", &self.broker.node.addresses().grpc.to_string()]).args(line.split(' '));
+        command.args(["cli", "--addr", &self.broker.node.addresses().grpc.to_string()]).args(args.split(' '));
         let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -156,13 +162,13 @@ impl<'a> TestLog<'a> {
         page["messages"].as_array().unwrap().iter().map(Record::from_json).collect()
     }
 
-    pub async fn list_offset(&self, at: pb::partition_offset_query::At) -> u64 {
-        let query = pb::PartitionOffsetQuery { topic: self.topic.clone(), partition: 0, at: Some(at) };
+    pub async fn list_offset(&self, position: pb::partition_offset_query::At) -> u64 {
+        let query = pb::PartitionOffsetQuery { topic: self.topic.clone(), partition: 0, at: Some(position) };
         let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: true };
         let response = self.broker.broker().await.list_offsets(request).await.unwrap();
-        let found = response.into_inner().partitions.remove(0);
-        assert_eq!(found.error, None);
-        found.offset
+        let result = response.into_inner().partitions.remove(0);
+        assert_eq!(result.error, None);
+        result.offset
     }
 
     async fn apply(&mut self, step: Step) {
@@ -192,12 +198,12 @@ impl<'a> TestLog<'a> {
             }
             Step::Expire => {
                 self.configure(json!({ "retention_ms": "1s" })).await;
-                self.await_start(self.end).await;
+                self.wait_for_log_start(self.end).await;
                 self.configure(json!({ "retention_ms": "7d" })).await;
             }
             Step::DeleteBefore(offset) => {
                 api.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
-                self.await_start(offset).await;
+                self.wait_for_log_start(offset).await;
             }
         }
     }
@@ -210,7 +216,7 @@ impl<'a> TestLog<'a> {
         self.send(&format!("PATCH topics/{}", self.topic), json!({ "config": config })).await;
     }
 
-    async fn await_start(&mut self, start: u64) {
+    async fn wait_for_log_start(&mut self, start: u64) {
         let earliest = pb::partition_offset_query::At::Earliest(true);
         poll_until(async || self.list_offset(earliest).await, |offset| *offset == start).await;
         self.start = start;
@@ -219,18 +225,23 @@ impl<'a> TestLog<'a> {
 
     async fn begin_transaction(&mut self, keys: &str) -> Vec<Record> {
         let api = self.broker.node.api();
-        let request = BeginProducerRequest { id: self.topic.clone(), known: None, timeout_ms: 600_000 };
-        let producer = api.begin_producer(&context(), request).await.unwrap();
+        let request = InitTransactionalProducerRequest {
+            id: self.topic.clone(),
+            current_producer: None,
+            timeout_ms: 600_000,
+        };
+        let producer = api.init_transactional_producer(&context(), request).await.unwrap();
         let transaction = (self.topic.clone(), producer);
-        let rejected = api.join_transaction(&context(), transaction, vec![self.partition()]).await.unwrap();
+        let rejected =
+            api.add_partitions_to_transaction(&context(), transaction, vec![self.partition()]).await.unwrap();
         assert!(rejected.is_empty(), "{rejected:?}");
-        self.open = Some((producer, self.end));
+        self.open_transaction = Some((producer, self.end));
         self.append(keys, true, Some(producer)).await
     }
 
     /// Ends the open transaction, if any, and waits for its marker.
     async fn end_transaction(&mut self, outcome: TransactionOutcome) {
-        let Some((producer, _)) = self.open.take() else { return };
+        let Some((producer, _)) = self.open_transaction.take() else { return };
         let api = self.broker.node.api();
         api.end_transaction(&context(), (self.topic.clone(), producer), (outcome, false)).await.unwrap();
         self.end += 1;
@@ -238,7 +249,12 @@ impl<'a> TestLog<'a> {
         poll_until(async || self.list_offset(latest).await, |offset| *offset == self.end).await;
     }
 
-    async fn append(&mut self, keys: &str, with_values: bool, transaction: Option<Identity>) -> Vec<Record> {
+    async fn append(
+        &mut self,
+        keys: &str,
+        with_values: bool,
+        transaction: Option<ProducerIdentity>,
+    ) -> Vec<Record> {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let mut written = Vec::new();
         for key in keys.chars() {

@@ -46,7 +46,7 @@ pub async fn grpc_fetch(log: TestLog<'_>) {
 
 /// Sends Fetch version 4 with `read_committed` and filters out aborted records as a Kafka consumer does.
 pub async fn kafka_fetch(log: TestLog<'_>) {
-    let mut client = Client::of(log.broker).await;
+    let mut client = Client::connect(log.broker).await;
     let (mut read, mut offset) = (Vec::new(), log.start);
     loop {
         let mut request = BytesMut::new();
@@ -58,7 +58,7 @@ pub async fn kafka_fetch(log: TestLog<'_>) {
         [1, 0].into_iter().for_each(|field| request.put_i32(field));
         request.put_u64(offset);
         request.put_i32(1 << 20);
-        let mut response = client.ask(FETCH, 4, &request).await;
+        let mut response = client.call(FETCH, 4, &request).await;
         response.advance(4 + 4 + 2 + log.topic.len() + 4 + 4);
         assert_eq!((response.get_i16(), response.get_u64()), (0, log.end), "error code and high watermark");
         let last_stable_offset = response.get_u64();
@@ -117,15 +117,15 @@ pub async fn cli_consume(log: TestLog<'_>) {
 pub async fn seek_by_time(log: TestLog<'_>) {
     for offset in 0..=log.end {
         let time_ms = Record::from_bytes(offset, None, None).timestamp_ms() - 500;
-        let found = log.list_offset(At::TimestampMs(time_ms)).await;
+        let seek_offset = log.list_offset(At::TimestampMs(time_ms)).await;
         for record in log.visible() {
             assert_eq!(
-                record.offset >= found,
+                record.offset >= seek_offset,
                 record.timestamp_ms() >= time_ms,
-                "{time_ms}: {found}, {record:?}"
+                "{time_ms}: {seek_offset}, {record:?}"
             );
         }
-        assert!(found >= log.start, "{time_ms}: {found}");
+        assert!(seek_offset >= log.start, "{time_ms}: {seek_offset}");
     }
 }
 

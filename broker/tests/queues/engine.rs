@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{PATIENCE, TestBroker};
+use crate::support::{TEST_TIMEOUT, TestBroker};
 use api::{
-    Acks, Api, DeleteTopicRequest, LeasedRecord, LetterQuery, Outcome, PlainRecord, ProduceItem,
-    ProducePayload, ProduceRequest, PutQueueRequest, QueueWishes, ReceiveRequest, RequestContext,
-    ResetTarget, ScheduledQuery, SeekQueueRequest, SettleLettersRequest, SettleRequest, Settlement,
+    Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, PlainRecord, ProduceItem, ProducePayload,
+    ProduceRequest, PutQueueRequest, QueueUpdate, ReceiveRequest, RequestContext, ResetTarget,
+    ScheduledQuery, SeekQueueRequest, SettleDeadLettersRequest, SettleOutcome, SettleRequest, Settlement,
     UndeleteTopicRequest,
 };
 use tokio::time::Instant;
@@ -17,10 +17,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 
 fn context() -> RequestContext {
-    RequestContext::anonymous("test", Instant::now() + PATIENCE)
+    RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
-fn plain(key: &str, value: &str) -> PlainRecord {
+fn record(key: &str, value: &str) -> PlainRecord {
     PlainRecord {
         key: Some(key.to_owned().into()),
         value: Some(value.to_owned().into()),
@@ -34,28 +34,33 @@ async fn produce(api: &Api, topic: &str, records: Vec<PlainRecord>) -> Vec<Strin
     let outcomes = api.produce(&context(), ProduceRequest { acks: Acks::All, items, idempotency_key: None });
     let outcomes = outcomes.await.unwrap();
     outcomes.iter().for_each(|outcome| assert!(outcome.result.is_ok(), "{:?}", outcome.result));
-    outcomes.into_iter().flat_map(|outcome| outcome.scheduled).collect()
+    outcomes.into_iter().flat_map(|outcome| outcome.delayed_ids).collect()
 }
 
-async fn create(api: &Api, name: &str, wishes: QueueWishes) -> Result<(), ApiError> {
-    let request = PutQueueRequest { name: name.to_owned(), wishes, dry_run: false };
+async fn create(api: &Api, name: &str, settings: QueueUpdate) -> Result<(), ApiError> {
+    let request = PutQueueRequest { name: name.to_owned(), update: settings, dry_run: false };
     api.create_queue(&context(), request).await.map(drop)
 }
 
-fn reads(topic: &str) -> QueueWishes {
-    QueueWishes { topics: vec![topic.to_owned()], ..QueueWishes::default() }
+fn for_topic(topic: &str) -> QueueUpdate {
+    QueueUpdate { topics: vec![topic.to_owned()], ..QueueUpdate::default() }
 }
 
-async fn receive(api: &Api, queue: &str, most: usize, wait: Duration) -> Vec<LeasedRecord> {
-    api.receive(&context(), wanted(queue, most, wait)).await.unwrap()
+async fn receive(api: &Api, queue: &str, max_records: usize, wait: Duration) -> Vec<LeasedRecord> {
+    api.receive(&context(), receive_request(queue, max_records, wait)).await.unwrap()
 }
 
-fn wanted(queue: &str, most: usize, wait: Duration) -> ReceiveRequest {
+fn receive_request(queue: &str, max_records: usize, wait: Duration) -> ReceiveRequest {
     let queue = queue.to_owned();
-    ReceiveRequest { queue, max_records: most, max_bytes: 0, lease: None, wait, in_order: false }
+    ReceiveRequest { queue, max_records, max_bytes: 0, lease: None, wait, in_order: false }
 }
 
-async fn settle(api: &Api, queue: &str, leased: &LeasedRecord, outcome: Outcome) -> Result<(), ApiError> {
+async fn settle(
+    api: &Api,
+    queue: &str,
+    leased: &LeasedRecord,
+    outcome: SettleOutcome,
+) -> Result<(), ApiError> {
     let settlements = vec![Settlement { lease: leased.lease.clone(), outcome }];
     let request = SettleRequest { queue: queue.to_owned(), settlements };
     api.settle(&context(), request).await.unwrap().pop().unwrap()
@@ -66,167 +71,173 @@ fn value(leased: &LeasedRecord) -> String {
 }
 
 /// Receives until at least `count` records have arrived.
-async fn all(api: &Api, queue: &str, count: usize) -> Vec<LeasedRecord> {
-    let mut found = Vec::new();
-    while found.len() < count {
-        let more = receive(api, queue, 100, PATIENCE).await;
-        assert!(!more.is_empty(), "received only {} of {count} records", found.len());
-        found.extend(more);
+async fn receive_all(api: &Api, queue: &str, count: usize) -> Vec<LeasedRecord> {
+    let mut received = Vec::new();
+    while received.len() < count {
+        let more = receive(api, queue, 100, TEST_TIMEOUT).await;
+        assert!(!more.is_empty(), "received only {} of {count} records", received.len());
+        received.extend(more);
     }
-    found
+    received
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_record_has_one_worker_and_comes_again_until_it_is_done() {
+async fn record_is_leased_to_one_worker_and_redelivered_until_acknowledged() {
     let broker: TestBroker = crate::support::start().await;
     broker.topic("orders", 3).await;
     let api = broker.node.api();
-    produce(api, "orders", (0..20).map(|n| plain(&n.to_string(), &n.to_string())).collect()).await;
-    create(api, "billing", reads("orders")).await.unwrap();
-    let found = all(api, "billing", 20).await;
-    let values: BTreeSet<String> = found.iter().map(value).collect();
-    assert_eq!((found.len(), values.len()), (20, 20), "each record should be delivered once");
+    produce(api, "orders", (0..20).map(|n| record(&n.to_string(), &n.to_string())).collect()).await;
+    create(api, "billing", for_topic("orders")).await.unwrap();
+    let received = receive_all(api, "billing", 20).await;
+    let values: BTreeSet<String> = received.iter().map(value).collect();
+    assert_eq!((received.len(), values.len()), (20, 20), "each record should be delivered once");
     assert!(
         receive(api, "billing", 100, Duration::ZERO).await.is_empty(),
         "all records should already be leased"
     );
-    for leased in &found[1..] {
-        settle(api, "billing", leased, Outcome::Done).await.unwrap();
+    for leased in &received[1..] {
+        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
     }
-    settle(api, "billing", &found[0], Outcome::Release(Duration::ZERO)).await.unwrap();
-    let again = receive(api, "billing", 100, PATIENCE).await;
-    assert_eq!(again.len(), 1);
-    assert_eq!((value(&again[0]), again[0].attempt), (value(&found[0]), 2));
-    let refused = settle(api, "billing", &found[0], Outcome::Done).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::LeaseLost);
-    settle(api, "billing", &again[0], Outcome::Done).await.unwrap();
-    settle(api, "billing", &again[0], Outcome::Done).await.expect("a repeated ack should succeed");
+    settle(api, "billing", &received[0], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
+    let redelivered = receive(api, "billing", 100, TEST_TIMEOUT).await;
+    assert_eq!(redelivered.len(), 1);
+    assert_eq!((value(&redelivered[0]), redelivered[0].attempt), (value(&received[0]), 2));
+    let error = settle(api, "billing", &received[0], SettleOutcome::Done).await.unwrap_err();
+    assert_eq!(error.code, ErrorCode::LeaseLost);
+    settle(api, "billing", &redelivered[0], SettleOutcome::Done).await.unwrap();
+    settle(api, "billing", &redelivered[0], SettleOutcome::Done)
+        .await
+        .expect("a repeated ack should succeed");
     let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
-    let open: u64 = described.partitions.iter().map(|one| one.result.as_ref().unwrap().open).sum();
+    let open: u64 =
+        described.partitions.iter().map(|partition| partition.result.as_ref().unwrap().backlog).sum();
     assert_eq!((described.partitions.len(), open), (3, 0));
 
     let to = ResetTarget::Earliest;
     let seek = SeekQueueRequest { name: "billing".into(), topic: String::new(), to, dry_run: false };
-    let sought = api.seek_queue(&context(), seek).await.unwrap();
-    assert!(sought.iter().all(|one| one.result.as_ref().is_ok_and(|moved| moved.after.0 == 0)), "{sought:?}");
-    assert_eq!(all(api, "billing", 20).await.len(), 20, "the seek should redeliver all records");
+    let results = api.seek_queue(&context(), seek).await.unwrap();
+    assert!(
+        results.iter().all(|partition| partition.result.as_ref().is_ok_and(|moved| moved.after.0 == 0)),
+        "{results:?}"
+    );
+    assert_eq!(receive_all(api, "billing", 20).await.len(), 20, "the seek should redeliver all records");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_goes_on_where_it_was_once_its_topic_is_back() {
+async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    create(api, "billing", reads("orders")).await.unwrap();
-    produce(api, "orders", (0..5).map(|n| plain("k", &n.to_string())).collect()).await;
-    let found = all(api, "billing", 5).await;
-    for done in [&found[0], &found[3]] {
-        settle(api, "billing", done, Outcome::Done).await.unwrap();
+    create(api, "billing", for_topic("orders")).await.unwrap();
+    produce(api, "orders", (0..5).map(|n| record("k", &n.to_string())).collect()).await;
+    let received = receive_all(api, "billing", 5).await;
+    for leased in [&received[0], &received[3]] {
+        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
     }
     let delete = || DeleteTopicRequest { name: "orders".into(), dry_run: false };
-    let back = || UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
+    let undelete = || UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
     api.delete_topic(&context(), delete()).await.unwrap();
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
-    let first = api.undelete_topic(&context(), back()).await.unwrap().id;
-    produce(api, "orders", vec![plain("k", "5")]).await;
-    let again = all(api, "billing", 4).await;
+    let original_id = api.undelete_topic(&context(), undelete()).await.unwrap().id;
+    produce(api, "orders", vec![record("k", "5")]).await;
+    let redelivered = receive_all(api, "billing", 4).await;
     assert!(
-        again.iter().all(|now| found.iter().all(|before| before.lease != now.lease)),
-        "{found:?} {again:?}"
+        redelivered.iter().all(|new| received.iter().all(|old| old.lease != new.lease)),
+        "{received:?} {redelivered:?}"
     );
-    let late = settle(api, "billing", &found[1], Outcome::Done).await.unwrap_err();
+    let stale_ack = settle(api, "billing", &received[1], SettleOutcome::Done).await.unwrap_err();
     assert_eq!(
-        late.code,
+        stale_ack.code,
         ErrorCode::LeaseLost,
         "the record has been leased again, so the old lease is invalid"
     );
     assert_eq!(
-        again.iter().map(value).collect::<BTreeSet<_>>(),
+        redelivered.iter().map(value).collect::<BTreeSet<_>>(),
         ["1", "2", "4", "5"].map(str::to_owned).into()
     );
-    for done in &again[1..] {
-        settle(api, "billing", done, Outcome::Done).await.unwrap();
+    for leased in &redelivered[1..] {
+        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
     }
 
     // A different topic temporarily uses the same name.
     api.delete_topic(&context(), delete()).await.unwrap();
     broker.topic("orders", 1).await;
-    produce(api, "orders", vec![plain("k", "new")]).await;
-    assert_eq!(value(&all(api, "billing", 1).await[0]), "new");
+    produce(api, "orders", vec![record("k", "new")]).await;
+    assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "new");
     api.delete_topic(&context(), delete()).await.unwrap();
-    let chosen = UndeleteTopicRequest { id: first, ..back() };
-    assert_eq!(api.undelete_topic(&context(), chosen).await.unwrap().id, first);
-    let left = all(api, "billing", 1).await;
-    assert_eq!(left.iter().map(value).collect::<Vec<_>>(), [value(&again[0])]);
+    let by_id = UndeleteTopicRequest { id: original_id, ..undelete() };
+    assert_eq!(api.undelete_topic(&context(), by_id).await.unwrap().id, original_id);
+    let remaining = receive_all(api, "billing", 1).await;
+    assert_eq!(remaining.iter().map(value).collect::<Vec<_>>(), [value(&redelivered[0])]);
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() {
+async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
     let mode = Some("keyed-queue".to_owned());
-    create(api, "billing", QueueWishes { mode, ..reads("orders") }).await.unwrap();
-    produce(api, "orders", vec![plain("a", "a1"), plain("a", "a2"), plain("b", "b1")]).await;
-    let first = all(api, "billing", 2).await;
+    create(api, "billing", QueueUpdate { mode, ..for_topic("orders") }).await.unwrap();
+    produce(api, "orders", vec![record("a", "a1"), record("a", "a2"), record("b", "b1")]).await;
+    let first = receive_all(api, "billing", 2).await;
     assert_eq!(first.iter().map(value).collect::<Vec<_>>(), ["a1", "b1"]);
     assert!(
         receive(api, "billing", 100, Duration::ZERO).await.is_empty(),
         "a2 should be blocked until a1 is settled"
     );
-    settle(api, "billing", &first[0], Outcome::Done).await.unwrap();
-    assert_eq!(value(&all(api, "billing", 1).await[0]), "a2");
+    settle(api, "billing", &first[0], SettleOutcome::Done).await.unwrap();
+    assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "a2");
 
     // A worker that processes records in order receives several records of one key at once.
-    create(api, "shipping", QueueWishes { mode: Some("keyed-queue".to_owned()), ..reads("orders") })
+    create(api, "shipping", QueueUpdate { mode: Some("keyed-queue".to_owned()), ..for_topic("orders") })
         .await
         .unwrap();
-    let request = ReceiveRequest { in_order: true, ..wanted("shipping", 10, PATIENCE) };
-    let together = api.receive(&context(), request).await.unwrap();
-    assert_eq!(together.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
-    let mut settlements: Vec<Settlement> = together
+    let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
+    let batch = api.receive(&context(), request).await.unwrap();
+    assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
+    let mut settlements: Vec<Settlement> = batch
         .iter()
-        .map(|leased| Settlement { lease: leased.lease.clone(), outcome: Outcome::Done })
+        .map(|leased| Settlement { lease: leased.lease.clone(), outcome: SettleOutcome::Done })
         .collect();
-    settlements[0].outcome = Outcome::Release(Duration::ZERO);
+    settlements[0].outcome = SettleOutcome::Release(Duration::ZERO);
     // The outcome of a1 also applies to a2, regardless of their order in the request.
     settlements.rotate_left(1);
     let request = SettleRequest { queue: "shipping".into(), settlements };
-    let said = api.settle(&context(), request).await.unwrap();
-    let codes: Vec<_> = said.into_iter().map(|said| said.err().map(|error| error.code)).collect();
+    let results = api.settle(&context(), request).await.unwrap();
+    let codes: Vec<_> = results.into_iter().map(|result| result.err().map(|error| error.code)).collect();
     assert_eq!(codes, [Some(ErrorCode::LeaseLost), None, None]);
-    let again = ReceiveRequest { in_order: true, ..wanted("shipping", 10, PATIENCE) };
-    let again = api.receive(&context(), again).await.unwrap();
-    assert_eq!(again.iter().map(value).collect::<Vec<_>>(), ["a1", "a2"]);
+    let retry = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
+    let redelivered = api.receive(&context(), retry).await.unwrap();
+    assert_eq!(redelivered.iter().map(value).collect::<Vec<_>>(), ["a1", "a2"]);
 
     // Records of other keys are interleaved in the log. No record is skipped when all of them are
     // redelivered.
     let mixed = [("c", "c1"), ("d", "d1"), ("c", "c2"), ("c", "c3")];
-    produce(api, "orders", mixed.map(|(key, text)| plain(key, text)).into()).await;
+    produce(api, "orders", mixed.map(|(key, text)| record(key, text)).into()).await;
     for _ in 0..2 {
-        let request = ReceiveRequest { in_order: true, ..wanted("shipping", 10, PATIENCE) };
-        let together = api.receive(&context(), request).await.unwrap();
-        assert_eq!(together.iter().map(value).collect::<Vec<_>>(), ["c1", "c2", "c3", "d1"]);
-        let settlements = together
+        let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
+        let batch = api.receive(&context(), request).await.unwrap();
+        assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["c1", "c2", "c3", "d1"]);
+        let settlements = batch
             .iter()
             .map(|leased| Settlement {
                 lease: leased.lease.clone(),
-                outcome: Outcome::Release(Duration::ZERO),
+                outcome: SettleOutcome::Release(Duration::ZERO),
             })
             .collect();
         let request = SettleRequest { queue: "shipping".into(), settlements };
-        let said = api.settle(&context(), request).await.unwrap();
-        assert!(said.iter().all(Result::is_ok), "{said:?}");
+        let results = api.settle(&context(), request).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
     broker.stop().await;
 }
 
 /// A skewed producer clock does not expire records, and deleted records are not delivered.
 #[tokio::test(flavor = "multi_thread")]
-async fn records_age_from_when_they_were_taken_until_they_are_deleted() {
+async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     let broker = crate::support::start().await;
     for topic in ["orders", "orders.dlq"] {
         broker.topic(topic, 1).await;
@@ -234,183 +245,200 @@ async fn records_age_from_when_they_were_taken_until_they_are_deleted() {
     let api = broker.node.api();
     let ttl = Some(Duration::from_secs(3_600));
     let dead_letters = Some("orders.dlq".to_owned());
-    create(api, "billing", QueueWishes { ttl, dead_letters, ..reads("orders") }).await.unwrap();
-    let slow = |value: &str| PlainRecord { timestamp_ms: api.now_ms() - 7_200_000, ..plain("k", value) };
+    create(api, "billing", QueueUpdate { ttl, dead_letters, ..for_topic("orders") }).await.unwrap();
+    let backdated =
+        |value: &str| PlainRecord { timestamp_ms: api.now_ms() - 7_200_000, ..record("k", value) };
     produce(
         api,
         "orders",
-        vec![slow("0"), slow("1"), PlainRecord { ttl: Duration::from_secs(3_600), ..plain("k", "2") }],
+        vec![
+            backdated("0"),
+            backdated("1"),
+            PlainRecord { ttl: Duration::from_secs(3_600), ..record("k", "2") },
+        ],
     )
     .await;
-    let found = all(api, "billing", 3).await;
+    let received = receive_all(api, "billing", 3).await;
     let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     let age_ms = described.partitions[0].result.as_ref().unwrap().oldest_ms;
     assert!(age_ms < 3_600_000, "{age_ms}");
 
-    settle(api, "billing", &found[2], Outcome::Rejected("no such street".into())).await.unwrap();
-    create(api, "letters", reads("orders.dlq")).await.unwrap();
-    let letter = all(api, "letters", 1).await;
-    assert!(letter[0].record.headers.iter().all(|(name, _)| name != "altair-expires-at"), "{letter:?}");
+    settle(api, "billing", &received[2], SettleOutcome::Rejected("no such street".into())).await.unwrap();
+    create(api, "letters", for_topic("orders.dlq")).await.unwrap();
+    let dead_letter = receive_all(api, "letters", 1).await;
+    assert!(
+        dead_letter[0].record.headers.iter().all(|(name, _)| name != "altair-expires-at"),
+        "{dead_letter:?}"
+    );
     let old = PlainRecord {
         headers: vec![
             ("altair-expires-at".into(), "1".into()),
             ("altair-dlq-reason".into(), "rejected".into()),
         ],
-        ..plain("k", "written by an earlier version")
+        ..record("k", "written by an earlier version")
     };
     produce(api, "orders.dlq", vec![old]).await;
     assert_eq!(
-        all(api, "letters", 1).await.len(),
+        receive_all(api, "letters", 1).await.len(),
         1,
         "only the topic's retention should expire dead letters"
     );
 
-    settle(api, "billing", &found[0], Outcome::Release(Duration::ZERO)).await.unwrap();
-    settle(api, "billing", &found[1], Outcome::Release(Duration::ZERO)).await.unwrap();
-    let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    api.delete_records(&context(), of, Some(Offset(1))).await.unwrap();
-    assert_eq!(all(api, "billing", 1).await.iter().map(value).collect::<Vec<_>>(), ["1"]);
+    settle(api, "billing", &received[0], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
+    settle(api, "billing", &received[1], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
+    let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+    api.delete_records(&context(), partition, Some(Offset(1))).await.unwrap();
+    assert_eq!(receive_all(api, "billing", 1).await.iter().map(value).collect::<Vec<_>>(), ["1"]);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_fails_too_often_is_a_dead_letter_once_and_can_be_sent_again() {
+async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
     let broker = crate::support::start().await;
     for topic in ["orders", "orders.dlq"] {
         broker.topic(topic, 1).await;
     }
     let api = broker.node.api();
-    let wishes = QueueWishes {
+    let settings = QueueUpdate {
         max_attempts: Some(2),
-        backoff_first: Some(Duration::from_millis(10)),
+        initial_backoff: Some(Duration::from_millis(10)),
         dead_letters: Some("orders.dlq".to_owned()),
-        ..reads("orders")
+        ..for_topic("orders")
     };
-    create(api, "billing", wishes).await.unwrap();
-    produce(api, "orders", vec![plain("k", "broken"), plain("k", "fine")]).await;
-    let mut ended = 0;
-    while ended < 3 {
-        for leased in receive(api, "billing", 10, PATIENCE).await {
-            let outcome =
-                if value(&leased) == "fine" { Outcome::Done } else { Outcome::Failed("no such key".into()) };
+    create(api, "billing", settings).await.unwrap();
+    produce(api, "orders", vec![record("k", "broken"), record("k", "fine")]).await;
+    let mut settled = 0;
+    while settled < 3 {
+        for leased in receive(api, "billing", 10, TEST_TIMEOUT).await {
+            let outcome = if value(&leased) == "fine" {
+                SettleOutcome::Done
+            } else {
+                SettleOutcome::Failed("no such key".into())
+            };
             settle(api, "billing", &leased, outcome).await.unwrap();
-            ended += 1;
+            settled += 1;
         }
     }
-    let query = LetterQuery { topic: "orders.dlq".into(), ..LetterQuery::default() };
+    let query = DeadLetterQuery { topic: "orders.dlq".into(), ..DeadLetterQuery::default() };
     let letters = loop {
         let letters = api.dead_letters(&context(), query.clone()).await.unwrap().letters;
         if !letters.is_empty() {
             break letters;
         }
     };
-    let letter = &letters[0];
-    assert_eq!((letters.len(), letter.reason.as_str(), letter.attempts), (1, "attempts", 2));
-    assert_eq!((letter.error.as_str(), letter.origin.as_str()), ("no such key", "orders/0@0"));
-    assert_eq!((letter.queue.as_str(), letter.record.headers.len()), ("billing", 0));
+    let dead_letter = &letters[0];
+    assert_eq!((letters.len(), dead_letter.reason.as_str(), dead_letter.attempts), (1, "attempts", 2));
+    assert_eq!((dead_letter.error.as_str(), dead_letter.origin.as_str()), ("no such key", "orders/0@0"));
+    assert_eq!((dead_letter.queue.as_str(), dead_letter.record.headers.len()), ("billing", 0));
 
-    let again =
-        SettleLettersRequest { query: query.clone(), redrive: true, ..SettleLettersRequest::default() };
-    assert_eq!(api.settle_dead_letters(&context(), again).await.unwrap(), 1);
+    let redrive = SettleDeadLettersRequest {
+        query: query.clone(),
+        redrive: true,
+        ..SettleDeadLettersRequest::default()
+    };
+    assert_eq!(api.settle_dead_letters(&context(), redrive).await.unwrap(), 1);
     assert!(api.dead_letters(&context(), query).await.unwrap().letters.is_empty());
     let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
-    assert_eq!(described.dead, 0, "the dead letter was redriven");
-    let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    let traced = api.trace_record(&context(), of, Offset(0)).await.unwrap();
-    let steps: Vec<&str> = traced.steps.iter().skip(1).map(|step| step.what.as_str()).collect();
+    assert_eq!(described.dead_letter_count, 0, "the dead letter was redriven");
+    let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+    let traced = api.trace_record(&context(), partition, Offset(0)).await.unwrap();
+    let steps: Vec<&str> = traced.steps.iter().skip(1).map(|step| step.description.as_str()).collect();
     let expected = ["given up (attempts); its dead letter is orders.dlq/0@0", "sent again as orders/0@2"];
     assert_eq!(steps, expected, "{traced:?}");
-    let came = all(api, "billing", 1).await;
-    assert_eq!((value(&came[0]).as_str(), came[0].attempt), ("broken", 1));
+    let delivered = receive_all(api, "billing", 1).await;
+    assert_eq!((value(&delivered[0]).as_str(), delivered[0].attempt), ("broken", 1));
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_record_appears_when_it_is_due_and_can_be_taken_back() {
+async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    create(api, "billing", reads("orders")).await.unwrap();
+    create(api, "billing", for_topic("orders")).await.unwrap();
     // Long enough that even a busy machine lists the record before it is due.
     let delay = Duration::from_secs(10);
-    let began = Instant::now();
-    let late = PlainRecord { delay, ..plain("k", "late") };
-    let never = PlainRecord { delay: Duration::from_secs(3600), ..plain("k", "never") };
-    let ids = produce(api, "orders", vec![late, plain("k", "now"), never]).await;
+    let start = Instant::now();
+    let late = PlainRecord { delay, ..record("k", "late") };
+    let never = PlainRecord { delay: Duration::from_secs(3600), ..record("k", "never") };
+    let ids = produce(api, "orders", vec![late, record("k", "now"), never]).await;
     assert_eq!(ids.len(), 2);
     // This record becomes due while its topic is deleted.
     broker.topic("gone", 1).await;
-    let back = PlainRecord { delay: Duration::from_secs(1), ..plain("k", "back") };
-    produce(api, "gone", vec![back]).await;
-    let gone = DeleteTopicRequest { name: "gone".into(), dry_run: false };
-    api.delete_topic(&context(), gone).await.unwrap();
-    assert_eq!(value(&all(api, "billing", 1).await[0]), "now");
-    let of_orders = ScheduledQuery { topic: "orders".to_owned(), ..ScheduledQuery::default() };
-    let waiting = api.scheduled(&context(), of_orders).await.unwrap();
-    assert_eq!(waiting.records.iter().map(|one| &one.id).collect::<Vec<_>>(), ids.iter().collect::<Vec<_>>());
+    let pending = PlainRecord { delay: Duration::from_secs(1), ..record("k", "back") };
+    produce(api, "gone", vec![pending]).await;
+    let delete = DeleteTopicRequest { name: "gone".into(), dry_run: false };
+    api.delete_topic(&context(), delete).await.unwrap();
+    assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "now");
+    let query = ScheduledQuery { topic: "orders".to_owned(), ..ScheduledQuery::default() };
+    let scheduled = api.list_scheduled(&context(), query).await.unwrap();
+    assert_eq!(
+        scheduled.records.iter().map(|record| &record.id).collect::<Vec<_>>(),
+        ids.iter().collect::<Vec<_>>()
+    );
     api.cancel_scheduled(&context(), ids[1].clone()).await.unwrap();
-    let refused = api.cancel_scheduled(&context(), ids[1].clone()).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::UnknownSchedule);
-    let came = all(api, "billing", 1).await;
-    assert_eq!((value(&came[0]).as_str(), came[0].record.offset), ("late", Offset(1)));
-    assert!(began.elapsed() >= delay, "delivered too early, after {:?}", began.elapsed());
+    let error = api.cancel_scheduled(&context(), ids[1].clone()).await.unwrap_err();
+    assert_eq!(error.code, ErrorCode::UnknownSchedule);
+    let delivered = receive_all(api, "billing", 1).await;
+    assert_eq!((value(&delivered[0]).as_str(), delivered[0].record.offset), ("late", Offset(1)));
+    assert!(start.elapsed() >= delay, "delivered too early, after {:?}", start.elapsed());
     let request =
         UndeleteTopicRequest { name: "gone".into(), new_name: Some("again".into()), ..Default::default() };
     api.undelete_topic(&context(), request).await.unwrap();
-    create(api, "second", reads("again")).await.unwrap();
+    create(api, "second", for_topic("again")).await.unwrap();
     assert_eq!(
-        value(&all(api, "second", 1).await[0]),
+        value(&receive_all(api, "second", 1).await[0]),
         "back",
         "the record should be delivered after the undelete"
     );
-    let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    let traced = api.trace_record(&context(), of, Offset(1)).await.unwrap();
+    let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+    let traced = api.trace_record(&context(), partition, Offset(1)).await.unwrap();
     assert!(
-        traced.steps.iter().any(|step| step.group == "billing" && step.what.contains("with a worker")),
+        traced.steps.iter().any(|step| step.group == "billing" && step.description.contains("with a worker")),
         "{traced:?}"
     );
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_wait_are_found_behind_many_others() {
+async fn delayed_record_is_listed_among_many_of_another_topic() {
     let broker = crate::support::start().await;
     let api = broker.node.api();
     for topic in ["many", "one"] {
         broker.topic(topic, 1).await;
     }
-    let later = |hours: u64, value: String| PlainRecord {
+    let delayed = |hours: u64, value: String| PlainRecord {
         value: Some(value.into()),
         delay: Duration::from_secs(3600 * hours),
         ..PlainRecord::default()
     };
     for _ in 0..5 {
-        produce(api, "many", (0..4_000).map(|n| later(1, n.to_string())).collect()).await;
+        produce(api, "many", (0..4_000).map(|n| delayed(1, n.to_string())).collect()).await;
     }
-    let ids = produce(api, "one", vec![later(2, "wanted".into())]).await;
-    let began = Instant::now();
+    let ids = produce(api, "one", vec![delayed(2, "wanted".into())]).await;
+    let start = Instant::now();
     let query = |topic: &str, limit| ScheduledQuery { topic: topic.into(), limit, after: String::new() };
-    let found = api.scheduled(&context(), query("one", 0)).await.unwrap();
-    assert_eq!(found.records.iter().map(|one| &one.id).collect::<Vec<_>>(), [&ids[0]]);
-    assert_eq!((found.waiting, found.next.as_str()), (20_001, ""), "after {:?}", began.elapsed());
-    let mut first = api.scheduled(&context(), query("", 3)).await.unwrap();
+    let page = api.list_scheduled(&context(), query("one", 0)).await.unwrap();
+    assert_eq!(page.records.iter().map(|record| &record.id).collect::<Vec<_>>(), [&ids[0]]);
+    assert_eq!((page.waiting, page.next.as_str()), (20_001, ""), "after {:?}", start.elapsed());
+    let mut first = api.list_scheduled(&context(), query("", 3)).await.unwrap();
     let next = ScheduledQuery { after: std::mem::take(&mut first.next), ..query("many", 2) };
-    let second = api.scheduled(&context(), next).await.unwrap();
+    let second = api.list_scheduled(&context(), next).await.unwrap();
     let values: Vec<_> =
-        first.records.iter().chain(&second.records).map(|one| one.record.value.clone()).collect();
+        first.records.iter().chain(&second.records).map(|record| record.record.value.clone()).collect();
     assert_eq!(values, ["0", "1", "2", "3", "4"].map(|value| Some(value.into())));
     broker.stop().await;
 }
 
 /// The second record is queued behind the first, and the topic is deleted before the second is written.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queued_record_that_is_rejected_is_counted_once() {
+async fn rejected_queued_record_is_counted_once() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    let forwarding = RequestContext { reach: api::Reach::Cluster, ..context() };
+    let forwarding = RequestContext { routing_scope: api::RoutingScope::Cluster, ..context() };
     let write = || {
-        let payload = ProducePayload::Records(vec![plain("k", "v")]);
+        let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
         api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };
@@ -430,9 +458,9 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    let forwarding = RequestContext { reach: api::Reach::Cluster, ..context() };
+    let forwarding = RequestContext { routing_scope: api::RoutingScope::Cluster, ..context() };
     let write = |_| {
-        let payload = ProducePayload::Records(vec![plain("k", "v")]);
+        let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
         api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::ids::PartitionIndex;
 
-use crate::commands::fine;
+use crate::commands::run_ok;
 use crate::rest::compact;
 use crate::support::rest::{call, get, http};
-use crate::support::{PATIENCE, TestBroker, start};
+use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
 /// Posts a batch with extra headers. Returns `written`, `duplicate` or the error code.
 async fn post(broker: &TestBroker, headers: &str, batch: &Value) -> String {
@@ -31,17 +31,17 @@ async fn send(broker: &TestBroker, (topic, atomic): (&str, bool), key: &str, mes
     post(broker, &format!("idempotency-key: {key}\r\n"), &batch).await
 }
 
-async fn stored(broker: &TestBroker, topic: &str) -> Vec<Value> {
+async fn stored_messages(broker: &TestBroker, topic: &str) -> Vec<Value> {
     let (_, page) = get(http(broker), &format!("/api/v1/topics/{topic}/messages?from=earliest")).await;
     page["messages"].as_array().unwrap().clone()
 }
 
-const REUSED: &str = "ALT-3011";
+const KEY_REUSED: &str = "ALT-3011";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compaction_does_not_change_what_a_key_recognises() {
+async fn duplicate_detection_survives_compaction() {
     let broker = start().await;
-    fine(&broker, "topic create c --partitions 1 --cleanup compact").await;
+    run_ok(&broker, "topic create c --partitions 1 --cleanup compact").await;
     let plain = ("c", false);
     let requests = [("gone", "z=1"), ("middle", "a=1 b=1 c=1"), ("front", "z=2 z=3 b=2")];
     for (key, messages) in requests {
@@ -53,36 +53,36 @@ async fn compaction_does_not_change_what_a_key_recognises() {
     }
     // Each request differs from the original only in a record that compaction has removed.
     for (key, messages) in [("gone", "new=1"), ("middle", "a=1 b=9 c=1"), ("front", "z=9 z=3 b=2")] {
-        assert_eq!(send(&broker, plain, key, messages).await, REUSED, "{key}");
+        assert_eq!(send(&broker, plain, key, messages).await, KEY_REUSED, "{key}");
     }
-    assert_eq!(stored(&broker, "c").await.len(), 4);
+    assert_eq!(stored_messages(&broker, "c").await.len(), 4);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_atomic_batch_is_written_again_to_a_recreated_topic() {
+async fn atomic_batch_is_written_again_to_recreated_topic() {
     let broker = start().await;
     broker.topic("other", 1).await;
     for _ in 0..3 {
         broker.topic("t", 1).await;
-        for (messages, expected) in [("a=1", "written"), ("a=1", "duplicate"), ("a=2", REUSED)] {
+        for (messages, expected) in [("a=1", "written"), ("a=1", "duplicate"), ("a=2", KEY_REUSED)] {
             assert_eq!(send(&broker, ("t", true), "k", messages).await, expected);
         }
-        assert_eq!(send(&broker, ("other", true), "k", "a=1").await, REUSED);
-        assert_eq!(stored(&broker, "t").await.len(), 1);
-        fine(&broker, "topic delete t --yes").await;
+        assert_eq!(send(&broker, ("other", true), "k", "a=1").await, KEY_REUSED);
+        assert_eq!(stored_messages(&broker, "t").await.len(), 1);
+        run_ok(&broker, "topic delete t --yes").await;
     }
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn atomic_and_plain_batches_share_their_keys() {
+async fn atomic_and_plain_batches_share_idempotency_keys() {
     let broker = start().await;
     broker.topic("t", 3).await;
     for (key, atomic) in [("atomic-first", true), ("plain-first", false)] {
         assert_eq!(send(&broker, ("t", atomic), key, "a=1 b=1 c=1").await, "written");
         assert_eq!(send(&broker, ("t", !atomic), key, "a=1 b=1 c=1").await, "duplicate", "{key}");
-        assert_eq!(send(&broker, ("t", !atomic), key, "a=2 b=2 c=2").await, REUSED, "{key}");
+        assert_eq!(send(&broker, ("t", !atomic), key, "a=2 b=2 c=2").await, KEY_REUSED, "{key}");
     }
     broker.stop().await;
 }
@@ -93,18 +93,22 @@ async fn routed_records_are_marked_as_internal() {
     for topic in ["src", "dst"] {
         broker.topic(topic, 1).await;
     }
-    fine(&broker, "sub create r --topic src --to dst").await;
+    run_ok(&broker, "sub create r --topic src --to dst").await;
     assert_eq!(send(&broker, ("dst", false), "k", "a=1").await, "written");
     assert_eq!(send(&broker, ("src", false), "k", "a=2").await, "written");
-    crate::rest::until(http(&broker), "topics/dst/messages?from=earliest", |page| {
+    crate::rest::wait_for(http(&broker), "topics/dst/messages?from=earliest", |page| {
         page["messages"][1].is_object()
     })
     .await;
-    let context = api::RequestContext::anonymous("test", tokio::time::Instant::now() + PATIENCE);
-    let of = wire::ids::TopicPartition { topic: "dst".to_owned(), partition: wire::ids::PartitionIndex(0) };
-    let producers = broker.node.api().describe_producers(&context, &of).unwrap();
+    let context = api::RequestContext::anonymous("test", tokio::time::Instant::now() + TEST_TIMEOUT);
+    let partition =
+        wire::ids::TopicPartition { topic: "dst".to_owned(), partition: wire::ids::PartitionIndex(0) };
+    let producers = broker.node.api().describe_producers(&context, &partition).unwrap();
     let is_internal = |epoch: u16| epoch == wire::record::ProducerStamp::INTERNAL_KEY_EPOCH;
-    assert_eq!((producers.len(), producers.iter().filter(|one| is_internal(one.epoch)).count()), (2, 1));
+    assert_eq!(
+        (producers.len(), producers.iter().filter(|producer| is_internal(producer.epoch)).count()),
+        (2, 1)
+    );
     broker.stop().await;
 }
 
@@ -123,7 +127,7 @@ async fn atomic_batches_keep_their_trace_context() {
         "duplicate",
         "a retry may belong to a different trace"
     );
-    let messages = stored(&broker, "t").await;
+    let messages = stored_messages(&broker, "t").await;
     assert_eq!(messages.len(), 2);
     for headers in messages.iter().map(|message| message["headers"].to_string()) {
         assert!(headers.contains("0001-01\"") && headers.contains("a=1,b=2"), "{headers}");
@@ -134,12 +138,12 @@ async fn atomic_batches_keep_their_trace_context() {
 /// The first attempt has one item per partition, as sent by an older broker that ignores the topic's batch
 /// size limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_keeps_the_split_of_an_older_broker() {
+async fn retry_keeps_batch_split_of_older_broker() {
     let broker = start().await;
     let value = "x".repeat(50);
     // In the second case only partition 1 accepts its batch.
     for (topic, counts, written) in [("all", [600, 1], 601), ("part", [2_000, 5], 5)] {
-        fine(&broker, &format!("topic create {topic} --partitions 2 --config max_batch_bytes=64KiB")).await;
+        run_ok(&broker, &format!("topic create {topic} --partitions 2 --config max_batch_bytes=64KiB")).await;
         let record = PlainRecord { value: Some(value.clone().into()), ..PlainRecord::default() };
         let (mut items, mut messages) = (Vec::new(), Vec::new());
         for (partition, count) in (0..).zip(counts) {
@@ -152,29 +156,32 @@ async fn a_retry_keeps_the_split_of_an_older_broker() {
             });
         }
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(topic.to_owned()) };
-        let context = RequestContext::anonymous("test", Instant::now() + PATIENCE);
+        let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
         broker.node.api().produce(&context, request).await.unwrap();
 
         let headers = format!("content-type: application/json\r\nidempotency-key: {topic}\r\n");
         let batch = json!({"topic": topic, "messages": messages}).to_string();
         let (_, _, body) = call(http(&broker), "POST /api/v1/messages/batch", &headers, &batch).await;
         let body: Value = serde_json::from_str(&body).unwrap();
-        let duplicates = body["results"].as_array().unwrap().iter().filter(|one| one["duplicate"] == true);
+        let duplicates =
+            body["results"].as_array().unwrap().iter().filter(|result| result["duplicate"] == true);
         assert_eq!((duplicates.count(), &body["written"]), (written, &json!(written)), "{topic}");
     }
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_above_the_limit_of_its_topic_is_recognised() {
+async fn retry_above_topic_batch_limit_is_deduplicated() {
     let broker = start().await;
-    fine(&broker, "topic create t --partitions 1 --config max_batch_bytes=64KiB").await;
+    run_ok(&broker, "topic create t --partitions 1 --config max_batch_bytes=64KiB").await;
     let messages = vec![json!({"value": "x".repeat(1_000)}); 100];
-    for first in [false, true] {
-        let headers = format!("idempotency-key: {first}\r\n");
-        for (atomic, expected) in [(first, "written"), (first, "duplicate"), (!first, "duplicate")] {
+    for first_is_atomic in [false, true] {
+        let headers = format!("idempotency-key: {first_is_atomic}\r\n");
+        for (atomic, expected) in
+            [(first_is_atomic, "written"), (first_is_atomic, "duplicate"), (!first_is_atomic, "duplicate")]
+        {
             let batch = json!({"topic": "t", "atomic": atomic, "messages": messages});
-            assert_eq!(post(&broker, &headers, &batch).await, expected, "{first} {atomic}");
+            assert_eq!(post(&broker, &headers, &batch).await, expected, "{first_is_atomic} {atomic}");
         }
     }
     broker.stop().await;

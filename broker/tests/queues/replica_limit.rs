@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::commands::fine;
+use crate::commands::run_ok;
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, config, start_with};
 
@@ -13,17 +13,17 @@ async fn start_with_limit(replicas: u32) -> TestBroker {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_replica_limit_applies_to_changes_and_their_dry_runs() {
+async fn replica_limit_applies_to_changes_and_dry_runs() {
     let broker = start_with_limit(10).await;
     let address = http(&broker);
     broker.topic("t", 4).await;
     let (create, grow) = ("POST /api/v1/topics", "PATCH /api/v1/topics/t");
     for dry_run in [true, false] {
-        for (line, body) in [
+        for (request_line, body) in [
             (create, json!({"name": "u", "partitions": 7, "dry_run": dry_run})),
             (grow, json!({"partitions": 11, "dry_run": dry_run})),
         ] {
-            let (status, error) = send(address, line, body.clone()).await;
+            let (status, error) = send(address, request_line, body.clone()).await;
             assert_eq!((status, &error["code"]), (400, &json!("ALT-2103")), "{body}: {error}");
             assert!(error.to_string().contains("cannot add 7"), "{body}: {error}");
         }
@@ -48,22 +48,22 @@ async fn the_replica_limit_applies_to_changes_and_their_dry_runs() {
             }
         }
     };
-    tokio::time::timeout(crate::support::PATIENCE, degraded)
+    tokio::time::timeout(crate::support::TEST_TIMEOUT, degraded)
         .await
         .expect("timed out waiting for the health report to show the replica limit");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_can_fill_the_replica_limit() {
-    let (broker, place) = (start_with_limit(3).await, tempfile::tempdir().unwrap());
-    let (address, place) = (http(&broker), place.path().display());
+async fn restore_can_reach_replica_limit_exactly() {
+    let (broker, dir) = (start_with_limit(3).await, tempfile::tempdir().unwrap());
+    let (address, dir) = (http(&broker), dir.path().display());
     broker.topic("t", 1).await;
     assert_eq!(send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "v"})).await.0, 200);
-    fine(&broker, &format!("backup create n --to {place}")).await;
+    run_ok(&broker, &format!("backup create n --to {dir}")).await;
     let (_, original) = get(address, "/api/v1/topics/t").await;
     for name in ["below", "exact"] {
-        fine(&broker, &format!("backup restore n --from {place} --as {name}")).await;
+        run_ok(&broker, &format!("backup restore n --from {dir} --as {name}")).await;
         let (_, topic) = get(address, &format!("/api/v1/topics/{name}")).await;
         assert_eq!(topic["config"], original["config"]);
         assert_eq!(topic["overridden"], original["overridden"]);

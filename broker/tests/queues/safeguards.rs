@@ -10,33 +10,33 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::commands::{fine, run};
+use super::commands::{run, run_ok};
 use crate::support::kafka::{Client, text};
 use crate::support::rest::{cluster, get, http, send};
-use crate::support::{PATIENCE, TestBroker, config, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
 /// Runs a command on a terminal and types `input`. Returns whether it succeeded, and its output.
-async fn run_on_terminal(broker: &TestBroker, line: &str, input: &'static str) -> (bool, String) {
-    let line =
-        format!("'{}' cli --addr {} {line}", env!("CARGO_BIN_EXE_altair"), broker.node.addresses().grpc);
+async fn run_on_terminal(broker: &TestBroker, args: &str, input: &'static str) -> (bool, String) {
+    let command_line =
+        format!("'{}' cli --addr {} {args}", env!("CARGO_BIN_EXE_altair"), broker.node.addresses().grpc);
     let finished = tokio::task::spawn_blocking(move || {
         let mut script = Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        script.args(["-qec", &command_line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = script.spawn().expect("failed to start `script` (from util-linux)");
         // Standard input stays open until the command has finished.
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).unwrap();
         child.wait_with_output().unwrap()
     });
-    let output = tokio::time::timeout(PATIENCE, finished)
+    let output = tokio::time::timeout(TEST_TIMEOUT, finished)
         .await
         .expect("timed out waiting for the command to exit")
         .unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-async fn stderr(broker: &TestBroker, line: &str, input: &str) -> String {
-    String::from_utf8(run(broker, line, input).await.stderr).unwrap()
+async fn stderr(broker: &TestBroker, args: &str, input: &str) -> String {
+    String::from_utf8(run(broker, args, input).await.stderr).unwrap()
 }
 
 /// The warnings for a dry run of new settings for topic `t`.
@@ -48,7 +48,7 @@ async fn warnings(broker: &TestBroker, config: Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_update_that_deletes_records_asks_on_a_terminal_only() {
+async fn destructive_update_prompts_only_on_terminal() {
     let broker = start().await;
     let retention = async |topic: &str| {
         get(http(&broker), &format!("/api/v1/topics/{topic}")).await.1["config"]["retention_ms"].clone()
@@ -93,17 +93,17 @@ async fn data_loss_is_estimated_by_append_time_size_and_policy_at_all_leaders() 
     assert_eq!(warnings(broker, json!({"retention": "1h", "retention_bytes": "1GiB"})).await, "");
 
     // Retention limits have no effect on a compacted topic until its policy changes back.
-    fine(broker, "topic update t --cleanup compact -c min_compaction_lag_ms=1h").await;
+    run_ok(broker, "topic update t --cleanup compact -c min_compaction_lag_ms=1h").await;
     assert_eq!(warnings(broker, json!({"retention": 30})).await, "");
     assert!(warnings(broker, json!({"min_compaction_lag_ms": null})).await.contains("removed sooner"));
-    fine(broker, "topic update t --retention 30").await;
+    run_ok(broker, "topic update t --retention 30").await;
     assert!(warnings(broker, json!({"cleanup_policy": null})).await.contains("up to 6 of 6 records"));
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_a_topic_on_a_full_disk_offers_no_undo() {
-    let disk = FaultyDisk::quiet();
+async fn topic_deletion_on_full_disk_offers_no_undo() {
+    let disk = FaultyDisk::without_crashes();
     let broker = start_on(config(), Arc::new(disk.clone())).await.unwrap();
     broker.topic("a", 1).await;
     broker.topic("b", 1).await;
@@ -114,7 +114,7 @@ async fn deleting_a_topic_on_a_full_disk_offers_no_undo() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, disk_is_full)
+    tokio::time::timeout(TEST_TIMEOUT, disk_is_full)
         .await
         .expect("timed out waiting for the dry run to report the full disk");
     let output = stderr(&broker, "topic delete b --yes", "").await;
@@ -128,40 +128,40 @@ async fn comparisons_are_rejected_in_new_filters_while_stored_filters_keep_worki
     let broker = start().await;
     broker.topic("t", 1).await;
     run(&broker, "produce t --key-separator :", "a:skipped\na->b:delivered\n").await;
-    for line in
+    for args in
         ["group create q --topic t --mode queue --filter header.n>=5", "consume t --filter header.n<5"]
     {
-        assert!(stderr(&broker, line, "").await.contains("=, != and ~"), "{line}");
+        assert!(stderr(&broker, args, "").await.contains("=, != and ~"), "{args}");
     }
     let filter = Some("key=a->b".to_owned());
     let settings = pb::QueueSettings { topics: vec!["t".into()], filter, ..Default::default() };
     let restored = pb::CreateQueueRequest { name: "q".into(), settings: Some(settings), dry_run: false };
     pb::backup_client::BackupClient::new(broker.channel().await).create_paused_queue(restored).await.unwrap();
-    for line in ["group update q --lease 1m", "group update q --filter key=a->b", "group resume q"] {
-        fine(&broker, line).await;
+    for args in ["group update q --lease 1m", "group update q --filter key=a->b", "group resume q"] {
+        run_ok(&broker, args).await;
     }
     assert!(stderr(&broker, "group update q --filter key=a->c", "").await.contains("=, != and ~"));
-    let received = fine(&broker, "queue receive q -n 2 -o json").await;
+    let received = run_ok(&broker, "queue receive q -n 2 -o json").await;
     assert!(received.contains("delivered") && !received.contains("skipped"), "{received}");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_classic_kafka_group_reports_that_it_cannot_be_paused() {
+async fn classic_kafka_group_cannot_be_paused() {
     const JOIN_GROUP: i16 = 11;
     const SYNC_GROUP: i16 = 14;
     let broker = start().await;
-    let mut consumer = Client::of(&broker).await;
+    let mut consumer = Client::connect(&broker).await;
     let int = |number: i32| number.to_be_bytes().to_vec();
     let join =
         [text("g"), int(45_000), int(45_000), text(""), text("consumer"), int(1), text("range"), int(0)];
-    let joined = consumer.ask(JOIN_GROUP, 2, &join.concat()).await;
+    let joined = consumer.call(JOIN_GROUP, 2, &join.concat()).await;
     // Throttle time, error code, generation, protocol and leader. The only member is the leader.
     assert_eq!(joined[4..6], [0, 0]);
     let leader = &joined[10 + text("range").len()..];
     let member = leader[..2 + usize::from(leader[1])].to_vec();
     let synced =
-        consumer.ask(SYNC_GROUP, 0, &[text("g"), joined[6..10].to_vec(), member, int(0)].concat()).await;
+        consumer.call(SYNC_GROUP, 0, &[text("g"), joined[6..10].to_vec(), member, int(0)].concat()).await;
     assert_eq!(synced[..2], [0, 0]);
 
     let error = stderr(&broker, "group pause g", "").await;
@@ -172,7 +172,7 @@ async fn a_classic_kafka_group_reports_that_it_cannot_be_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_json_timestamp_in_another_unit_gets_one_warning() {
+async fn json_timestamp_in_wrong_unit_warns_once() {
     let broker = start().await;
     broker.topic("t", 1).await;
     for (field, count) in [

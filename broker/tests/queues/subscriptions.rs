@@ -5,28 +5,28 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use crate::support::{PATIENCE, TestBroker, start_with};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use serde_json::{Value, json};
 
 /// A response body that is too long for a table cell on a terminal.
-const ANSWER: &str = "there: whoever reads this through a pipe gets it to its end, and does not have to guess what was cut off";
+const RESPONSE_BODY: &str = "there: whoever reads this through a pipe gets it to its end, and does not have to guess what was cut off";
 
 /// Starts an endpoint that responds to every request with `status`. Returns its URL and a channel of the
 /// received requests (headers followed by the body).
-fn endpoint(status: &'static str) -> (String, Receiver<String>) {
+fn start_endpoint(status: &'static str) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hook", listener.local_addr().unwrap());
-    let (tell, requests) = channel();
+    let (sender, requests) = channel();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let tell = tell.clone();
-            std::thread::spawn(move || serve(stream, status, &tell));
+            let sender = sender.clone();
+            std::thread::spawn(move || serve(stream, status, &sender));
         }
     });
     (url, requests)
 }
 
-fn serve(stream: TcpStream, status: &str, tell: &Sender<String>) {
+fn serve(stream: TcpStream, status: &str, sender: &Sender<String>) {
     let mut stream = BufReader::new(stream);
     loop {
         let (mut request, mut length) = (String::new(), 0);
@@ -43,81 +43,87 @@ fn serve(stream: TcpStream, status: &str, tell: &Sender<String>) {
         let mut body = vec![0; length];
         stream.read_exact(&mut body).unwrap();
         request.push_str(&String::from_utf8_lossy(&body));
-        let _ = tell.send(request);
-        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{ANSWER}", ANSWER.len());
-        if stream.get_mut().write_all(answer.as_bytes()).is_err() {
+        let _ = sender.send(request);
+        let response =
+            format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{RESPONSE_BODY}", RESPONSE_BODY.len());
+        if stream.get_mut().write_all(response.as_bytes()).is_err() {
             return;
         }
     }
 }
 
-async fn run(broker: &TestBroker, line: &str) -> Output {
+async fn run(broker: &TestBroker, args: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
+    command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(args.split(' '));
     command.env_remove("ALTAIR_OUTPUT").env("TOKEN", "Bearer planted").stdin(Stdio::null());
-    let ended = tokio::task::spawn_blocking(move || command.output().expect("failed to start altair"));
-    tokio::time::timeout(PATIENCE * 2, ended)
+    let task = tokio::task::spawn_blocking(move || command.output().expect("failed to start altair"));
+    tokio::time::timeout(TEST_TIMEOUT * 2, task)
         .await
         .expect("timed out waiting for the command to exit")
         .unwrap()
 }
 
 /// Runs a command that must succeed and returns its standard output.
-async fn fine(broker: &TestBroker, line: &str) -> String {
-    let output = run(broker, line).await;
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+async fn run_ok(broker: &TestBroker, args: &str) -> String {
+    let output = run(broker, args).await;
+    assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn json_of(broker: &TestBroker, line: &str) -> Value {
-    serde_json::from_str(&fine(broker, &format!("{line} -o json")).await).unwrap()
+async fn run_json(broker: &TestBroker, args: &str) -> Value {
+    serde_json::from_str(&run_ok(broker, &format!("{args} -o json")).await).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_subscription_is_made_tried_looked_at_and_deleted() {
+async fn subscription_can_be_created_tested_described_and_deleted() {
     let mut config = crate::support::config();
     config.push.allow = vec!["127.0.0.1".to_owned()];
     let broker = start_with(config).await;
     broker.topic("orders", 1).await;
-    let (url, requests) = endpoint("200 OK");
-    let next = || requests.recv_timeout(PATIENCE).expect("timed out waiting for a webhook request");
+    let (url, requests) = start_endpoint("200 OK");
+    let next_request =
+        || requests.recv_timeout(TEST_TIMEOUT).expect("timed out waiting for a webhook request");
 
     let create = format!("sub create billing --topic orders --url {url} --header-env authorization=TOKEN -v");
-    let made = run(&broker, &create).await;
-    let (out, said) = (String::from_utf8_lossy(&made.stdout), String::from_utf8_lossy(&made.stderr));
-    assert!(made.status.success() && out.contains("signing secret whsec_"), "{out}{said}");
-    assert!(said.contains("Queues/CreateQueue") && !said.contains("planted"), "{said}");
+    let created = run(&broker, &create).await;
+    let (stdout, stderr) =
+        (String::from_utf8_lossy(&created.stdout), String::from_utf8_lossy(&created.stderr));
+    assert!(created.status.success() && stdout.contains("signing secret whsec_"), "{stdout}{stderr}");
+    assert!(stderr.contains("Queues/CreateQueue") && !stderr.contains("planted"), "{stderr}");
 
-    let tried = json_of(&broker, "sub test billing").await;
-    assert_eq!((&tried["status"], &tried["answer"]), (&json!(200), &json!(ANSWER)));
-    assert!(next().to_ascii_lowercase().contains("authorization: bearer planted"));
+    let tested = run_json(&broker, "sub test billing").await;
+    assert_eq!((&tested["status"], &tested["answer"]), (&json!(200), &json!(RESPONSE_BODY)));
+    assert!(next_request().to_ascii_lowercase().contains("authorization: bearer planted"));
 
-    fine(&broker, "produce orders two-coffees").await;
-    assert!(next().ends_with("\r\n\r\ntwo-coffees"));
-    fine(&broker, "sub replay billing --from earliest --yes").await;
-    assert!(next().ends_with("\r\n\r\ntwo-coffees"), "the replay should resend the record");
+    run_ok(&broker, "produce orders two-coffees").await;
+    assert!(next_request().ends_with("\r\n\r\ntwo-coffees"));
+    run_ok(&broker, "sub replay billing --from earliest --yes").await;
+    assert!(next_request().ends_with("\r\n\r\ntwo-coffees"), "the replay should resend the record");
 
-    let shown = fine(&broker, "sub describe billing").await;
-    assert!(shown.contains(&url) && shown.contains("headers: authorization\n"), "{shown}");
-    assert!(shown.contains(ANSWER), "{shown}");
-    assert!(!shown.contains("whsec_") && !shown.contains("planted"), "{shown}");
-    let list = json_of(&broker, "sub list").await;
+    let description = run_ok(&broker, "sub describe billing").await;
+    assert!(description.contains(&url) && description.contains("headers: authorization\n"), "{description}");
+    assert!(description.contains(RESPONSE_BODY), "{description}");
+    assert!(!description.contains("whsec_") && !description.contains("planted"), "{description}");
+    let list = run_json(&broker, "sub list").await;
     assert_eq!(list["subscriptions"][0]["endpoint"]["circuit"], "closed");
     assert!(!list.to_string().contains("whsec_"), "{list}");
 
-    let new = fine(&broker, "sub rotate-secret billing --overlap 1h -o value").await;
-    assert!(new.starts_with("whsec_") && new.lines().count() == 1 && !out.contains(new.trim()), "{new}");
+    let secret = run_ok(&broker, "sub rotate-secret billing --overlap 1h -o value").await;
+    assert!(
+        secret.starts_with("whsec_") && secret.lines().count() == 1 && !stdout.contains(secret.trim()),
+        "{secret}"
+    );
 
-    let (gone, _requests) = endpoint("500 Internal Server Error");
-    fine(&broker, &format!("sub update billing --url {gone} --rate 5")).await;
+    let (failing_url, _requests) = start_endpoint("500 Internal Server Error");
+    run_ok(&broker, &format!("sub update billing --url {failing_url} --rate 5")).await;
     assert_eq!(run(&broker, "sub test billing").await.status.code(), Some(1));
-    fine(&broker, "sub pause billing").await;
-    assert_eq!(json_of(&broker, "sub describe billing").await["paused"], true);
-    fine(&broker, "sub resume billing").await;
-    let other = url.replace("http", "ftp");
-    let refused = run(&broker, &format!("sub create other --topic orders --url {other}")).await;
-    assert_eq!(refused.status.code(), Some(2), "{}", String::from_utf8_lossy(&refused.stderr));
-    fine(&broker, "sub delete billing --yes").await;
-    assert_eq!(json_of(&broker, "sub list").await["subscriptions"], json!([]));
+    run_ok(&broker, "sub pause billing").await;
+    assert_eq!(run_json(&broker, "sub describe billing").await["paused"], true);
+    run_ok(&broker, "sub resume billing").await;
+    let ftp_url = url.replace("http", "ftp");
+    let rejected = run(&broker, &format!("sub create other --topic orders --url {ftp_url}")).await;
+    assert_eq!(rejected.status.code(), Some(2), "{}", String::from_utf8_lossy(&rejected.stderr));
+    run_ok(&broker, "sub delete billing --yes").await;
+    assert_eq!(run_json(&broker, "sub list").await["subscriptions"], json!([]));
     broker.stop().await;
 }

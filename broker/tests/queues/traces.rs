@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::push::{Endpoint, spawn, subscribe, to};
+use crate::push::{Endpoint, push_to, spawn, subscribe};
 use crate::support::rest::{call, http, send};
-use crate::support::{PATIENCE, TestBroker, start_with};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -14,8 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const PRODUCER: &str = "00f067aa0ba902b7";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const PRODUCER_SPAN_ID: &str = "00f067aa0ba902b7";
 
 /// The span fields that the tests check, with the field numbers from
 /// `opentelemetry/proto/trace/v1/trace.proto`.
@@ -42,11 +42,11 @@ struct Attribute {
     #[prost(string, tag = "1")]
     key: String,
     #[prost(message, optional, tag = "2")]
-    value: Option<Value>,
+    value: Option<AttributeValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Value {
+struct AttributeValue {
     #[prost(string, tag = "1")]
     text: String,
     #[prost(int64, tag = "3")]
@@ -56,19 +56,19 @@ struct Value {
 /// An OTLP export request. `resource_spans` (field 1) contains `scope_spans` (field 2), which contains
 /// `spans` (field 2).
 #[derive(Clone, PartialEq, Message)]
-struct Request {
+struct ExportRequest {
     #[prost(message, repeated, tag = "1")]
-    resources: Vec<Resource>,
+    resources: Vec<ResourceSpans>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Resource {
+struct ResourceSpans {
     #[prost(message, repeated, tag = "2")]
-    scopes: Vec<Scope>,
+    scopes: Vec<ScopeSpans>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Scope {
+struct ScopeSpans {
     #[prost(message, repeated, tag = "2")]
     spans: Vec<Span>,
 }
@@ -79,24 +79,29 @@ impl Span {
         [&self.trace_id, &self.parent_span_id, &self.span_id].map(hex)
     }
 
-    fn told(&self) -> BTreeMap<&str, String> {
-        let text = |value: &Value| match value.text.as_str() {
+    fn attribute_map(&self) -> BTreeMap<&str, String> {
+        let text = |value: &AttributeValue| match value.text.as_str() {
             "" => value.number.to_string(),
             text => text.to_owned(),
         };
-        self.attributes.iter().map(|one| (one.key.as_str(), one.value.as_ref().map(text).unwrap())).collect()
+        self.attributes
+            .iter()
+            .map(|attr| (attr.key.as_str(), attr.value.as_ref().map(text).unwrap()))
+            .collect()
     }
 }
 
 /// Runs a mock collector that forwards every span posted to `/v1/traces` until the test ends.
-async fn collect(listener: TcpListener, tell: mpsc::Sender<Span>) {
+async fn run_collector(listener: TcpListener, sender: mpsc::Sender<Span>) {
     while let Ok((stream, _)) = listener.accept().await {
-        let tell = tell.clone();
+        let sender = sender.clone();
         spawn(async move {
             let mut stream = BufReader::new(stream);
-            while let Some(request) = read(&mut stream).await {
-                for span in request.resources.into_iter().flat_map(|it| it.scopes).flat_map(|it| it.spans) {
-                    tell.send(span).await.unwrap();
+            while let Some(request) = read_request(&mut stream).await {
+                for span in
+                    request.resources.into_iter().flat_map(|entry| entry.scopes).flat_map(|entry| entry.spans)
+                {
+                    sender.send(span).await.unwrap();
                 }
                 stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
             }
@@ -104,7 +109,7 @@ async fn collect(listener: TcpListener, tell: mpsc::Sender<Span>) {
     }
 }
 
-async fn read(stream: &mut BufReader<TcpStream>) -> Option<Request> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<ExportRequest> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         if stream.read_line(&mut head).await.ok()? == 0 {
@@ -117,7 +122,7 @@ async fn read(stream: &mut BufReader<TcpStream>) -> Option<Request> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let mut body = vec![0; length.parse().unwrap()];
     stream.read_exact(&mut body).await.ok()?;
-    Some(Request::decode(&*body).unwrap())
+    Some(ExportRequest::decode(&*body).unwrap())
 }
 
 async fn start(collector: &TcpListener) -> TestBroker {
@@ -130,40 +135,41 @@ async fn start(collector: &TcpListener) -> TestBroker {
 }
 
 /// Produces a message with the given W3C trace flags (`01` means sampled).
-async fn write(broker: &TestBroker, flags: &str) {
-    let trace = format!("traceparent: 00-{TRACE}-{PRODUCER}-{flags}\r\ntracestate: shop=7\r\n");
+async fn produce(broker: &TestBroker, flags: &str) {
+    let trace = format!("traceparent: 00-{TRACE_ID}-{PRODUCER_SPAN_ID}-{flags}\r\ntracestate: shop=7\r\n");
     let body = json!({"topic": "orders", "value": flags}).to_string();
     let headers = format!("content-type: application/json\r\n{trace}");
-    let (status, _, answer) = call(http(broker), "POST /api/v1/messages", &headers, &body).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, _, response) = call(http(broker), "POST /api/v1/messages", &headers, &body).await;
+    assert_eq!(status, 200, "{response}");
 }
 
 /// A single trace follows a record from the produce request to both the webhook endpoint and a queue worker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
+async fn trace_follows_record_from_producer_to_endpoint() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let broker = start(&collector).await;
-    let (tell, mut told) = mpsc::channel(100);
-    spawn(collect(collector, tell));
-    let mut endpoint = Endpoint::open(|_| "204 No Content").await;
-    subscribe(&broker, "billing", to(&endpoint.url)).await.unwrap();
+    let (sender, mut exported) = mpsc::channel(100);
+    spawn(run_collector(collector, sender));
+    let mut endpoint = Endpoint::start(|_| "204 No Content").await;
+    subscribe(&broker, "billing", push_to(&endpoint.url)).await.unwrap();
     let queue = json!({"name": "packing", "topics": ["orders"]});
     assert_eq!(send(http(&broker), "POST /api/v1/queues", queue).await.0, 201);
 
-    write(&broker, "00").await;
-    let silent = endpoint.next().await;
-    assert_eq!(silent.header("traceparent"), format!("00-{TRACE}-{PRODUCER}-00"));
-    write(&broker, "01").await;
-    let hook = endpoint.next().await;
-    let wanted = json!({"max": 2, "wait": "5s"});
-    let taken = send(http(&broker), "POST /api/v1/queues/packing/receive", wanted).await.1;
-    assert_eq!(taken["messages"].as_array().unwrap().len(), 2, "{taken}");
+    produce(&broker, "00").await;
+    let unsampled = endpoint.next().await;
+    assert_eq!(unsampled.header("traceparent"), format!("00-{TRACE_ID}-{PRODUCER_SPAN_ID}-00"));
+    produce(&broker, "01").await;
+    let sampled = endpoint.next().await;
+    let request = json!({"max": 2, "wait": "5s"});
+    let received = send(http(&broker), "POST /api/v1/queues/packing/receive", request).await.1;
+    assert_eq!(received["messages"].as_array().unwrap().len(), 2, "{received}");
 
     let mut spans = BTreeMap::new();
     for _ in 0..3 {
-        let span = timeout(PATIENCE, told.recv()).await.expect("timed out waiting for three spans").unwrap();
+        let span =
+            timeout(TEST_TIMEOUT, exported.recv()).await.expect("timed out waiting for three spans").unwrap();
         let [trace, parent, _] = span.ids();
-        assert_eq!((trace.as_str(), parent.as_str()), (TRACE, PRODUCER), "{span:?}");
+        assert_eq!((trace.as_str(), parent.as_str()), (TRACE_ID, PRODUCER_SPAN_ID), "{span:?}");
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano);
         spans.insert(span.name.clone(), span);
     }
@@ -171,51 +177,55 @@ async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
     assert_eq!(names, ["hand out orders", "push orders", "write orders"]);
     let [_, _, push] = spans["push orders"].ids();
     assert_eq!(
-        hook.header("traceparent"),
-        format!("00-{TRACE}-{push}-01"),
+        sampled.header("traceparent"),
+        format!("00-{TRACE_ID}-{push}-01"),
         "the endpoint's spans should be children of the push span"
     );
-    assert_eq!(hook.header("tracestate"), "shop=7");
-    let told_of_push = spans["push orders"].told();
-    assert_eq!(told_of_push["messaging.message.id"], "orders/0@1");
-    assert_eq!(told_of_push["messaging.consumer.group.name"], "billing");
-    assert_eq!(told_of_push["http.response.status_code"], "204");
-    assert!(told.try_recv().is_err(), "an unsampled trace should export no spans");
+    assert_eq!(sampled.header("tracestate"), "shop=7");
+    let push_attributes = spans["push orders"].attribute_map();
+    assert_eq!(push_attributes["messaging.message.id"], "orders/0@1");
+    assert_eq!(push_attributes["messaging.consumer.group.name"], "billing");
+    assert_eq!(push_attributes["http.response.status_code"], "204");
+    assert!(exported.try_recv().is_err(), "an unsampled trace should export no spans");
     broker.stop().await;
 }
 
 /// Producing continues while the collector is down, and the buffered spans are exported once it is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_collector_harms_nothing() {
+async fn unreachable_collector_does_not_block_writes() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let place = collector.local_addr().unwrap();
+    let address = collector.local_addr().unwrap();
     let broker = start(&collector).await;
     drop(collector);
     let writing = async {
         for _ in 0..100 {
-            write(&broker, "01").await;
+            produce(&broker, "01").await;
         }
     };
     timeout(Duration::from_secs(20), writing).await.expect("writes should not block on the collector");
-    let (tell, mut told) = mpsc::channel(200);
-    spawn(collect(TcpListener::bind(place).await.unwrap(), tell));
+    let (sender, mut exported) = mpsc::channel(200);
+    spawn(run_collector(TcpListener::bind(address).await.unwrap(), sender));
     for _ in 0..100 {
-        timeout(PATIENCE, told.recv()).await.expect("timed out waiting for the buffered spans").unwrap();
+        timeout(TEST_TIMEOUT, exported.recv())
+            .await
+            .expect("timed out waiting for the buffered spans")
+            .unwrap();
     }
-    let stopping = timeout(PATIENCE, broker.stop());
+    let stopping = timeout(TEST_TIMEOUT, broker.stop());
     stopping.await.expect("timed out waiting for the broker to stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_atomic_write_has_a_span() {
+async fn atomic_write_exports_span() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let broker = start(&collector).await;
     let (sender, mut spans) = mpsc::channel(10);
-    spawn(collect(collector, sender));
-    let headers = format!("content-type: application/json\r\ntraceparent: 00-{TRACE}-{PRODUCER}-01\r\n");
+    spawn(run_collector(collector, sender));
+    let headers =
+        format!("content-type: application/json\r\ntraceparent: 00-{TRACE_ID}-{PRODUCER_SPAN_ID}-01\r\n");
     let body = json!({"topic": "orders", "atomic": true, "messages": [{"value": "a"}]}).to_string();
     assert_eq!(call(http(&broker), "POST /api/v1/messages/batch", &headers, &body).await.0, 200);
-    let span = timeout(PATIENCE, spans.recv()).await.expect("timed out waiting for a span").unwrap();
-    assert_eq!((span.name.as_str(), span.ids()[1].as_str()), ("write orders", PRODUCER));
+    let span = timeout(TEST_TIMEOUT, spans.recv()).await.expect("timed out waiting for a span").unwrap();
+    assert_eq!((span.name.as_str(), span.ids()[1].as_str()), ("write orders", PRODUCER_SPAN_ID));
     broker.stop().await;
 }

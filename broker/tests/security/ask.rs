@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{
-    Acks, Api, AssignedMemberRequest, BeginPartitionRequest, BeginProducerRequest, CheckRightRequest,
-    ClassicMemberIdentity, CommitOffsetsRequest, CreateKeyRequest, CreateTopicRequest, DeleteGroupRequest,
-    DeleteOffsetsRequest, DeleteTopicRequest, DescribeGroupsRequest, DescribePartitionsRequest, EpochQuery,
-    FetchItem, FetchOffsetsRequest, FetchRequest, HeartbeatRequest, Identity, Isolation, JobOrder,
-    JoinClassicRequest, JoinGroupRequest, KafkaCommitRequest, LeaveClassicRequest, LeaveGroupRequest,
-    LetterQuery, ListOffsetsRequest, ListQueuesRequest, MemberIdentity, Meter, NamedQueue, OffsetQuery,
-    OffsetSpec, Operation, PartitionProgress, PauseGroupRequest, PauseQueueRequest, PlainRecord, ProduceItem,
-    ProducePayload, ProduceRequest, PutQueueRequest, PutUserRequest, QueueWishes, Quota, QuotaKind,
-    ReceiveRequest, RecoverClusterRequest, RecoverPartitionRequest, RequestContext, ResetOffsetsRequest,
-    ResetTarget, ResourceKind, RestoreRecordsRequest, Right, RotateSecretRequest, ScheduledQuery, SecretText,
-    SeekQueueRequest, SetProgressRequest, SettleLettersRequest, SettleRequest, StartJobRequest,
-    SyncClassicRequest, TransactionOutcome, TransferLeaderRequest, UndeleteTopicRequest, UpdateTopicRequest,
-    WantedTopics,
+    Acks, AclOperation, Api, CheckPermissionRequest, ClassicMemberIdentity, CommitOffsetsRequest,
+    ConsumerHeartbeatRequest, CreateApiKeyRequest, CreateTopicRequest, DeadLetterQuery, DeleteGroupRequest,
+    DeleteOffsetsRequest, DeleteQueueRequest, DeleteTopicRequest, DescribeGroupsRequest,
+    DescribePartitionsRequest, EpochQuery, FetchItem, FetchOffsetsRequest, FetchRequest, HeartbeatRequest,
+    InitTransactionalProducerRequest, Isolation, JobAction, JoinClassicRequest, JoinGroupRequest,
+    KafkaCommitRequest, LeaveClassicRequest, LeaveGroupRequest, ListOffsetsRequest, ListQueuesRequest,
+    MemberIdentity, OffsetQuery, OffsetSpec, Operation, PartitionProgress, PauseGroupRequest,
+    PauseQueueRequest, PlainRecord, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity,
+    PutQueueRequest, PutUserRequest, QueueUpdate, Quota, QuotaKind, QuotaMetric, ReceiveRequest,
+    RecoverClusterRequest, RecoverPartitionRequest, RequestContext, RequestedSubscription,
+    ResetOffsetsRequest, ResetTarget, ResourceKind, RestoreRecordsRequest, RotateSecretRequest,
+    ScheduledQuery, SecretText, SeekQueueRequest, SetProgressRequest, SetStartOffsetRequest,
+    SettleDeadLettersRequest, SettleRequest, StartJobRequest, SyncClassicRequest, TransactionOutcome,
+    TransferLeaderRequest, UndeleteTopicRequest, UpdateTopicRequest,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -28,24 +29,28 @@ use wire::record::ProducerStamp;
 pub const TOPIC: &str = "orders";
 pub const GROUP: &str = "billing";
 
-fn of() -> TopicPartition {
+fn sample_partition() -> TopicPartition {
     TopicPartition { topic: TOPIC.to_owned(), partition: PartitionIndex(0) }
 }
 
 fn queue_request() -> PutQueueRequest {
-    let wishes = QueueWishes { topics: vec![TOPIC.to_owned()], ..QueueWishes::default() };
-    PutQueueRequest { name: GROUP.to_owned(), wishes, dry_run: true }
+    let settings = QueueUpdate { topics: vec![TOPIC.to_owned()], ..QueueUpdate::default() };
+    PutQueueRequest { name: GROUP.to_owned(), update: settings, dry_run: true }
 }
 
 /// Returns a quota that limits only the request rate, to a value that tests never reach.
-pub fn quota(kind: QuotaKind, name: &str) -> Quota {
+pub fn generous_quota(kind: QuotaKind, name: &str) -> Quota {
     let requests = Some(1_000_000);
     Quota { kind, name: name.to_owned(), produced: None, fetched: None, requests, connections: None }
 }
 
 /// Sends the sample request for `operation`. If the response has several results, returns the first error.
 #[expect(clippy::too_many_lines, clippy::cognitive_complexity, reason = "one match arm per operation")]
-pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+pub async fn call_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     match operation {
         Operation::Produce
         | Operation::ProduceAtomically
@@ -58,14 +63,14 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         | Operation::DeleteRecords
         | Operation::AdoptProducer
         | Operation::NameTopics
-        | Operation::InitProducer => records(api, context, operation).await,
+        | Operation::InitProducer => call_record_operation(api, context, operation).await,
         Operation::BeginProducer
         | Operation::JoinTransaction
         | Operation::CommitInTransaction
         | Operation::EndTransaction
         | Operation::FindTransactionCoordinator
         | Operation::AbortTransaction
-        | Operation::DescribeTransactions => transactions(api, context, operation).await,
+        | Operation::DescribeTransactions => call_transaction_operation(api, context, operation).await,
         Operation::JoinGroup
         | Operation::Heartbeat
         | Operation::LeaveGroup
@@ -86,7 +91,7 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         | Operation::ListGroups
         | Operation::DescribeGroups
         | Operation::DeleteGroup
-        | Operation::PauseGroup => groups(api, context, operation).await,
+        | Operation::PauseGroup => call_group_operation(api, context, operation).await,
         Operation::CreateQueue
         | Operation::UpdateQueue
         | Operation::PauseQueue
@@ -105,7 +110,7 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         | Operation::TraceRecord
         | Operation::QueueProgress
         | Operation::CreatePausedQueue
-        | Operation::SetQueueProgress => queues(api, context, operation).await,
+        | Operation::SetQueueProgress => call_queue_operation(api, context, operation).await,
         Operation::PutUser
         | Operation::ChangePassword
         | Operation::SaltPassword
@@ -123,10 +128,10 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         | Operation::ListQuotas
         | Operation::ReadMetrics
         | Operation::ListOwnRights
-        | Operation::WhoAmI => users(api, context, operation).await,
+        | Operation::WhoAmI => call_security_operation(api, context, operation).await,
         Operation::GetMetadata => {
-            let map = api.metadata(context, &[TOPIC.to_owned()])?;
-            map.topics.into_iter().try_for_each(|topic| topic.result.map(drop))
+            let metadata = api.metadata(context, &[TOPIC.to_owned()])?;
+            metadata.topics.into_iter().try_for_each(|topic| topic.result.map(drop))
         }
         Operation::CreateTopic => {
             let request = CreateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
@@ -158,20 +163,29 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
             let request = DescribePartitionsRequest { topic, partitions: Vec::new(), local_only: true };
             api.describe_partitions(context, request).await.map(drop)
         }
-        Operation::TransferLeader => {
-            api.transfer_leader(context, TransferLeaderRequest { of: of(), to: None }).await.map(drop)
-        }
+        Operation::TransferLeader => api
+            .transfer_leader(context, TransferLeaderRequest { topic_partition: sample_partition(), to: None })
+            .await
+            .map(drop),
         Operation::RecoverCluster => {
             let request = RecoverClusterRequest { dry_run: true, ..Default::default() };
             api.recover_cluster(context, request).await.map(drop)
         }
         Operation::RecoverPartition => {
-            let request =
-                RecoverPartitionRequest { of: of(), accepts_loss: true, dry_run: true, if_needed: true };
+            let request = RecoverPartitionRequest {
+                topic_partition: sample_partition(),
+                accepts_loss: true,
+                dry_run: true,
+                if_needed: true,
+            };
             api.recover_partition(context, request).await.map(drop)
         }
         Operation::BeginPartition => {
-            api.begin_partition(context, BeginPartitionRequest { of: of(), at: Offset(0) }).await
+            api.set_start_offset(
+                context,
+                SetStartOffsetRequest { topic_partition: sample_partition(), start_offset: Offset(0) },
+            )
+            .await
         }
         Operation::ReadPartition => {
             let request = api::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
@@ -181,7 +195,8 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
             api.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
         }
         Operation::RestoreRecords => {
-            let request = RestoreRecordsRequest { of: of(), batches: Default::default() };
+            let request =
+                RestoreRecordsRequest { topic_partition: sample_partition(), batches: Default::default() };
             api.restore_records(context, request).await.map(drop)
         }
         Operation::ListBrokers => api.list_brokers(context).map(drop),
@@ -193,16 +208,18 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         }
         Operation::ClusterStatus => api.cluster_status(context).await.map(drop),
         Operation::Explain => {
-            let subject = api::Subject { kind: api::Kind::Topic, name: TOPIC.to_owned() };
+            let subject = api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
             api.explain(context, subject).await.map(drop)
         }
-        Operation::ExplainAll => api.explain_all(context, api::Kind::Topic).await.map(drop),
-        Operation::LastHour => api.last_hour(context, api::HourOf::Topic(TOPIC.to_owned())).await.map(drop),
+        Operation::ExplainAll => api.explain_all(context, api::SubjectKind::Topic).await.map(drop),
+        Operation::LastHour => {
+            api.last_hour(context, api::SeriesScope::Topic(TOPIC.to_owned())).await.map(drop)
+        }
         Operation::ClusterTraffic => api.traffic(context).await.map(drop),
         Operation::UpgradeStatus => api.upgrade_status(context).map(drop),
         Operation::FinalizeUpgrade => api.finalize_upgrade(context, true).await.map(drop),
         Operation::StartJob => {
-            let request = StartJobRequest { order: JobOrder::Drain(BrokerId(1)), dry_run: true };
+            let request = StartJobRequest { action: JobAction::Drain(BrokerId(1)), dry_run: true };
             api.start_job(context, request).await.map(drop)
         }
         Operation::ListJobs => api.list_jobs(context).await.map(drop),
@@ -211,7 +228,11 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
     }
 }
 
-async fn records(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+async fn call_record_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     let (topic, partition) = (TOPIC.to_owned(), PartitionIndex(0));
     match operation {
         Operation::Produce | Operation::ProduceAtomically => {
@@ -237,15 +258,15 @@ async fn records(api: &Api, context: &RequestContext, operation: Operation) -> R
             let items = api.fetch(context, request).await?;
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
-        Operation::BeginReading => api.begin_reading(context, &topic),
+        Operation::BeginReading => api.authorize_fetch(context, &topic),
         Operation::ListOffsets => {
-            let queries = vec![OffsetQuery { topic, partition, at: OffsetSpec::Latest }];
+            let queries = vec![OffsetQuery { topic, partition, spec: OffsetSpec::Latest }];
             let items =
                 api.list_offsets(context, ListOffsetsRequest { queries, linearizable: false }).await?;
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
         Operation::FindEpochEnd => {
-            let query = EpochQuery { topic, partition, epoch: 0.into(), known: None };
+            let query = EpochQuery { topic, partition, epoch: 0.into(), current_leader_epoch: None };
             api.epoch_end(context, query).await.map(drop)
         }
         Operation::FindNewestRecord => api
@@ -262,28 +283,33 @@ async fn records(api: &Api, context: &RequestContext, operation: Operation) -> R
         Operation::DeleteRecords => {
             api.delete_records(context, TopicPartition { topic, partition }, Some(Offset(0))).await.map(drop)
         }
-        Operation::NameTopics => api.name_topics(context, &[]).map(drop),
+        Operation::NameTopics => api.resolve_topic_names(context, &[]).map(drop),
         _ => api.init_producer(context).await.map(drop),
     }
 }
 
-async fn groups(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+async fn call_group_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     let group = GROUP.to_owned();
     let member = MemberIdentity { id: api.new_member_id().to_string(), epoch: 0.into() };
     let commit = || CommitOffsetsRequest { group: GROUP.to_owned(), member: None, offsets: Vec::new() };
-    let wanted = WantedTopics { topics: vec![TOPIC.to_owned()], ..Default::default() };
+    let subscription = RequestedSubscription { topics: vec![TOPIC.to_owned()], ..Default::default() };
     match operation {
         Operation::JoinGroup => {
-            let request = JoinGroupRequest { group, wanted, ..Default::default() };
+            let request = JoinGroupRequest { group, subscription, ..Default::default() };
             api.join_group(context, request).await.map(drop)
         }
         Operation::Heartbeat => {
             let request =
-                HeartbeatRequest { group, member, released: Vec::new(), wanted, wait: Duration::ZERO };
+                HeartbeatRequest { group, member, released: Vec::new(), subscription, wait: Duration::ZERO };
             api.heartbeat(context, request).await.map(drop)
         }
         Operation::LeaveGroup => {
-            api.leave_group(context, LeaveGroupRequest { group, member: member.id, keep_place: false }).await
+            api.leave_group(context, LeaveGroupRequest { group, member: member.id, keep_assignment: false })
+                .await
         }
         Operation::JoinClassic => {
             api.join_classic(context, JoinClassicRequest { group, ..Default::default() }).await.map(drop)
@@ -298,13 +324,17 @@ async fn groups(api: &Api, context: &RequestContext, operation: Operation) -> Re
             api.leave_classic(context, LeaveClassicRequest { group, ..Default::default() }).await.map(drop)
         }
         Operation::HeartbeatAssigned => {
-            let request =
-                AssignedMemberRequest { group, topics: Some(vec![TOPIC.to_owned()]), ..Default::default() };
-            api.heartbeat_assigned(context, request).await.map(drop)
+            let request = ConsumerHeartbeatRequest {
+                group,
+                topics: Some(vec![TOPIC.to_owned()]),
+                ..Default::default()
+            };
+            api.consumer_group_heartbeat(context, request).await.map(drop)
         }
-        Operation::CommitAsKafka => {
-            api.commit_as_kafka(context, KafkaCommitRequest { group, ..Default::default() }).await.map(drop)
-        }
+        Operation::CommitAsKafka => api
+            .commit_kafka_offsets(context, KafkaCommitRequest { group, ..Default::default() })
+            .await
+            .map(drop),
         Operation::FindCoordinator => api.find_coordinator(context, GROUP).map(drop),
         Operation::ListKafkaGroups => api.list_kafka_groups(context).map(drop),
         Operation::DescribeKafkaGroup => api.describe_kafka_group(context, group).await.map(drop),
@@ -315,16 +345,17 @@ async fn groups(api: &Api, context: &RequestContext, operation: Operation) -> Re
             api.fetch_offsets(context, request).await.map(drop)
         }
         Operation::DeleteOffsets => {
-            api.delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![of()] }).await
+            api.delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![sample_partition()] })
+                .await
         }
         Operation::ResetOffsets => {
             let to = ResetTarget::Earliest;
-            let request = ResetOffsetsRequest { group, scope: Vec::new(), to, dry_run: true };
+            let request = ResetOffsetsRequest { group, scope: Vec::new(), target: to, dry_run: true };
             api.reset_offsets(context, request).await.map(drop)
         }
         Operation::ListGroups => api.list_groups(context, "").map(drop),
         Operation::DescribeGroups => {
-            let request = DescribeGroupsRequest { groups: vec![group], lag: false };
+            let request = DescribeGroupsRequest { groups: vec![group], include_lag: false };
             api.describe_groups(context, request).await.map(drop)
         }
         Operation::DeleteGroup => {
@@ -335,9 +366,13 @@ async fn groups(api: &Api, context: &RequestContext, operation: Operation) -> Re
 }
 
 #[expect(clippy::cognitive_complexity, reason = "one match arm per operation")]
-async fn queues(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+async fn call_queue_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     let name = GROUP.to_owned();
-    let letters = || LetterQuery { topic: TOPIC.to_owned(), ..LetterQuery::default() };
+    let dead_letter_query = || DeadLetterQuery { topic: TOPIC.to_owned(), ..DeadLetterQuery::default() };
     match operation {
         Operation::CreateQueue => api.create_queue(context, queue_request()).await.map(drop),
         Operation::UpdateQueue => api.update_queue(context, queue_request()).await.map(drop),
@@ -349,7 +384,7 @@ async fn queues(api: &Api, context: &RequestContext, operation: Operation) -> Re
             api.rotate_secret(context, request).await.map(drop)
         }
         Operation::TestEndpoint => api.test_endpoint(context, name).await.map(drop),
-        Operation::DeleteQueue => api.delete_queue(context, NamedQueue { name, dry_run: true }).await,
+        Operation::DeleteQueue => api.delete_queue(context, DeleteQueueRequest { name, dry_run: true }).await,
         Operation::ListQueues => api.list_queues(context, ListQueuesRequest::default()).await.map(drop),
         Operation::DescribeQueue => api.describe_queue(context, name).await.map(drop),
         Operation::SeekQueue => {
@@ -371,24 +406,30 @@ async fn queues(api: &Api, context: &RequestContext, operation: Operation) -> Re
         Operation::Settle => {
             api.settle(context, SettleRequest { queue: name, settlements: Vec::new() }).await.map(drop)
         }
-        Operation::ListDeadLetters => api.dead_letters(context, letters()).await.map(drop),
+        Operation::ListDeadLetters => api.dead_letters(context, dead_letter_query()).await.map(drop),
         Operation::SettleDeadLetters => {
-            let request = SettleLettersRequest { query: letters(), dry_run: true, ..Default::default() };
+            let request =
+                SettleDeadLettersRequest { query: dead_letter_query(), dry_run: true, ..Default::default() };
             api.settle_dead_letters(context, request).await.map(drop)
         }
-        Operation::ListScheduled => api.scheduled(context, ScheduledQuery::default()).await.map(drop),
+        Operation::ListScheduled => api.list_scheduled(context, ScheduledQuery::default()).await.map(drop),
         Operation::QueueProgress => api.queue_progress(context, name).await.map(drop),
         Operation::CreatePausedQueue => api.create_paused_queue(context, queue_request()).await.map(drop),
         Operation::SetQueueProgress => {
-            let progress = PartitionProgress { of: of(), floor: 0, done: Vec::new() };
+            let progress =
+                PartitionProgress { topic_partition: sample_partition(), floor: 0, acked: Vec::new() };
             api.set_queue_progress(context, SetProgressRequest { name, progress, add: false }).await
         }
         Operation::CancelScheduled => api.cancel_scheduled(context, "0@0".to_owned()).await,
-        _ => api.trace_record(context, of(), Offset(0)).await.map(drop),
+        _ => api.trace_record(context, sample_partition(), Offset(0)).await.map(drop),
     }
 }
 
-async fn users(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+async fn call_security_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     let name = "nobody".to_owned();
     match operation {
         Operation::PutUser => {
@@ -396,52 +437,64 @@ async fn users(api: &Api, context: &RequestContext, operation: Operation) -> Res
             api.put_user(context, request).await.map(drop)
         }
         Operation::ChangePassword => api.change_password(context, name, SecretText("x".to_owned())).await,
-        Operation::SaltPassword => api.put_salted(context, name, BTreeMap::new()).await,
+        Operation::SaltPassword => api.alter_scram_credentials(context, name, BTreeMap::new()).await,
         Operation::DeleteUser => api.delete_user(context, name).await,
         Operation::ListUsers => api.list_users(context).map(drop),
-        Operation::ChangeRules => api.change_rules(context, Vec::new(), true).await.map(drop),
-        Operation::ListRules => api.list_rules(context).map(drop),
+        Operation::ChangeRules => api.alter_acls(context, Vec::new(), true).await.map(drop),
+        Operation::ListRules => api.list_acls(context).map(drop),
         Operation::CheckRight => {
-            let (right, kind) = (Right::Read, ResourceKind::Topic);
-            let request = CheckRightRequest { user: name, right, kind, name: TOPIC.to_owned() };
-            api.check_right(context, &request).map(drop)
+            let (acl_operation, kind) = (AclOperation::Read, ResourceKind::Topic);
+            let request = CheckPermissionRequest {
+                user: name,
+                permission: acl_operation,
+                kind,
+                name: TOPIC.to_owned(),
+            };
+            api.test_permission(context, &request).map(drop)
         }
         Operation::CreateKey => {
-            let request = CreateKeyRequest { user: name, ..CreateKeyRequest::default() };
-            api.create_key(context, request).await.map(drop)
+            let request = CreateApiKeyRequest { user: name, ..CreateApiKeyRequest::default() };
+            api.create_api_key(context, request).await.map(drop)
         }
-        Operation::DeleteKey => api.delete_key(context, name).await,
-        Operation::ListKeys => api.list_keys(context).map(drop),
+        Operation::DeleteKey => api.delete_api_key(context, name).await,
+        Operation::ListKeys => api.list_api_keys(context).map(drop),
         Operation::ChangeRates => {
-            let rates = BTreeMap::from([(Meter::Produced, Some(5))]);
-            api.change_rates(context, (QuotaKind::User, name), rates, true).await
+            let rates = BTreeMap::from([(QuotaMetric::Produced, Some(5))]);
+            api.alter_quota_rates(context, (QuotaKind::User, name), rates, true).await
         }
-        Operation::SetQuota => api.set_quota(context, quota(QuotaKind::User, &name)).await,
+        Operation::SetQuota => api.set_quota(context, generous_quota(QuotaKind::User, &name)).await,
         Operation::DeleteQuota => api.delete_quota(context, QuotaKind::User, name).await,
         Operation::ListQuotas => api.list_quotas(context).map(drop),
-        Operation::ReadMetrics => api.may_read_metrics(context),
-        Operation::ListOwnRights => api.own_rights(context, ResourceKind::Topic, TOPIC).map(drop),
+        Operation::ReadMetrics => api.authorize_metrics(context),
+        Operation::ListOwnRights => api.list_own_permissions(context, ResourceKind::Topic, TOPIC).map(drop),
         _ => api.who_am_i(context).map(drop),
     }
 }
 
-async fn transactions(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+async fn call_transaction_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
     let id = GROUP.to_owned();
-    let nobody = Identity { id: ProducerId(u64::MAX), epoch: 0 };
+    let bad_producer = ProducerIdentity { id: ProducerId(u64::MAX), epoch: 0 };
 
     match operation {
         Operation::BeginProducer => {
-            let request = BeginProducerRequest { id, known: None, timeout_ms: 1_000 };
-            api.begin_producer(context, request).await.map(drop)
+            let request = InitTransactionalProducerRequest { id, current_producer: None, timeout_ms: 1_000 };
+            api.init_transactional_producer(context, request).await.map(drop)
         }
-        Operation::JoinTransaction => api.join_transaction(context, (id, nobody), Vec::new()).await.map(drop),
+        Operation::JoinTransaction => {
+            api.add_partitions_to_transaction(context, (id, bad_producer), Vec::new()).await.map(drop)
+        }
         Operation::CommitInTransaction => {
-            let request = KafkaCommitRequest { group: GROUP.to_owned(), by: None, offsets: Vec::new() };
-            api.commit_in_transaction(context, (id, nobody), request).await.map(drop)
+            let request = KafkaCommitRequest { group: GROUP.to_owned(), identity: None, offsets: Vec::new() };
+            api.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
         }
-        Operation::EndTransaction => {
-            api.end_transaction(context, (id, nobody), (TransactionOutcome::Abort, false)).await.map(drop)
-        }
+        Operation::EndTransaction => api
+            .end_transaction(context, (id, bad_producer), (TransactionOutcome::Abort, false))
+            .await
+            .map(drop),
         Operation::FindTransactionCoordinator => api.find_transaction_coordinator(context, &id).map(drop),
         Operation::AbortTransaction => api.abort_transaction(context, id).await,
         _ => api.describe_transactions(context, &[id]).map(drop),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::{
-    Api, CreateKeyRequest, CreateTopicRequest, Credentials, ListQueuesRequest, LoginByPassword, PushWishes,
-    PutQueueRequest, QueueWishes, ResourceKind, Right,
+    AclOperation, Api, CreateApiKeyRequest, CreateTopicRequest, Credentials, ListQueuesRequest,
+    PasswordLoginRequest, PushUpdate, PutQueueRequest, QueueUpdate, ResourceKind,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,66 +16,73 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::support::rest::{call, http};
-use super::support::{PATIENCE, TestBroker, start_with};
-use super::{PASSWORD, await_users, by, by_broker, named, rule, secured, start, user};
+use super::support::{TEST_TIMEOUT, TestBroker, start_with};
+use super::{
+    PASSWORD, allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start,
+    wait_for_admin,
+};
 
-fn sdk(broker: &TestBroker, login: Login) -> Client {
+fn sdk_client(broker: &TestBroker, login: Login) -> Client {
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
     Client::start(config.login(login)).unwrap()
 }
 
-fn basic(name: &str, password: &str) -> String {
+fn basic_auth_header(name: &str, password: &str) -> String {
     format!("authorization: Basic {}\r\n", STANDARD.encode(format!("{name}:{password}")))
 }
 
-/// Creates the topic `orders` with one partition.
-async fn orders(api: &Api) {
+/// Creates the topic `create_orders_topic` with one partition.
+async fn create_orders_topic(api: &Api) {
     let request = CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
-    api.create_topic(&by_broker(), request).await.unwrap();
+    api.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_user_is_the_same_through_every_door_until_it_is_deleted() {
+async fn credentials_work_on_grpc_and_http_until_user_is_deleted() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
-    api.change_rules(&by_broker(), vec![rule("alice", Right::Describe, ResourceKind::Cluster, "*")], true)
-        .await
-        .unwrap();
-    let client = sdk(&broker, Login::password("alice", "secret"));
+    create_user(api, "alice", "secret").await;
+    api.alter_acls(
+        &broker_context(),
+        vec![allow_acl("alice", AclOperation::Describe, ResourceKind::Cluster, "*")],
+        true,
+    )
+    .await
+    .unwrap();
+    let client = sdk_client(&broker, Login::password("alice", "secret"));
     assert_eq!(client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap().name, "alice");
-    let (status, ..) = call(http(&broker), "GET /metrics", &basic("alice", "secret"), "").await;
+    let (status, ..) = call(http(&broker), "GET /metrics", &basic_auth_header("alice", "secret"), "").await;
     assert_eq!(status, 200);
-    let request = CreateKeyRequest { user: "alice".into(), ..CreateKeyRequest::default() };
-    let (_, key) = api.create_key(&by_broker(), request).await.unwrap();
-    let with_key = sdk(&broker, Login::token(key.0.clone()));
-    assert_eq!(with_key.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap().name, "alice");
+    let request = CreateApiKeyRequest { user: "alice".into(), ..CreateApiKeyRequest::default() };
+    let (_, key) = api.create_api_key(&broker_context(), request).await.unwrap();
+    let token_client = sdk_client(&broker, Login::token(key.0.clone()));
+    assert_eq!(token_client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap().name, "alice");
     let bearer = format!("authorization: Bearer {}\r\n", key.0);
     assert_eq!(call(http(&broker), "GET /metrics", &bearer, "").await.0, 200);
 
-    api.delete_user(&by_broker(), "alice".into()).await.unwrap();
-    let gone = client.security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
-    assert_eq!(gone.code(), ErrorCode::LoginFailed, "reauthentication should fail: {gone}");
-    let gone = with_key.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap_err();
-    assert_eq!(gone.code(), ErrorCode::LoginFailed);
-    for header in [basic("alice", "secret"), bearer] {
+    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    let error = client.security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::LoginFailed, "reauthentication should fail: {error}");
+    let error = token_client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap_err();
+    assert_eq!(error.code(), ErrorCode::LoginFailed);
+    for header in [basic_auth_header("alice", "secret"), bearer] {
         assert_eq!(call(http(&broker), "GET /metrics", &header, "").await.0, 401);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_proves_nothing_is_refused_at_every_door() {
+async fn invalid_credentials_are_rejected_on_grpc_and_http() {
     let broker = start().await;
-    let none = r#"{"alg":"none"}"#;
-    let unsigned = format!("{}.{}.", STANDARD.encode(none), STANDARD.encode(r#"{"sub":"admin"}"#));
-    let foreign = "altair_session_1.9999999999999.YWRtaW4.AAAA";
+    let jwt_header = r#"{"alg":"none"}"#;
+    let unsigned = format!("{}.{}.", STANDARD.encode(jwt_header), STANDARD.encode(r#"{"sub":"admin"}"#));
+    let forged_session = "altair_session_1.9999999999999.YWRtaW4.AAAA";
     for header in [
-        basic("admin", "wrong"),
-        basic("nobody", "x"),
+        basic_auth_header("admin", "wrong"),
+        basic_auth_header("nobody", "x"),
         "authorization: Basic *\r\n".to_owned(),
         "authorization: Digest x\r\n".to_owned(),
         format!("authorization: Bearer {unsigned}\r\n"),
-        format!("authorization: Bearer {foreign}\r\n"),
+        format!("authorization: Bearer {forged_session}\r\n"),
         "authorization: Bearer altair_key_first_AAAA\r\n".to_owned(),
         String::new(),
     ] {
@@ -90,18 +97,21 @@ async fn what_proves_nothing_is_refused_at_every_door() {
     }
     let (_, head, _) = call(http(&broker), "GET /api/v1/cluster", "user-agent: Mozilla/5.0\r\n", "").await;
     assert!(!head.to_lowercase().contains("basic"), "a Basic challenge would open a browser dialog: {head}");
-    for login in [Login::password("admin", "wrong"), Login::password("nobody", "x"), Login::token(foreign)] {
-        let refused = sdk(&broker, login).security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
-        assert_eq!(refused.code(), ErrorCode::LoginFailed, "{refused}");
+    for login in
+        [Login::password("admin", "wrong"), Login::password("nobody", "x"), Login::token(forged_session)]
+    {
+        let error =
+            sdk_client(&broker, login).security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::LoginFailed, "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
+async fn browser_login_sets_http_only_session_cookie() {
     let broker = start().await;
     let json = "content-type: application/json\r\n";
-    let wrong = json!({ "user": "admin", "password": "wrong" }).to_string();
-    assert_eq!(call(http(&broker), "POST /api/v1/session", json, &wrong).await.0, 401);
+    let bad_password = json!({ "user": "admin", "password": "wrong" }).to_string();
+    assert_eq!(call(http(&broker), "POST /api/v1/session", json, &bad_password).await.0, 401);
     let login = json!({ "user": "admin", "password": PASSWORD }).to_string();
     let (status, head, body) = call(http(&broker), "POST /api/v1/session", json, &login).await;
     assert_eq!(status, 200, "{body}");
@@ -111,14 +121,14 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
     let cookie = format!("cookie: {}\r\n", cookie.split(';').next().unwrap());
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &cookie, "").await.0, 200);
     // A cross-origin page cannot use the cookie to make changes (CSRF).
-    let foreign = format!("{cookie}origin: http://evil.example\r\n{json}");
-    let (status, ..) = call(http(&broker), "POST /api/v1/topics", &foreign, r#"{"name":"x"}"#).await;
+    let cross_origin = format!("{cookie}origin: http://evil.example\r\n{json}");
+    let (status, ..) = call(http(&broker), "POST /api/v1/topics", &cross_origin, r#"{"name":"x"}"#).await;
     assert_eq!(status, 403);
     // Logging out does not affect another session of the same user.
     let (_, head, _) = call(http(&broker), "POST /api/v1/session", json, &login).await;
-    let other =
+    let second_cookie =
         head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("cookie should be set");
-    let other = format!("cookie: {}\r\n", other.split(';').next().unwrap());
+    let second_cookie = format!("cookie: {}\r\n", second_cookie.split(';').next().unwrap());
     let (_, head, _) = call(http(&broker), "DELETE /api/v1/session", &cookie, "").await;
     assert!(head.contains("Max-Age=0"), "{head}");
     assert_eq!(
@@ -126,114 +136,116 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
         401,
         "session should have ended"
     );
-    assert_eq!(call(http(&broker), "GET /api/v1/cluster", &other, "").await.0, 200);
-    // Behind a TLS-terminating proxy, the `Origin` header shows that the browser uses HTTPS.
-    let safe = format!("{json}origin: https://{}\r\n", http(&broker));
-    let (_, head, _) = call(http(&broker), "POST /api/v1/session", &safe, &login).await;
+    assert_eq!(call(http(&broker), "GET /api/v1/cluster", &second_cookie, "").await.0, 200);
+    // Behind a TLS-terminating proxy, the `ConfigOrigin` header shows that the browser uses HTTPS.
+    let https_origin = format!("{json}origin: https://{}\r\n", http(&broker));
+    let (_, head, _) = call(http(&broker), "POST /api/v1/session", &https_origin, &login).await;
     assert!(head.contains("; Secure"), "{head}");
 }
 
 /// A revoked session stays revoked, no matter how many other sessions its user logs out of.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_session_comes_back_because_many_others_have_ended() {
+async fn revoked_sessions_stay_revoked_after_many_logouts() {
     let broker = start().await;
     let api = broker.node.api();
     let mut sessions = Vec::new();
     for _ in 0..102 {
         let (user, password) = ("admin".to_owned(), PASSWORD.to_owned());
-        let login = LoginByPassword { user, password, is_private: true, host: None };
+        let login = PasswordLoginRequest { user, password, is_private: true, host: None };
         let (_, session) = api.log_in(login).await.unwrap();
         let header = format!("Bearer {session}");
         let credentials = || Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
-        api.log_out(&by(api.identify(credentials()).await.unwrap())).await.unwrap();
+        api.log_out(&context_for(api.authenticate(credentials()).await.unwrap())).await.unwrap();
         sessions.push(header);
     }
     for header in sessions {
         let credentials = Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
-        assert_eq!(api.identify(credentials).await.unwrap_err().code, ErrorCode::LoginExpired);
+        assert_eq!(api.authenticate(credentials).await.unwrap_err().code, ErrorCode::LoginExpired);
     }
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_websocket_ends_with_its_user() {
+async fn websocket_closes_when_its_user_is_deleted() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
-    orders(api).await;
-    let rules = vec![rule("alice", Right::Read, ResourceKind::Topic, "orders")];
-    api.change_rules(&by_broker(), rules, true).await.unwrap();
+    create_user(api, "alice", "secret").await;
+    create_orders_topic(api).await;
+    let rules = vec![allow_acl("alice", AclOperation::Read, ResourceKind::Topic, "orders")];
+    api.alter_acls(&broker_context(), rules, true).await.unwrap();
     let address = http(&broker);
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!(
         "GET /ws/v1/consume?topic=orders HTTP/1.1\r\nhost: {address}\r\n{}connection: upgrade\r\nupgrade: websocket\r\n\
          sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
-        basic("alice", "secret")
+        basic_auth_header("alice", "secret")
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut head = [0; 12];
     stream.read_exact(&mut head).await.unwrap();
     assert_eq!(&head, b"HTTP/1.1 101");
-    api.delete_user(&by_broker(), "alice".into()).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
-    ended.expect("WebSocket should close").unwrap();
+    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    let result = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
+    result.expect("WebSocket should close").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_a_trusted_proxy_clients_have_addresses_of_their_own() {
-    let mut config = secured();
+async fn trusted_proxy_supplies_client_address_for_acls() {
+    let mut config = secure_config();
     config.security.trusted_proxies = vec!["127.0.0.1".into()];
     let broker = start_with(config).await;
-    await_users(&broker).await;
+    wait_for_admin(&broker).await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
-    let rule = rule("alice", Right::Describe, ResourceKind::Cluster, "*");
-    let rule = api::Rule { host: "10.1.0.0/16".into(), ..rule };
-    api.change_rules(&by_broker(), vec![rule], true).await.unwrap();
-    for (named, expected) in [("", 403), ("10.2.0.1", 403), ("10.1.0.1, 10.2.0.1", 403), ("10.1.0.1", 200)] {
-        let headers = format!("{}x-forwarded-for: {named}\r\n", basic("alice", "secret"));
-        assert_eq!(call(http(&broker), "GET /metrics", &headers, "").await.0, expected, "{named:?}");
+    create_user(api, "alice", "secret").await;
+    let acl = allow_acl("alice", AclOperation::Describe, ResourceKind::Cluster, "*");
+    let acl = api::AclRule { host: "10.1.0.0/16".into(), ..acl };
+    api.alter_acls(&broker_context(), vec![acl], true).await.unwrap();
+    for (forwarded_for, expected) in
+        [("", 403), ("10.2.0.1", 403), ("10.1.0.1, 10.2.0.1", 403), ("10.1.0.1", 200)]
+    {
+        let headers = format!("{}x-forwarded-for: {forwarded_for}\r\n", basic_auth_header("alice", "secret"));
+        assert_eq!(call(http(&broker), "GET /metrics", &headers, "").await.0, expected, "{forwarded_for:?}");
     }
 }
 
 /// Permission to describe a queue does not reveal secrets in its webhook URL.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_address_of_an_endpoint_is_shown_to_who_has_a_right_on_it() {
-    let mut config = secured();
+async fn webhook_url_is_redacted_without_subscription_permission() {
+    let mut config = secure_config();
     config.push.allow = vec!["127.0.0.1".to_owned()];
     let broker = start_with(config).await;
     let api = broker.node.api();
-    orders(api).await;
-    let push = PushWishes { url: Some("http://127.0.0.1:9/hooks/SECRET?x".into()), ..PushWishes::default() };
-    let wishes = QueueWishes { topics: vec!["orders".into()], push: Some(push), ..QueueWishes::default() };
-    let request = PutQueueRequest { name: "billing".into(), wishes, dry_run: false };
-    api.create_queue(&by_broker(), request).await.unwrap();
-    let may = |kind| vec![rule("viewer", Right::Describe, kind, "billing")];
+    create_orders_topic(api).await;
+    let push = PushUpdate { url: Some("http://127.0.0.1:9/hooks/SECRET?x".into()), ..PushUpdate::default() };
+    let settings = QueueUpdate { topics: vec!["orders".into()], push: Some(push), ..QueueUpdate::default() };
+    let request = PutQueueRequest { name: "billing".into(), update: settings, dry_run: false };
+    api.create_queue(&broker_context(), request).await.unwrap();
+    let grant = |kind| vec![allow_acl("viewer", AclOperation::Describe, kind, "billing")];
     for (kind, expected) in [
         (ResourceKind::Group, "http://127.0.0.1:9/…"),
         (ResourceKind::Subscription, "http://127.0.0.1:9/hooks/SECRET?x"),
     ] {
-        api.change_rules(&by_broker(), may(kind), true).await.unwrap();
-        let viewer = by(named("viewer"));
+        api.alter_acls(&broker_context(), grant(kind), true).await.unwrap();
+        let viewer = context_for(cert_principal("viewer"));
         let described = api.describe_queue(&viewer, "billing".into()).await.unwrap();
         let listed = api.list_queues(&viewer, ListQueuesRequest::default()).await.unwrap().remove(0);
-        for shown in [described, listed] {
-            assert_eq!(shown.queue.settings.push.as_ref().unwrap().url, expected);
+        for description in [described, listed] {
+            assert_eq!(description.queue.settings.push.as_ref().unwrap().url, expected);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_only_write_reads_nothing_even_where_there_is_nothing() {
+async fn write_only_user_cannot_read_even_an_empty_topic() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
-    orders(api).await;
-    let may = |right| vec![rule("alice", right, ResourceKind::Topic, "orders")];
-    for (right, expected) in [(Right::Write, 403), (Right::Read, 200)] {
-        api.change_rules(&by_broker(), may(right), true).await.unwrap();
+    create_user(api, "alice", "secret").await;
+    create_orders_topic(api).await;
+    let grant = |operation| vec![allow_acl("alice", operation, ResourceKind::Topic, "orders")];
+    for (operation, expected) in [(AclOperation::Write, 403), (AclOperation::Read, 200)] {
+        api.alter_acls(&broker_context(), grant(operation), true).await.unwrap();
         for accept in ["", "accept: application/x-ndjson\r\n"] {
-            let headers = format!("{}{accept}", basic("alice", "secret"));
+            let headers = format!("{}{accept}", basic_auth_header("alice", "secret"));
             let (status, _, body) =
                 call(http(&broker), "GET /api/v1/topics/orders/messages", &headers, "").await;
             assert_eq!(status, expected, "{accept}: {body}");
@@ -242,25 +254,29 @@ async fn who_may_only_write_reads_nothing_even_where_there_is_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_consumer_whose_user_is_deleted_ends_within_seconds() {
+async fn consumer_fails_soon_after_its_user_is_deleted() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
-    orders(api).await;
-    api.change_rules(&by_broker(), vec![rule("alice", Right::Read, ResourceKind::Topic, "orders")], true)
-        .await
-        .unwrap();
-    let client = sdk(&broker, Login::password("alice", "secret"));
+    create_user(api, "alice", "secret").await;
+    create_orders_topic(api).await;
+    api.alter_acls(
+        &broker_context(),
+        vec![allow_acl("alice", AclOperation::Read, ResourceKind::Topic, "orders")],
+        true,
+    )
+    .await
+    .unwrap();
+    let client = sdk_client(&broker, Login::password("alice", "secret"));
     let mut consumer = client.consumer(client::ConsumerConfig::default()).unwrap();
     consumer.assign_topic("orders").await.unwrap();
     assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_empty());
-    api.delete_user(&by_broker(), "alice".into()).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, async {
+    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    let result = tokio::time::timeout(TEST_TIMEOUT, async {
         loop {
             if let Err(error) = consumer.poll(Duration::from_secs(1)).await {
                 return error;
             }
         }
     });
-    assert_eq!(ended.await.expect("consumer should fail").code(), ErrorCode::LoginFailed);
+    assert_eq!(result.await.expect("consumer should fail").code(), ErrorCode::LoginFailed);
 }

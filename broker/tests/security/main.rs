@@ -26,18 +26,21 @@ mod transactions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, Login, Principal, Proof, PutUserRequest, RequestContext, Right, Rule, SecretText};
+use api::{
+    AclOperation, AclRule, Api, AuthMethod, AuthenticatedUser, Principal, PutUserRequest, RequestContext,
+    SecretText,
+};
 use broker::config::BrokerConfig;
 use settings::SecretText as SecretSetting;
 use tokio::time::Instant;
 
-use support::{PATIENCE, TestBroker};
+use support::{TEST_TIMEOUT, TestBroker};
 
 /// The password of the initial admin user.
 pub const PASSWORD: &str = "correct horse";
 
 /// Returns a broker configuration with authentication enabled.
-pub fn secured() -> BrokerConfig {
+pub fn secure_config() -> BrokerConfig {
     let mut config = support::config();
     config.security.enabled = true;
     config.admin.password = SecretSetting::new(PASSWORD);
@@ -46,46 +49,51 @@ pub fn secured() -> BrokerConfig {
 
 /// Starts a broker with authentication enabled and waits for its initial admin user.
 pub async fn start() -> TestBroker {
-    let broker = support::start_with(secured()).await;
-    await_users(&broker).await;
+    let broker = support::start_with(secure_config()).await;
+    wait_for_admin(&broker).await;
     broker
 }
 
 /// Waits until the initial admin user exists.
-pub async fn await_users(broker: &TestBroker) {
-    let until = Instant::now() + PATIENCE;
-    while broker.node.api().list_users(&by_broker()).is_ok_and(|users| users.is_empty()) {
-        assert!(Instant::now() < until, "timed out waiting for the initial admin user");
+pub async fn wait_for_admin(broker: &TestBroker) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while broker.node.api().list_users(&broker_context()).is_ok_and(|users| users.is_empty()) {
+        assert!(Instant::now() < deadline, "timed out waiting for the initial admin user");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Returns a request context with the broker's own identity.
-pub fn by_broker() -> RequestContext {
-    RequestContext::of_broker("test", Instant::now() + PATIENCE)
+pub fn broker_context() -> RequestContext {
+    RequestContext::internal("test", Instant::now() + TEST_TIMEOUT)
 }
 
 /// Returns a request context for `principal`.
-pub fn by(principal: Principal) -> RequestContext {
-    RequestContext { principal, ..RequestContext::anonymous("test", Instant::now() + PATIENCE) }
+pub fn context_for(principal: Principal) -> RequestContext {
+    RequestContext { principal, ..RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT) }
 }
 
 /// Returns a principal authenticated by client certificate. The user need not exist: only the ACLs decide its
 /// access.
-pub fn named(name: &str) -> Principal {
-    let (name, proof) = (name.to_owned(), Proof::Certificate);
-    Principal::User(Arc::new(Login { name, proof, until_ms: None, roles: Vec::new() }))
+pub fn cert_principal(name: &str) -> Principal {
+    let (name, method) = (name.to_owned(), AuthMethod::Certificate);
+    Principal::User(Arc::new(AuthenticatedUser {
+        name,
+        auth_method: method,
+        expires_ms: None,
+        roles: Vec::new(),
+    }))
 }
 
 /// Creates a user with a password.
-pub async fn user(api: &Api, name: &str, password: &str) {
+pub async fn create_user(api: &Api, name: &str, password: &str) {
     let password = Some(SecretText(password.to_owned()));
     let request = PutUserRequest { name: name.to_owned(), password, ..PutUserRequest::default() };
-    api.put_user(&by_broker(), request).await.unwrap();
+    api.put_user(&broker_context(), request).await.unwrap();
 }
 
 /// Returns an ACL that allows `principal` one operation on one resource.
-pub fn rule(who: &str, right: Right, kind: api::ResourceKind, name: &str) -> Rule {
-    let (who, name) = (who.to_owned(), name.to_owned());
-    Rule { who, kind, name, prefix: false, right, allow: true, host: "*".to_owned() }
+pub fn allow_acl(principal: &str, operation: AclOperation, kind: api::ResourceKind, name: &str) -> AclRule {
+    let (principal, name) = (principal.to_owned(), name.to_owned());
+    AclRule { principal, kind, name, prefix: false, permission: operation, allow: true, host: "*".to_owned() }
 }

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use api::{
-    CheckRightRequest, DeleteTopicRequest, FetchItem, FetchRequest, Isolation, Login, Operation, Principal,
-    Proof, ResourceKind, Right, UndeleteTopicRequest,
+    AclOperation, AuthMethod, AuthenticatedUser, CheckPermissionRequest, DeleteTopicRequest, FetchItem,
+    FetchRequest, Isolation, Operation, Principal, ResourceKind, UndeleteTopicRequest,
 };
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 
-use super::ask::{GROUP, TOPIC, ask};
-use super::support::PATIENCE;
+use super::ask::{GROUP, TOPIC, call_operation};
+use super::support::TEST_TIMEOUT;
 use super::support::transaction::open_transaction;
-use super::{by, by_broker, named, rule, start};
+use super::{allow_acl, broker_context, cert_principal, context_for, start};
 
 /// Operations that any caller may use, because they only describe the caller.
-const OPEN: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnRights];
+const PUBLIC_OPERATIONS: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnRights];
 /// Operations that any authenticated user may call. They return only what that user may see, which may be
 /// nothing.
-const LISTS: &[Operation] = &[
+const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListGroups,
     Operation::ListQueues,
     Operation::ListScheduled,
@@ -29,22 +29,24 @@ const LISTS: &[Operation] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_operation_is_refused_without_a_login_and_without_the_right() {
+async fn every_operation_requires_authentication_and_permission() {
     let broker = start().await;
     let api = broker.node.api();
     for exists in [false, true] {
         if exists {
-            broker_topic(api).await;
+            create_topic(api).await;
         }
-        for operation in Operation::EVERY.iter().copied().filter(|operation| !OPEN.contains(operation)) {
-            let nobody = ask(api, &by(Principal::Anonymous), operation).await;
-            let code = nobody.expect_err(&format!("anonymous {operation:?} should fail")).code;
+        for operation in
+            Operation::EVERY.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
+        {
+            let anonymous = call_operation(api, &context_for(Principal::Anonymous), operation).await;
+            let code = anonymous.expect_err(&format!("anonymous {operation:?} should fail")).code;
             assert_eq!(code, ErrorCode::LoginRequired, "anonymous {operation:?}, topic exists: {exists}");
-            if operation == Operation::InitProducer || LISTS.contains(&operation) {
+            if operation == Operation::InitProducer || FILTERED_OPERATIONS.contains(&operation) {
                 continue;
             }
-            let eve = ask(api, &by(named("eve")), operation).await;
-            let code = eve.expect_err(&format!("{operation:?} by eve should fail")).code;
+            let unauthorized = call_operation(api, &context_for(cert_principal("eve")), operation).await;
+            let code = unauthorized.expect_err(&format!("{operation:?} by eve should fail")).code;
             // A delayed record that the caller may not see is reported as nonexistent.
             let hidden = operation == Operation::CancelScheduled && code == ErrorCode::UnknownSchedule;
             assert!(
@@ -53,35 +55,37 @@ async fn each_operation_is_refused_without_a_login_and_without_the_right() {
             );
         }
     }
-    for operation in OPEN {
-        ask(api, &by(Principal::Anonymous), *operation).await.unwrap();
+    for operation in PUBLIC_OPERATIONS {
+        call_operation(api, &context_for(Principal::Anonymous), *operation).await.unwrap();
     }
-    for operation in LISTS {
-        ask(api, &by(named("eve")), *operation).await.unwrap();
+    for operation in FILTERED_OPERATIONS {
+        call_operation(api, &context_for(cert_principal("eve")), *operation).await.unwrap();
     }
-    let seen = api.metadata(&by(named("eve")), &[]).unwrap();
-    assert!(seen.topics.is_empty(), "unauthorized topics must not be listed");
+    let metadata = api.metadata(&context_for(cert_principal("eve")), &[]).unwrap();
+    assert!(metadata.topics.is_empty(), "unauthorized topics must not be listed");
 }
 
-async fn broker_topic(api: &api::Api) {
-    let wait = Some(PATIENCE);
+async fn create_topic(api: &api::Api) {
+    let wait = Some(TEST_TIMEOUT);
     let request = api::CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
-    api.create_topic(&by_broker(), request).await.unwrap();
+    api.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_operation_is_let_through_by_its_right_and_by_no_other() {
+async fn every_operation_is_allowed_by_its_required_permission() {
     let broker = start().await;
     let api = broker.node.api();
-    broker_topic(api).await;
-    for operation in Operation::EVERY.iter().copied().filter(|operation| !OPEN.contains(operation)) {
-        let (right, kind) = (operation.right(), operation.resource());
+    create_topic(api).await;
+    for operation in
+        Operation::EVERY.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
+    {
+        let (permission, kind) = (operation.right(), operation.resource());
         let name = match kind {
             ResourceKind::Topic => TOPIC,
             ResourceKind::Group | ResourceKind::Subscription | ResourceKind::TransactionalId => GROUP,
             ResourceKind::Cluster => "*",
         };
-        let mut rules = vec![rule("carol", right, kind, name)];
+        let mut acls = vec![allow_acl("carol", permission, kind, name)];
         let reads_topic = [
             Operation::CreateQueue,
             Operation::CreatePausedQueue,
@@ -90,51 +94,62 @@ async fn each_operation_is_let_through_by_its_right_and_by_no_other() {
             Operation::HeartbeatAssigned,
         ];
         if reads_topic.contains(&operation) {
-            rules.push(rule("carol", Right::Read, ResourceKind::Topic, TOPIC));
+            acls.push(allow_acl("carol", AclOperation::Read, ResourceKind::Topic, TOPIC));
         }
         if operation == Operation::CommitInTransaction {
-            rules.push(rule("carol", Right::Read, ResourceKind::Group, GROUP));
+            acls.push(allow_acl("carol", AclOperation::Read, ResourceKind::Group, GROUP));
         }
-        api.change_rules(&by_broker(), rules.clone(), true).await.unwrap();
-        if let Err(error) = ask(api, &by(named("carol")), operation).await {
-            let is_about_rights = [ErrorCode::Denied, ErrorCode::LoginRequired].contains(&error.code);
-            assert!(!is_about_rights, "{operation:?} failed despite its permission: {error}");
+        api.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
+        if let Err(error) = call_operation(api, &context_for(cert_principal("carol")), operation).await {
+            let is_auth_error = [ErrorCode::Denied, ErrorCode::LoginRequired].contains(&error.code);
+            assert!(!is_auth_error, "{operation:?} failed despite its permission: {error}");
         }
-        let other = Principal::User(Arc::new(Login {
+        let deleted_user = Principal::User(Arc::new(AuthenticatedUser {
             name: "carol".into(),
-            proof: Proof::Password(1),
-            until_ms: None,
+            auth_method: AuthMethod::Password(1),
+            expires_ms: None,
             roles: Vec::new(),
         }));
-        let ended = ask(api, &by(other), operation).await.expect_err("user should not exist");
-        assert_eq!(ended.code, ErrorCode::LoginExpired, "{operation:?} of a deleted user");
-        api.change_rules(&by_broker(), rules, false).await.unwrap();
+        let rejection = call_operation(api, &context_for(deleted_user), operation)
+            .await
+            .expect_err("user should not exist");
+        assert_eq!(rejection.code, ErrorCode::LoginExpired, "{operation:?} of a deleted user");
+        api.alter_acls(&broker_context(), acls, false).await.unwrap();
     }
 }
 
 /// A user who may describe a topic gets its diagnosis, but no information about brokers.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_explanation_tells_nobody_more_than_they_may_see() {
+async fn explain_returns_only_authorized_facts() {
     let broker = start().await;
     let api = broker.node.api();
-    broker_topic(api).await;
-    let rules = vec![
-        rule("eve", Right::Describe, ResourceKind::Topic, TOPIC),
-        rule("carol", Right::All, ResourceKind::Topic, TOPIC),
-        rule("carol", Right::All, ResourceKind::Cluster, "*"),
+    create_topic(api).await;
+    let acls = vec![
+        allow_acl("eve", AclOperation::Describe, ResourceKind::Topic, TOPIC),
+        allow_acl("carol", AclOperation::All, ResourceKind::Topic, TOPIC),
+        allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
-    api.change_rules(&by_broker(), rules, true).await.unwrap();
-    let topic = || api::Subject { kind: api::Kind::Topic, name: TOPIC.to_owned() };
-    let told = api.explain(&by(named("eve")), topic()).await.unwrap();
-    assert!(told.facts.brokers.is_empty() && told.facts.partitions.is_empty(), "{told:?}");
-    let whole = api::Subject { kind: api::Kind::Cluster, name: String::new() };
-    let refused = api.explain(&by(named("eve")), whole).await.expect_err("cluster should be denied");
-    assert_eq!(refused.code, ErrorCode::Denied);
-    let refused = api.explain_all(&by(named("eve")), api::Kind::Broker).await.expect_err("should be denied");
-    assert_eq!(refused.code, ErrorCode::Denied);
-    let told = api.explain(&by(named("carol")), topic()).await.unwrap();
-    assert!(told.facts.brokers.values().all(|broker| broker.disk.is_some()), "{told:?}");
-    assert_eq!((told.facts.brokers.len(), told.facts.partitions.len()), (1, 1));
+    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let topic = || api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
+    let explanation = api.explain(&context_for(cert_principal("eve")), topic()).await.unwrap();
+    assert!(
+        explanation.facts.brokers.is_empty() && explanation.facts.partitions.is_empty(),
+        "{explanation:?}"
+    );
+    let cluster = api::Subject { kind: api::SubjectKind::Cluster, name: String::new() };
+    let error = api
+        .explain(&context_for(cert_principal("eve")), cluster)
+        .await
+        .expect_err("cluster should be denied");
+    assert_eq!(error.code, ErrorCode::Denied);
+    let error = api
+        .explain_all(&context_for(cert_principal("eve")), api::SubjectKind::Broker)
+        .await
+        .expect_err("should be denied");
+    assert_eq!(error.code, ErrorCode::Denied);
+    let explanation = api.explain(&context_for(cert_principal("carol")), topic()).await.unwrap();
+    assert!(explanation.facts.brokers.values().all(|broker| broker.disk.is_some()), "{explanation:?}");
+    assert_eq!((explanation.facts.brokers.len(), explanation.facts.partitions.len()), (1, 1));
     broker.stop().await;
 }
 
@@ -142,82 +157,88 @@ async fn an_explanation_tells_nobody_more_than_they_may_see() {
 async fn explain_shows_a_transactional_id_only_to_callers_who_may_describe_it() {
     let broker = start().await;
     let api = broker.node.api();
-    broker_topic(api).await;
-    open_transaction(api, &by_broker(), "payroll", TOPIC).await;
-    let rules = vec![
-        rule("carol", Right::All, ResourceKind::Topic, TOPIC),
-        rule("carol", Right::All, ResourceKind::Cluster, "*"),
+    create_topic(api).await;
+    open_transaction(api, &broker_context(), "payroll", TOPIC).await;
+    let acls = vec![
+        allow_acl("carol", AclOperation::All, ResourceKind::Topic, TOPIC),
+        allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
-    let describe_id = vec![rule("carol", Right::Describe, ResourceKind::TransactionalId, "payroll")];
-    for (rules, expected) in [(rules, ""), (describe_id, "payroll")] {
-        api.change_rules(&by_broker(), rules, true).await.unwrap();
-        let topic = api::Subject { kind: api::Kind::Topic, name: TOPIC.to_owned() };
-        let facts = api.explain(&by(named("carol")), topic).await.unwrap().facts;
+    let describe_id =
+        vec![allow_acl("carol", AclOperation::Describe, ResourceKind::TransactionalId, "payroll")];
+    for (acls, expected) in [(acls, ""), (describe_id, "payroll")] {
+        api.alter_acls(&broker_context(), acls, true).await.unwrap();
+        let topic = api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
+        let facts = api.explain(&context_for(cert_principal("carol")), topic).await.unwrap().facts;
         let transaction = facts.partitions[&format!("{TOPIC}/0")].transaction.as_ref();
-        assert_eq!(transaction.map(|one| one.id.as_str()), Some(expected), "{facts:?}");
+        assert_eq!(transaction.map(|open| open.id.as_str()), Some(expected), "{facts:?}");
     }
     broker.stop().await;
 }
 
 /// A long-poll fetch returns no records if its permission was revoked while it waited.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_right_that_is_gone_holds_for_what_waits() {
+async fn revoked_permission_applies_to_pending_fetch() {
     let broker = start().await;
     let api = broker.node.api();
-    broker_topic(api).await;
-    let rules = vec![rule("eve", Right::Read, ResourceKind::Topic, TOPIC)];
-    api.change_rules(&by_broker(), rules.clone(), true).await.unwrap();
+    create_topic(api).await;
+    let acls = vec![allow_acl("eve", AclOperation::Read, ResourceKind::Topic, TOPIC)];
+    api.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
     let (topic, partition) = (TOPIC.to_owned(), PartitionIndex(0));
     let item = FetchItem { topic, partition, offset: Offset(0), max_bytes: 9, leader_epoch: None };
     let request = FetchRequest {
         items: vec![item],
         min_bytes: 1,
         max_bytes: 9,
-        wait: PATIENCE,
+        wait: TEST_TIMEOUT,
         isolation: Isolation::Committed,
         filter: None,
     };
-    let reading = api.fetch(&by(named("eve")), request);
-    api.change_rules(&by_broker(), rules, false).await.unwrap();
-    ask(api, &by_broker(), Operation::Produce).await.unwrap();
-    let read = reading.await.unwrap().pop().unwrap();
-    assert_eq!(read.result.unwrap_err().code, ErrorCode::Denied);
+    let pending_fetch = api.fetch(&context_for(cert_principal("eve")), request);
+    api.alter_acls(&broker_context(), acls, false).await.unwrap();
+    call_operation(api, &broker_context(), Operation::Produce).await.unwrap();
+    let fetched = pending_fetch.await.unwrap().pop().unwrap();
+    assert_eq!(fetched.result.unwrap_err().code, ErrorCode::Denied);
     broker.stop().await;
 }
 
 /// A user must not gain read access to a topic by undeleting it under another name.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_topic_gets_another_name_only_from_who_may_read_it() {
+async fn undelete_under_new_name_requires_read_permission() {
     let broker = start().await;
     let api = broker.node.api();
-    broker_topic(api).await;
+    create_topic(api).await;
     let delete = DeleteTopicRequest { name: TOPIC.into(), dry_run: false };
-    api.delete_topic(&by_broker(), delete).await.unwrap();
-    let allow = async |right, name: &str| {
-        let rules = vec![rule("eve", right, ResourceKind::Topic, name)];
-        api.change_rules(&by_broker(), rules, true).await.unwrap();
+    api.delete_topic(&broker_context(), delete).await.unwrap();
+    let allow = async |permission, name: &str| {
+        let acls = vec![allow_acl("eve", permission, ResourceKind::Topic, name)];
+        api.alter_acls(&broker_context(), acls, true).await.unwrap();
     };
     let new_name = Some("eves".to_owned());
     let request =
         || UndeleteTopicRequest { name: TOPIC.into(), new_name: new_name.clone(), ..Default::default() };
-    for (right, name) in [(Right::Create, TOPIC), (Right::All, "eves"), (Right::Read, TOPIC)] {
-        let refused = api.undelete_topic(&by(named("eve")), request()).await.unwrap_err();
-        assert_eq!(refused.code, ErrorCode::Denied, "before {right:?} {name}");
-        allow(right, name).await;
+    for (permission, name) in
+        [(AclOperation::Create, TOPIC), (AclOperation::All, "eves"), (AclOperation::Read, TOPIC)]
+    {
+        let error = api.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::Denied, "before {permission:?} {name}");
+        allow(permission, name).await;
     }
-    assert_eq!(api.undelete_topic(&by(named("eve")), request()).await.unwrap().name, "eves");
+    assert_eq!(
+        api.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap().name,
+        "eves"
+    );
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_question_about_rights_tells_whether_there_is_such_a_user() {
+async fn permission_check_reports_whether_user_exists() {
     let broker = start().await;
-    let ask = |user: &str| {
-        let (user, right, kind) = (user.to_owned(), Right::Read, ResourceKind::Topic);
-        let request = CheckRightRequest { user, right, kind, name: TOPIC.into() };
-        let (decision, is_known) = broker.node.api().check_right(&by_broker(), &request).unwrap();
+    let check = |user: &str| {
+        let (user, permission, kind) = (user.to_owned(), AclOperation::Read, ResourceKind::Topic);
+        let request = CheckPermissionRequest { user, permission, kind, name: TOPIC.into() };
+        let (decision, is_known) = broker.node.api().test_permission(&broker_context(), &request).unwrap();
         (decision.allowed, is_known)
     };
-    assert_eq!([ask("admin"), ask("amdin")], [(true, true), (false, false)]);
+    assert_eq!([check("admin"), check("amdin")], [(true, true), (false, false)]);
     broker.stop().await;
 }

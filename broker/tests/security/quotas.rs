@@ -2,101 +2,108 @@
 
 use std::time::Duration;
 
-use api::{Api, CreateTopicRequest, Quota, QuotaKind, ResourceKind, Right};
+use api::{AclOperation, Api, CreateTopicRequest, Quota, QuotaKind, ResourceKind};
 use client::{Acks, Client, ClientConfig, Login, ProducerConfig, ProducerRecord};
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
-use super::ask::quota;
+use super::ask::generous_quota;
 use super::support::rest::{call, http};
-use super::support::{PATIENCE, TestBroker};
-use super::{by, by_broker, named, rule, start, user};
+use super::support::{TEST_TIMEOUT, TestBroker};
+use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 
-async fn topic(api: &Api, name: &str) {
+async fn create_topic(api: &Api, name: &str) {
     let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
-    api.create_topic(&by_broker(), request).await.unwrap();
+    api.create_topic(&broker_context(), request).await.unwrap();
 }
 
-async fn writer(broker: &TestBroker, name: &str) -> Client {
+async fn authorized_client(broker: &TestBroker, name: &str) -> Client {
     let api = broker.node.api();
-    user(api, name, "secret").await;
-    let rules = vec![rule(name, Right::All, ResourceKind::Topic, "orders")];
-    api.change_rules(&by_broker(), rules, true).await.unwrap();
+    create_user(api, name, "secret").await;
+    let acls = vec![allow_acl(name, AclOperation::All, ResourceKind::Topic, "orders")];
+    api.alter_acls(&broker_context(), acls, true).await.unwrap();
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
     Client::start(config.login(Login::password(name, "secret"))).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_producer_at_its_limit_waits_and_loses_nothing_while_others_go_on() {
+async fn throttled_producer_loses_nothing_and_does_not_slow_others() {
     let broker = start().await;
     let api = broker.node.api();
-    topic(api, "orders").await;
-    let (slow, quick) = (writer(&broker, "alice").await, writer(&broker, "bob").await);
-    let limits = Quota { produced: Some(20_000), ..quota(QuotaKind::User, "alice") };
-    api.set_quota(&by_broker(), limits).await.unwrap();
+    create_topic(api, "orders").await;
+    let (throttled, unthrottled) =
+        (authorized_client(&broker, "alice").await, authorized_client(&broker, "bob").await);
+    let limits = Quota { produced: Some(20_000), ..generous_quota(QuotaKind::User, "alice") };
+    api.set_quota(&broker_context(), limits).await.unwrap();
     let write = async |client: &Client| {
         let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
         let producer = client.producer(config).unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         for _ in 0..60 {
             let record = ProducerRecord::new("orders", vec![b'x'; 1_000]);
             producer.send(record).await.unwrap().await.unwrap();
         }
-        begun.elapsed()
+        started.elapsed()
     };
-    let (slow, quick) = tokio::join!(write(&slow), write(&quick));
+    let (throttled, unthrottled) = tokio::join!(write(&throttled), write(&unthrottled));
     // 60,000 bytes at 20,000 bytes per second, minus an initial burst of one second's quota.
-    assert!(slow >= Duration::from_millis(1_900), "{slow:?}");
-    assert!(quick < slow, "only one producer should be throttled: {quick:?} vs {slow:?}");
+    assert!(throttled >= Duration::from_millis(1_900), "{throttled:?}");
+    assert!(
+        unthrottled < throttled,
+        "only one producer should be throttled: {unthrottled:?} vs {throttled:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_over_a_limit_is_told_when_to_come_again() {
+async fn request_over_quota_is_rejected_with_retry_after() {
     let broker = start().await;
     let api = broker.node.api();
-    topic(api, "orders").await;
-    let rules = vec![rule("*", Right::All, ResourceKind::Topic, "orders")];
-    api.change_rules(&by_broker(), rules, true).await.unwrap();
-    let limits = Quota { produced: Some(10), ..quota(QuotaKind::Topic, "*") };
-    api.set_quota(&by_broker(), limits).await.unwrap();
+    create_topic(api, "orders").await;
+    let acls = vec![allow_acl("*", AclOperation::All, ResourceKind::Topic, "orders")];
+    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let limits = Quota { produced: Some(10), ..generous_quota(QuotaKind::Topic, "*") };
+    api.set_quota(&broker_context(), limits).await.unwrap();
     let json = "content-type: application/json\r\n";
     let body = r#"{"topic":"orders","value":"a text of more than ten bytes"}"#;
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
-    let (status, head, told) = call(http(&broker), "POST /api/v1/messages", json, body).await;
-    assert_eq!(status, 429, "{told}");
+    let (status, head, problem) = call(http(&broker), "POST /api/v1/messages", json, body).await;
+    assert_eq!(status, 429, "{problem}");
     assert!(head.to_lowercase().contains("retry-after: "), "{head}");
-    assert!(told.contains("ALT-1107"), "{told}");
+    assert!(problem.contains("ALT-1107"), "{problem}");
 
-    api.delete_quota(&by_broker(), QuotaKind::Topic, "*".into()).await.unwrap();
+    api.delete_quota(&broker_context(), QuotaKind::Topic, "*".into()).await.unwrap();
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
-    let limits = Quota { requests: Some(1), ..quota(QuotaKind::User, "carol") };
-    api.set_quota(&by_broker(), limits).await.unwrap();
-    assert!(api.describe_topics(&by(named("carol")), &[]).is_ok());
-    let refused = api.describe_topics(&by(named("carol")), &[]).unwrap_err();
-    assert!(refused.code == ErrorCode::QuotaExceeded && refused.retry_after_ms > 0, "{refused}");
-    assert!(api.who_am_i(&by(named("carol"))).is_ok(), "session requests are exempt from quotas");
-    assert!(api.describe_topics(&by(named("dave")), &[]).is_ok());
+    let limits = Quota { requests: Some(1), ..generous_quota(QuotaKind::User, "carol") };
+    api.set_quota(&broker_context(), limits).await.unwrap();
+    assert!(api.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
+    let error = api.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
+    assert!(error.code == ErrorCode::QuotaExceeded && error.retry_after_ms > 0, "{error}");
+    assert!(
+        api.who_am_i(&context_for(cert_principal("carol"))).is_ok(),
+        "session requests are exempt from quotas"
+    );
+    assert!(api.describe_topics(&context_for(cert_principal("dave")), &[]).is_ok());
 }
 
 /// The broker leaves the idle connection open, because closing it could race with a new request.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_connection_of_a_deleted_user_stays_and_opens_nothing() {
+async fn idle_connection_of_deleted_user_stays_open_but_is_rejected() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
+    create_user(api, "alice", "secret").await;
     let mut stream = tokio::net::TcpStream::connect(broker.node.addresses().http).await.unwrap();
-    let login = "authorization: Basic YWxpY2U6c2VjcmV0";
-    let request = format!("GET /api/v1/session HTTP/1.1\r\nhost: localhost\r\n{login}\r\n\r\n");
+    let auth_header = "authorization: Basic YWxpY2U6c2VjcmV0";
+    let request = format!("GET /api/v1/session HTTP/1.1\r\nhost: localhost\r\n{auth_header}\r\n\r\n");
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    for wanted in ["200 OK", "401 Unauthorized"] {
+    for expected in ["200 OK", "401 Unauthorized"] {
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut heard = vec![0; 4_096];
-        let count = tokio::time::timeout(PATIENCE, stream.read(&mut heard))
+        let mut buffer = vec![0; 4_096];
+        let count = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut buffer))
             .await
             .expect("should get a response")
             .unwrap();
-        let answer = String::from_utf8_lossy(&heard[..count]);
-        assert!(answer.contains(wanted), "{answer}");
-        let _ = api.delete_user(&by_broker(), "alice".into()).await;
+        let response = String::from_utf8_lossy(&buffer[..count]);
+        assert!(response.contains(expected), "{response}");
+        let _ = api.delete_user(&broker_context(), "alice".into()).await;
     }
 }

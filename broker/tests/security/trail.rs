@@ -1,9 +1,9 @@
 //! Tests what the audit log records, and that clients cannot write to it.
 
 use api::{
-    Acks, Api, CreateTopicRequest, DeleteTopicRequest, FetchItem, FetchRequest, Isolation, PlainRecord,
-    Principal, ProduceItem, ProducePayload, ProduceRequest, PutUserRequest, ResourceKind, Right, SecretText,
-    UndeleteTopicRequest, UpdateTopicRequest,
+    Acks, AclOperation, Api, CreateTopicRequest, DeleteTopicRequest, FetchItem, FetchRequest, Isolation,
+    PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest, PutUserRequest, ResourceKind,
+    SecretText, UndeleteTopicRequest, UpdateTopicRequest,
 };
 use serde_json::Value;
 use std::sync::Arc;
@@ -15,10 +15,12 @@ use wire::topic_name::AUDIT;
 
 use super::support::rest::{call, http};
 use super::support::start_on;
-use super::{await_users, by, by_broker, named, rule, secured, start, user};
+use super::{
+    allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start, wait_for_admin,
+};
 
 /// Returns all entries of the audit log.
-async fn trail(api: &Api) -> Vec<Value> {
+async fn read_audit_log(api: &Api) -> Vec<Value> {
     let item = FetchItem {
         topic: AUDIT.into(),
         partition: PartitionIndex(0),
@@ -35,7 +37,7 @@ async fn trail(api: &Api) -> Vec<Value> {
         filter: None,
     };
     let fetched = loop {
-        match api.fetch(&by_broker(), request.clone()).await.unwrap().remove(0).result {
+        match api.fetch(&broker_context(), request.clone()).await.unwrap().remove(0).result {
             // Retry, because the broker may have only just started.
             Err(error) if error.retriable() => tokio::time::sleep(Duration::from_millis(50)).await,
             fetched => break fetched.unwrap(),
@@ -47,10 +49,10 @@ async fn trail(api: &Api) -> Vec<Value> {
 
 /// Waits for a matching entry. Needed for entries that are written asynchronously, without delaying the
 /// response.
-async fn awaited(api: &Api, is: impl Fn(&Value) -> bool) -> Value {
-    let found = tokio::time::timeout(super::support::PATIENCE, async {
+async fn wait_for_entry(api: &Api, predicate: impl Fn(&Value) -> bool) -> Value {
+    let found = tokio::time::timeout(super::support::TEST_TIMEOUT, async {
         loop {
-            if let Some(entry) = trail(api).await.into_iter().find(&is) {
+            if let Some(entry) = read_audit_log(api).await.into_iter().find(&predicate) {
                 return entry;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -60,15 +62,15 @@ async fn awaited(api: &Api, is: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_is_written_before_it_is_answered_with_what_was_before_and_after() {
+async fn change_is_audited_with_old_and_new_state_before_response() {
     let broker = start().await;
     let api = broker.node.api();
-    let rules = vec![
-        rule("carol", Right::All, ResourceKind::Topic, "*"),
-        rule("carol", Right::All, ResourceKind::Cluster, "*"),
+    let acls = vec![
+        allow_acl("carol", AclOperation::All, ResourceKind::Topic, "*"),
+        allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
-    api.change_rules(&by_broker(), rules, true).await.unwrap();
-    let carol = by(named("carol"));
+    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let carol = context_for(cert_principal("carol"));
     let request = CreateTopicRequest { name: "orders".into(), partitions: 2, ..Default::default() };
     api.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
     api.create_topic(&carol, request).await.unwrap();
@@ -82,12 +84,12 @@ async fn a_change_is_written_before_it_is_answered_with_what_was_before_and_afte
     }
 
     let labels = [("team".to_owned(), Some("shop".to_owned()))].into();
-    let mark =
+    let update =
         UpdateTopicRequest { name: "orders".into(), labels, protected: Some(true), ..Default::default() };
-    api.update_topic(&carol, mark).await.unwrap();
+    api.update_topic(&carol, update).await.unwrap();
 
-    let entries = trail(api).await;
-    let told: Vec<(&str, &str)> = entries
+    let entries = read_audit_log(api).await;
+    let actual: Vec<(&str, &str)> = entries
         .iter()
         .filter(|entry| entry["user"] == "carol")
         .map(|entry| (entry["operation"].as_str().unwrap(), entry["names"][0].as_str().unwrap()))
@@ -99,73 +101,91 @@ async fn a_change_is_written_before_it_is_answered_with_what_was_before_and_afte
         ("undelete_topic", "orders"),
         ("update_topic", "orders"),
     ];
-    assert_eq!(told, expected);
-    let of = |operation: &str| entries.iter().find(|entry| entry["operation"] == operation).unwrap();
-    assert!(of("create_topic")["before"].is_null() && of("create_topic")["after"]["partitions"] == 2);
-    assert!(of("delete_topic")["after"].is_null() && of("delete_topic")["before"]["partitions"] == 2);
-    assert_eq!(of("put_user")["after"]["roles"][0], "ops");
-    let marked = &of("update_topic")["after"];
-    assert!(marked["protected"] == true && marked["labels"]["team"] == "shop", "{marked}");
-    let all = serde_json::to_string(&entries).unwrap();
-    assert!(!all.contains("planted") && !all.contains("verifier"), "{all}");
+    assert_eq!(actual, expected);
+    let entry_for = |operation: &str| entries.iter().find(|entry| entry["operation"] == operation).unwrap();
+    assert!(
+        entry_for("create_topic")["before"].is_null()
+            && entry_for("create_topic")["after"]["partitions"] == 2
+    );
+    assert!(
+        entry_for("delete_topic")["after"].is_null()
+            && entry_for("delete_topic")["before"]["partitions"] == 2
+    );
+    assert_eq!(entry_for("put_user")["after"]["roles"][0], "ops");
+    let updated = &entry_for("update_topic")["after"];
+    assert!(updated["protected"] == true && updated["labels"]["team"] == "shop", "{updated}");
+    let serialized = serde_json::to_string(&entries).unwrap();
+    assert!(!serialized.contains("planted") && !serialized.contains("verifier"), "{serialized}");
 }
 
 /// A graceful shutdown loses no audit entries, including the counts of repeated events.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_refused_right_before_a_stop_is_written() {
-    let disk = Arc::new(disk::faulty::FaultyDisk::quiet());
-    let broker = start_on(secured(), disk.clone()).await.unwrap();
-    await_users(&broker).await;
+async fn denials_just_before_shutdown_are_audited() {
+    let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
+    let broker = start_on(secure_config(), disk.clone()).await.unwrap();
+    wait_for_admin(&broker).await;
     for _ in 0..3 {
         let delete = DeleteTopicRequest { name: "orders".into(), dry_run: false };
-        let refused = broker.node.api().delete_topic(&by(named("mallory")), delete).await.unwrap_err();
-        assert_eq!(refused.code, ErrorCode::Denied);
+        let rejected = broker
+            .node
+            .api()
+            .delete_topic(&context_for(cert_principal("mallory")), delete)
+            .await
+            .unwrap_err();
+        assert_eq!(rejected.code, ErrorCode::Denied);
     }
     broker.stop().await;
-    let broker = start_on(secured(), disk).await.unwrap();
-    await_users(&broker).await;
-    let entries = trail(broker.node.api()).await;
-    let of_mallory = entries.iter().filter(|entry| entry["user"] == "mallory");
-    let times: u64 = of_mallory.map(|entry| entry["times"].as_u64().unwrap_or(1)).sum();
-    assert_eq!(times, 3, "{entries:#?}");
+    let broker = start_on(secure_config(), disk).await.unwrap();
+    wait_for_admin(&broker).await;
+    let entries = read_audit_log(broker.node.api()).await;
+    let mallory_entries = entries.iter().filter(|entry| entry["user"] == "mallory");
+    let count: u64 = mallory_entries.map(|entry| entry["times"].as_u64().unwrap_or(1)).sum();
+    assert_eq!(count, 3, "{entries:#?}");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_and_refusals_are_written_once_and_nobody_writes_by_hand() {
+async fn repeated_logins_and_denials_are_audited_once_and_log_is_read_only() {
     let broker = start().await;
     let api = broker.node.api();
-    user(api, "alice", "secret").await;
+    create_user(api, "alice", "secret").await;
     for _ in 0..3 {
-        let refused = call(http(&broker), "GET /api/v1/cluster", "authorization: Basic YWxpY2U6eA==\r\n", "");
-        assert_eq!(refused.await.0, 401);
+        let rejected =
+            call(http(&broker), "GET /api/v1/cluster", "authorization: Basic YWxpY2U6eA==\r\n", "");
+        assert_eq!(rejected.await.0, 401);
         let denied = "authorization: Basic YWxpY2U6c2VjcmV0\r\n";
         assert_eq!(call(http(&broker), "GET /api/v1/cluster", denied, "").await.0, 403);
     }
-    let login = awaited(api, |entry| entry["operation"] == "login" && entry["outcome"] == "refused").await;
+    let login =
+        wait_for_entry(api, |entry| entry["operation"] == "login" && entry["outcome"] == "refused").await;
     assert_eq!((&login["user"], &login["host"]), (&"alice".into(), &"127.0.0.1".into()));
-    awaited(api, |entry| entry["operation"] == "login" && entry["outcome"] == "done").await;
-    awaited(api, |entry| entry["outcome"] == "refused" && entry["operation"] != "login").await;
-    let entries = trail(api).await;
-    let refusals = entries.iter().filter(|entry| entry["outcome"] == "refused").count();
-    assert_eq!(refusals, 2, "repeated events should be deduplicated: {entries:#?}");
+    wait_for_entry(api, |entry| entry["operation"] == "login" && entry["outcome"] == "done").await;
+    wait_for_entry(api, |entry| entry["outcome"] == "refused" && entry["operation"] != "login").await;
+    let entries = read_audit_log(api).await;
+    let rejections = entries.iter().filter(|entry| entry["outcome"] == "refused").count();
+    assert_eq!(rejections, 2, "repeated events should be deduplicated: {entries:#?}");
 
-    let everything = vec![
-        rule("carol", Right::All, ResourceKind::Topic, "*"),
-        rule("dave", Right::All, ResourceKind::Topic, AUDIT),
+    let acls = vec![
+        allow_acl("carol", AclOperation::All, ResourceKind::Topic, "*"),
+        allow_acl("dave", AclOperation::All, ResourceKind::Topic, AUDIT),
     ];
-    api.change_rules(&by_broker(), everything, true).await.unwrap();
+    api.alter_acls(&broker_context(), acls, true).await.unwrap();
     let write = || {
         let payload = ProducePayload::Records(vec![PlainRecord::default()]);
         let items = vec![ProduceItem { topic: AUDIT.into(), partition: None, payload }];
         ProduceRequest { acks: Acks::All, items, idempotency_key: None }
     };
-    for (who, code) in [("carol", ErrorCode::Denied), ("dave", ErrorCode::InvalidTopicName)] {
-        let outcome = api.produce(&by(named(who)), write()).await.unwrap().remove(0);
-        assert_eq!(outcome.result.unwrap_err().code, code, "{who}");
+    for (caller, code) in [("carol", ErrorCode::Denied), ("dave", ErrorCode::InvalidTopicName)] {
+        let outcome = api.produce(&context_for(cert_principal(caller)), write()).await.unwrap().remove(0);
+        assert_eq!(outcome.result.unwrap_err().code, code, "{caller}");
         let delete = DeleteTopicRequest { name: AUDIT.into(), dry_run: false };
-        assert!(api.delete_topic(&by(named(who)), delete).await.is_err());
+        assert!(api.delete_topic(&context_for(cert_principal(caller)), delete).await.is_err());
     }
-    let seen = |who: Principal| api.describe_topics(&by(who), &[AUDIT.to_owned()]).unwrap().remove(0).result;
-    assert!(seen(named("carol")).is_err() && seen(named("dave")).is_ok(), "wildcards must not match");
+    let describe = |caller: Principal| {
+        api.describe_topics(&context_for(caller), &[AUDIT.to_owned()]).unwrap().remove(0).result
+    };
+    assert!(
+        describe(cert_principal("carol")).is_err() && describe(cert_principal("dave")).is_ok(),
+        "wildcards must not match"
+    );
 }

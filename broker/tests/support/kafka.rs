@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use wire::record::{Compression, RecordBatchBuilder};
 
-use super::{PATIENCE, TestBroker};
+use super::{TEST_TIMEOUT, TestBroker};
 
 pub const PRODUCE: i16 = 0;
 pub const FETCH: i16 = 1;
@@ -24,12 +24,12 @@ pub const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 pub struct Client(TcpStream);
 
 /// Encodes a request frame for a non-flexible API version (no varint lengths).
-pub fn request(key: i16, version: i16, correlation: i32, body: &[u8]) -> Vec<u8> {
+pub fn request(api_key: i16, version: i16, correlation_id: i32, body: &[u8]) -> Vec<u8> {
     let mut frame = BytesMut::new();
     frame.put_i32(i32::try_from(10 + body.len()).unwrap());
-    frame.put_i16(key);
+    frame.put_i16(api_key);
     frame.put_i16(version);
-    frame.put_i32(correlation);
+    frame.put_i32(correlation_id);
     frame.put_i16(-1);
     frame.put_slice(body);
     frame.to_vec()
@@ -40,53 +40,54 @@ pub fn text(text: &str) -> Vec<u8> {
 }
 
 impl Client {
-    pub async fn of(broker: &TestBroker) -> Self {
-        Self::at(broker.node.address_of("kafka").expect("the Kafka listener should be enabled")).await
+    pub async fn connect(broker: &TestBroker) -> Self {
+        Self::connect_to(broker.node.address_of("kafka").expect("the Kafka listener should be enabled")).await
     }
 
-    pub async fn at(address: SocketAddr) -> Self {
+    pub async fn connect_to(address: SocketAddr) -> Self {
         Self(TcpStream::connect(address).await.unwrap())
     }
 
-    pub async fn say(&mut self, bytes: &[u8]) {
+    pub async fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.unwrap();
     }
 
     /// Reads the next response and returns its correlation id and body, or `None` if the broker has closed
     /// the connection.
-    pub async fn hear(&mut self) -> Option<(i32, Bytes)> {
-        let mut answer = self.hear_bytes().await?;
-        Some((answer.get_i32(), answer))
+    pub async fn receive(&mut self) -> Option<(i32, Bytes)> {
+        let mut response = self.receive_frame().await?;
+        Some((response.get_i32(), response))
     }
 
     /// Reads the next length-prefixed frame and returns its payload.
-    pub async fn hear_bytes(&mut self) -> Option<Bytes> {
+    pub async fn receive_frame(&mut self) -> Option<Bytes> {
         let read = async {
             let length = self.0.read_u32().await.ok()?;
-            let mut answer = vec![0; usize::try_from(length).unwrap()];
-            self.0.read_exact(&mut answer).await.ok()?;
-            Some(answer)
+            let mut response = vec![0; usize::try_from(length).unwrap()];
+            self.0.read_exact(&mut response).await.ok()?;
+            Some(response)
         };
-        timeout(PATIENCE, read)
+        timeout(TEST_TIMEOUT, read)
             .await
             .expect("timed out waiting for a response or a disconnect")
             .map(Bytes::from)
     }
 
-    pub async fn ask(&mut self, key: i16, version: i16, body: &[u8]) -> Bytes {
-        self.say(&request(key, version, 7, body)).await;
-        let (correlation, answer) =
-            self.hear().await.expect("the broker closed the connection without responding");
-        assert_eq!(correlation, 7);
-        answer
+    pub async fn call(&mut self, api_key: i16, version: i16, body: &[u8]) -> Bytes {
+        self.send(&request(api_key, version, 7, body)).await;
+        let (correlation_id, response) =
+            self.receive().await.expect("the broker closed the connection without responding");
+        assert_eq!(correlation_id, 7);
+        response
     }
 
     /// Produces encoded record batches to a partition. Returns the error code and the base offset.
     pub async fn produce(&mut self, topic: &str, partition: i32, acks: i16, records: &[u8]) -> (i16, i64) {
-        self.say(&request(PRODUCE, 3, 7, &produce(topic, partition, acks, records))).await;
-        let (_, mut answer) = self.hear().await.expect("the broker closed the connection without responding");
-        answer.advance(4 + 2 + topic.len() + 4 + 4);
-        (answer.get_i16(), answer.get_i64())
+        self.send(&request(PRODUCE, 3, 7, &produce_body(topic, partition, acks, records))).await;
+        let (_, mut response) =
+            self.receive().await.expect("the broker closed the connection without responding");
+        response.advance(4 + 2 + topic.len() + 4 + 4);
+        (response.get_i16(), response.get_i64())
     }
 
     /// Fetches partition 0 from `offset`. Returns the error code and the record batches.
@@ -103,16 +104,16 @@ impl Client {
         body.put_i32(0);
         body.put_i64(offset);
         body.put_i32(1 << 20);
-        let mut answer = self.ask(FETCH, 4, &body).await;
-        answer.advance(4 + 4 + 2 + topic.len() + 4 + 4);
-        let error = answer.get_i16();
-        answer.advance(8 + 8 + 4 + 4);
-        (error, answer)
+        let mut response = self.call(FETCH, 4, &body).await;
+        response.advance(4 + 4 + 2 + topic.len() + 4 + 4);
+        let error = response.get_i16();
+        response.advance(8 + 8 + 4 + 4);
+        (error, response)
     }
 }
 
 /// Encodes the body of an OffsetForLeaderEpoch request, which a consumer uses to detect log truncation.
-pub fn epoch_end(topic: &str, epoch: i32) -> Vec<u8> {
+pub fn epoch_end_body(topic: &str, epoch: i32) -> Vec<u8> {
     let mut body = BytesMut::new();
     body.put_i32(1);
     body.put_slice(&text(topic));
@@ -123,7 +124,7 @@ pub fn epoch_end(topic: &str, epoch: i32) -> Vec<u8> {
     body.to_vec()
 }
 
-pub fn produce(topic: &str, partition: i32, acks: i16, records: &[u8]) -> Vec<u8> {
+pub fn produce_body(topic: &str, partition: i32, acks: i16, records: &[u8]) -> Vec<u8> {
     let mut body = BytesMut::new();
     body.put_i16(-1);
     body.put_i16(acks);

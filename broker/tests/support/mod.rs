@@ -11,11 +11,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Door;
+use api::Frontend;
 use broker::config::{BrokerConfig, StorageMode};
-use broker::doors::doors;
+use broker::doors::frontends;
 use broker::node::{Node, StartError};
-use engine::runtime::{Clock, Fatal, Random, Seams, Tasks, TcpNet, disk_io};
+use engine::runtime::{Clock, Env, Fatal, Random, Tasks, TcpNet, disk_io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
@@ -24,7 +24,7 @@ use wire::pb::admin_client::AdminClient;
 use wire::pb::broker_client::BrokerClient;
 
 /// Timeout for any single wait in these tests. A healthy machine never reaches it.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// An in-process broker and its disk.
 pub struct TestBroker {
@@ -36,8 +36,8 @@ pub struct TestBroker {
 /// Returns the default configuration, with ephemeral ports and in-memory storage.
 pub fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
-    let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    (config.grpc.addr, config.http.addr, config.peer.addr) = (any, any, any);
+    let ephemeral: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    (config.grpc.addr, config.http.addr, config.peer.addr) = (ephemeral, ephemeral, ephemeral);
     config.storage.mode = StorageMode::Memory;
     config.storage.data_dir = "/altair".into();
     config.topics.default_partitions = 2;
@@ -46,32 +46,32 @@ pub fn config() -> BrokerConfig {
 
 /// Starts a broker on the given disk.
 pub async fn start_on(config: BrokerConfig, disk: Arc<dyn disk::Disk>) -> Result<TestBroker, StartError> {
-    start_at(config, disk, Clock::system()).await
+    start_with_clock(config, disk, Clock::system()).await
 }
 
 /// Starts a broker with the given disk and clock.
-pub async fn start_at(
+pub async fn start_with_clock(
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
 ) -> Result<TestBroker, StartError> {
-    start_all(doors(&config), config, disk, clock).await
+    start_node(frontends(&config), config, disk, clock).await
 }
 
 /// Starts an in-memory broker with the given protocol frontends.
-pub async fn start_behind(doors: Vec<Door>, config: BrokerConfig) -> TestBroker {
-    let disk = Arc::new(disk::faulty::FaultyDisk::quiet());
-    start_all(doors, config, disk, Clock::system()).await.expect("failed to start the broker")
+pub async fn start_with_frontends(frontends: Vec<Frontend>, config: BrokerConfig) -> TestBroker {
+    let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
+    start_node(frontends, config, disk, Clock::system()).await.expect("failed to start the broker")
 }
 
-async fn start_all(
-    doors: Vec<Door>,
+async fn start_node(
+    frontends: Vec<Frontend>,
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
 ) -> Result<TestBroker, StartError> {
     let fatal = Fatal::new();
-    let seams = Seams {
+    let env = Env {
         disk: disk.clone(),
         io: disk_io(),
         net: Arc::new(TcpNet),
@@ -84,8 +84,8 @@ async fn start_all(
         wal: engine::runtime::WalDriver::Task,
         probe: engine::runtime::Probe::default(),
     };
-    let node = Node::start_with(doors, config, seams).await?;
-    tokio::time::timeout(PATIENCE, node.ready())
+    let node = Node::start_with(frontends, config, env).await?;
+    tokio::time::timeout(TEST_TIMEOUT, node.ready())
         .await
         .expect("timed out waiting for the broker to become ready");
     Ok(TestBroker { node, disk, fatal })
@@ -98,7 +98,9 @@ pub async fn start() -> TestBroker {
 
 /// Starts an in-memory broker with the given configuration.
 pub async fn start_with(config: BrokerConfig) -> TestBroker {
-    start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet())).await.expect("failed to start the broker")
+    start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes()))
+        .await
+        .expect("failed to start the broker")
 }
 
 impl TestBroker {
@@ -106,8 +108,8 @@ impl TestBroker {
         let uri = format!("http://{}", self.node.addresses().grpc);
         Channel::from_shared(uri)
             .unwrap()
-            .connect_timeout(PATIENCE)
-            .timeout(PATIENCE)
+            .connect_timeout(TEST_TIMEOUT)
+            .timeout(TEST_TIMEOUT)
             .connect()
             .await
             .unwrap()
@@ -136,34 +138,34 @@ impl TestBroker {
     }
 
     /// Sends raw bytes to `address` and reads the response until the broker closes the connection.
-    pub async fn raw(&self, address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    pub async fn send_raw(&self, address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(address).await.unwrap();
         // The broker may close the connection before it has read everything.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
-        let mut answer = Vec::new();
-        let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let read = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut response)).await;
         let _ = read.expect("timed out waiting for the broker to close the connection");
-        answer
+        response
     }
 
     /// Sends an HTTP/1.1 GET request and returns the status and body.
     pub async fn get(&self, path: &str) -> (u16, String) {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        let answer = self.raw(self.node.addresses().http, request.as_bytes()).await;
-        parse(&answer)
+        let response = self.send_raw(self.node.addresses().http, request.as_bytes()).await;
+        parse_response(&response)
     }
 
     /// Shuts the broker down gracefully and checks that no fatal error occurred.
     pub async fn stop(self) {
-        assert!(self.node.shutdown(PATIENCE).await, "the broker should shut down gracefully");
+        assert!(self.node.shutdown(TEST_TIMEOUT).await, "the broker should shut down gracefully");
         assert_eq!(self.fatal.reason(), None);
     }
 }
 
 /// Parses an HTTP response into status and body. The status is 0 if the response is not HTTP.
-pub fn parse(answer: &[u8]) -> (u16, String) {
-    let text = String::from_utf8_lossy(answer);
+pub fn parse_response(response: &[u8]) -> (u16, String) {
+    let text = String::from_utf8_lossy(response);
     let status = text.split_whitespace().nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default();
     (status, body)

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{PATIENCE, TestBroker, config, start_on};
+use super::{TEST_TIMEOUT, TestBroker, config, start_on};
 
 /// Starts a cluster of `count` brokers with in-memory disks. Webhooks to loopback endpoints are allowed.
 pub async fn cluster(count: u32) -> Vec<TestBroker> {
@@ -20,7 +20,7 @@ pub async fn cluster(count: u32) -> Vec<TestBroker> {
         (config.node.id, config.peer.addr) = (id, *peer);
         (config.cluster.seeds, config.cluster.bootstrap_expect) = (seeds.clone(), Some(count));
         config.push.allow = vec!["127.0.0.1/32".to_owned(), "localhost".to_owned()];
-        start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet()))
+        start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes()))
     });
     join_all(started).await.into_iter().map(|broker| broker.expect("failed to start the broker")).collect()
 }
@@ -31,18 +31,24 @@ pub fn http(broker: &TestBroker) -> SocketAddr {
 
 /// Sends a request and returns the response's status, head and body. Uses HTTP/1.0 to avoid chunked
 /// responses.
-pub async fn call(address: SocketAddr, line: &str, headers: &str, body: &str) -> (u16, String, String) {
+pub async fn call(
+    address: SocketAddr,
+    request_line: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
-    let request =
-        format!("{line} HTTP/1.0\r\nhost: {address}\r\n{headers}content-length: {length}\r\n\r\n{body}");
+    let request = format!(
+        "{request_line} HTTP/1.0\r\nhost: {address}\r\n{headers}content-length: {length}\r\n\r\n{body}"
+    );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer))
+    let mut response = String::new();
+    tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut response))
         .await
         .expect("timed out waiting for the response")
         .unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").expect("the response should have a complete head");
+    let (head, body) = response.split_once("\r\n\r\n").expect("the response should have a complete head");
     (head.split(' ').nth(1).unwrap().parse().unwrap(), head.to_owned(), body.to_owned())
 }
 
@@ -51,26 +57,29 @@ pub async fn get(address: SocketAddr, path: &str) -> (u16, Value) {
     (status, serde_json::from_str(&body).unwrap_or_else(|error| panic!("{path}: {error}: {body}")))
 }
 
-pub async fn send(address: SocketAddr, line: &str, body: Value) -> (u16, Value) {
-    let (status, _, answer) =
-        call(address, line, "content-type: application/json\r\n", &body.to_string()).await;
-    (status, serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{line}: {error}: {answer}")))
+pub async fn send(address: SocketAddr, request_line: &str, body: Value) -> (u16, Value) {
+    let (status, _, response) =
+        call(address, request_line, "content-type: application/json\r\n", &body.to_string()).await;
+    (
+        status,
+        serde_json::from_str(&response).unwrap_or_else(|error| panic!("{request_line}: {error}: {response}")),
+    )
 }
 
 /// Starts a webhook endpoint that accepts every request, and returns its address.
-pub async fn endpoint() -> SocketAddr {
+pub async fn start_endpoint() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
         while let Ok((stream, _)) = listener.accept().await {
             // Ignore clients that disconnect in the middle of a request.
-            let _ = take(stream).await;
+            let _ = handle_request(stream).await;
         }
     });
     address
 }
 
-async fn take(stream: TcpStream) -> std::io::Result<()> {
+async fn handle_request(stream: TcpStream) -> std::io::Result<()> {
     let (mut stream, mut length) = (BufReader::new(stream), 0);
     loop {
         let mut line = String::new();

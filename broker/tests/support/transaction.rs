@@ -1,25 +1,33 @@
 //! A transactional producer helper that calls the broker's internal API.
 
 use api::{
-    Acks, Api, BeginProducerRequest, Identity, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
+    Acks, Api, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest,
+    ProducerIdentity, RequestContext,
 };
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 /// Opens a transaction under a new transactional id and writes one record to partition 0 of the topic.
-pub async fn open_transaction(api: &Api, context: &RequestContext, id: &str, topic: &str) -> Identity {
-    let request = BeginProducerRequest { id: id.to_owned(), known: None, timeout_ms: 600_000 };
-    let by = api.begin_producer(context, request).await.expect("failed to initialize the producer");
-    let of = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
-    api.join_transaction(context, (id.to_owned(), by), vec![of.clone()])
+pub async fn open_transaction(
+    api: &Api,
+    context: &RequestContext,
+    id: &str,
+    topic: &str,
+) -> ProducerIdentity {
+    let request =
+        InitTransactionalProducerRequest { id: id.to_owned(), current_producer: None, timeout_ms: 600_000 };
+    let producer =
+        api.init_transactional_producer(context, request).await.expect("failed to initialize the producer");
+    let partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
+    api.add_partitions_to_transaction(context, (id.to_owned(), producer), vec![partition.clone()])
         .await
         .expect("failed to add the partition to the transaction");
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.push(api.now_ms(), None, Some(id.as_bytes()), &[]);
     let mut batch = Vec::from(builder.build().expect("failed to build the batch"));
-    set_transaction(&mut batch, by.id, by.epoch, 0);
+    set_transaction(&mut batch, producer.id, producer.epoch, 0);
     let payload = ProducePayload::Batches(batch.into());
-    let items = vec![ProduceItem { topic: of.topic, partition: Some(of.partition), payload }];
+    let items = vec![ProduceItem { topic: partition.topic, partition: Some(partition.partition), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     api.produce(context, request)
         .await
@@ -28,5 +36,5 @@ pub async fn open_transaction(api: &Api, context: &RequestContext, id: &str, top
         .expect("the response should have one result")
         .result
         .expect("failed to write the record");
-    by
+    producer
 }

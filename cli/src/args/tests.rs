@@ -5,11 +5,11 @@ use clap::CommandFactory;
 use super::*;
 
 #[test]
-fn the_tree_is_consistent() {
+fn clap_definition_is_consistent() {
     Cli::command().debug_assert();
 }
 
-const LINES: &[&str] = &[
+const DOCUMENTED_COMMANDS: &[&str] = &[
     "altair-cli topic create orders --rf 3",
     "altair-cli topic create orders --rf 3 --partitions 12 --retention 7d -c max_batch_bytes=4MiB",
     "altair-cli topic list --watch",
@@ -103,8 +103,8 @@ const LINES: &[&str] = &[
 ];
 
 #[test]
-fn the_lines_of_the_documentation_parse() {
-    for line in LINES {
+fn documented_commands_parse() {
+    for line in DOCUMENTED_COMMANDS {
         Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
     }
 }
@@ -120,7 +120,7 @@ fn suggested_commands_repeat_the_connection_flags() {
 }
 
 #[test]
-fn contradictions_are_usage_errors() {
+fn invalid_arguments_are_usage_errors() {
     for line in [
         "altair-cli produce orders value --file x",
         "altair-cli produce orders value --format json",

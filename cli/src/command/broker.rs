@@ -5,8 +5,8 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::job;
-use super::shown::{broker_state, partitions, partitions_json, warn_if_stale};
-use crate::args::Broker;
+use super::shown::{broker_state, format_partitions, partitions_json, warn_if_stale};
+use crate::args::BrokerCommand;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{View, kind};
@@ -14,7 +14,7 @@ use crate::terminal;
 
 kind! {
     pub(super) BROKERS = "brokers" [
-        id "ID" Number, state "STATE", grpc_address "GRPC", http_address "HTTP", rack "RACK" Dash,
+        id "ID" Number, state "STATE", grpc_address "GRPC", http_address "HTTP", rack "RACK" TextOrDash,
         leaders "LEADERS" Number, replicas "REPLICAS" Number, metadata_role "METADATA", version "VERSION" + wide,
         incarnation "INCARNATION" + wide
     ] row(broker: &pb::BrokerInfo)
@@ -33,16 +33,16 @@ kind! {
     follows: "array of string", "describe only: partitions for which the broker is a follower";
 }
 
-pub(crate) async fn run(context: &Context, command: Broker) -> Result<(), Failure> {
-    if !matches!(command, Broker::Drain { .. } | Broker::Remove { .. }) {
-        context.out.explained(&BROKERS)?;
+pub(crate) async fn run(context: &Context, command: BrokerCommand) -> Result<(), Failure> {
+    if !matches!(command, BrokerCommand::Drain { .. } | BrokerCommand::Remove { .. }) {
+        context.out.exit_if_field_help(&BROKERS)?;
     }
     match command {
-        Broker::List { watch } => context.watch(&watch, || list(context)).await,
-        Broker::Describe { id, watch } => context.watch(&watch, || describe(context, id)).await,
-        Broker::Drain { id, manner } => job::start(context, Order::DrainBroker(id), manner).await,
-        Broker::Undrain { id, dry_run } => undrain(context, id, dry_run).await,
-        Broker::Remove { id, yes, manner } => {
+        BrokerCommand::List { watch } => context.watch(&watch, || list(context)).await,
+        BrokerCommand::Describe { id, watch } => context.watch(&watch, || describe(context, id)).await,
+        BrokerCommand::Drain { id, manner } => job::start(context, Order::DrainBroker(id), manner).await,
+        BrokerCommand::Undrain { id, dry_run } => undrain(context, id, dry_run).await,
+        BrokerCommand::Remove { id, yes, manner } => {
             if !manner.dry_run {
                 let question = format!("permanently remove broker {id} from the cluster");
                 terminal::confirm(&question, yes, "use --dry-run to preview the reassignments")?;
@@ -54,7 +54,7 @@ pub(crate) async fn run(context: &Context, command: Broker) -> Result<(), Failur
 
 async fn undrain(context: &Context, id: u32, dry_run: bool) -> Result<(), Failure> {
     let admin = context.client()?.admin();
-    let request = context.call("Admin/UndrainBroker", pb::UndrainBrokerRequest { id, dry_run });
+    let request = context.log_request("Admin/UndrainBroker", pb::UndrainBrokerRequest { id, dry_run });
     admin.undrain_broker(request).await?;
     if dry_run {
         terminal::note(&format!("broker {id} would return to service"));
@@ -66,30 +66,31 @@ async fn undrain(context: &Context, id: u32, dry_run: bool) -> Result<(), Failur
 
 async fn list(context: &Context) -> Result<(), Failure> {
     let admin = context.client()?.admin();
-    let answer = admin.list_brokers(context.call("Admin/ListBrokers", pb::ListBrokersRequest {})).await?;
-    warn_if_stale(answer.stale_ms);
-    let mut brokers = answer.brokers;
+    let response =
+        admin.list_brokers(context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {})).await?;
+    warn_if_stale(response.stale_ms);
+    let mut brokers = response.brokers;
     brokers.sort_by_key(|broker| broker.id);
     context.out.show(View::list(&BROKERS, brokers.iter().map(row).collect()))
 }
 
 async fn describe(context: &Context, id: u32) -> Result<(), Failure> {
     let admin = context.client()?.admin();
-    let request = context.call("Admin/DescribeBroker", pb::DescribeBrokerRequest { id });
-    let answer = admin.describe_broker(request).await?;
-    let broker = answer
+    let request = context.log_request("Admin/DescribeBroker", pb::DescribeBrokerRequest { id });
+    let response = admin.describe_broker(request).await?;
+    let broker = response
         .broker
         .ok_or_else(|| Failure::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist")))?;
     let mut row = row(&broker);
-    row.add("leads", partitions_json(&answer.leads));
-    row.add("follows", partitions_json(&answer.follows));
+    row.add("leads", partitions_json(&response.leads));
+    row.add("follows", partitions_json(&response.follows));
     let text = format!(
         "{}\n\nleads {}: {}\nfollows {}: {}",
         crate::output::render(&BROKERS, std::slice::from_ref(&row), true),
-        answer.leads.len(),
-        partitions(&answer.leads, 20),
-        answer.follows.len(),
-        partitions(&answer.follows, 20),
+        response.leads.len(),
+        format_partitions(&response.leads, 20),
+        response.follows.len(),
+        format_partitions(&response.follows, 20),
     );
-    context.out.show(View::one(&BROKERS, row).detail(text))
+    context.out.show(View::single(&BROKERS, row).detail(text))
 }

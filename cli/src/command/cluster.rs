@@ -13,15 +13,15 @@ use wire::pb::start_job_request::Order;
 
 use super::broker::{BROKERS, row as broker_row};
 use super::job;
-use super::shown::{optional, partitions, partitions_json, warn_if_stale};
-use crate::args::Cluster;
+use super::shown::{format_partitions, or_dash, partitions_json, warn_if_stale};
+use crate::args::ClusterCommand;
 use crate::context::Context;
-use crate::convert::counted;
+use crate::convert::pluralize;
 use crate::exit::{Failure, UNHEALTHY};
 use crate::output::{Row, View, kind};
 use crate::terminal;
-use ask::HEALTH_PAUSE;
-pub(super) use ask::ask;
+use ask::HEALTH_POLL_INTERVAL;
+pub(super) use ask::fetch_cluster_status;
 
 kind! {
     pub(super) CLUSTER = "clusters" [cluster_id "CLUSTER"] row(status: &pb::ClusterStatusResponse)
@@ -49,46 +49,46 @@ kind! {
 /// The `verdict` value of a healthy cluster.
 const HEALTHY: &str = "healthy";
 /// Delay before `--wait` first prints what it is waiting for, and the minimum interval between such messages.
-const WAIT_TOLD_AFTER: Duration = Duration::from_secs(3);
+const WAIT_NOTICE_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(crate) async fn run(context: &Context, command: Cluster) -> Result<(), Failure> {
-    if matches!(command, Cluster::Status { .. } | Cluster::Health { .. }) {
-        context.out.explained(&CLUSTER)?;
+pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<(), Failure> {
+    if matches!(command, ClusterCommand::Status { .. } | ClusterCommand::Health { .. }) {
+        context.out.exit_if_field_help(&CLUSTER)?;
     }
     match command {
-        Cluster::Status { watch } => context.watch(&watch, || status(context)).await,
-        Cluster::Health { wait: false, brokers } => {
-            show_health(context, &expecting(brokers, ask(context).await?))
+        ClusterCommand::Status { watch } => context.watch(&watch, || status(context)).await,
+        ClusterCommand::Health { wait: false, brokers } => {
+            show_health(context, &require_broker_count(brokers, fetch_cluster_status(context).await?))
         }
-        Cluster::Health { wait: true, brokers } => wait_for_health(context, brokers).await,
-        Cluster::Rebalance { manner } => {
+        ClusterCommand::Health { wait: true, brokers } => wait_for_health(context, brokers).await,
+        ClusterCommand::Rebalance { manner } => {
             job::start(context, Order::Rebalance(pb::Rebalance {}), manner).await
         }
-        Cluster::Upgrade(command) => super::upgrade::run(context, command).await,
-        Cluster::Recover { accepts_loss, gone, yes, dry_run } => {
+        ClusterCommand::Upgrade(command) => super::upgrade::run(context, command).await,
+        ClusterCommand::Recover { accepts_loss, gone, yes, dry_run } => {
             recovery::run(context, accepts_loss, gone, yes, dry_run).await
         }
     }
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let mut status = ask(context).await?;
+    let mut status = fetch_cluster_status(context).await?;
     warn_if_stale(status.stale_ms);
     status.brokers.sort_by_key(|broker| broker.id);
-    let text = described(&status);
-    context.out.show(View::one(&CLUSTER, row(&status)).detail(text))
+    let text = format_status(&status);
+    context.out.show(View::single(&CLUSTER, row(&status)).detail(text))
 }
 
-fn described(status: &pb::ClusterStatusResponse) -> String {
+fn format_status(status: &pb::ClusterStatusResponse) -> String {
     let mut text = format!(
         "cluster {} ({}): {}\ncontroller broker {}   metadata version {}   {}   {}",
         status.cluster_name,
         status.cluster_id,
         status.verdict,
-        optional(status.controller_id),
+        or_dash(status.controller_id),
         status.metadata_version,
-        counted(status.topics.into(), "topic"),
-        counted(status.partitions.into(), "partition")
+        pluralize(status.topics.into(), "topic"),
+        pluralize(status.partitions.into(), "partition")
     );
     // Writing to a String cannot fail.
     if !status.secured {
@@ -105,13 +105,13 @@ fn described(status: &pb::ClusterStatusResponse) -> String {
             "\nall brokers run a newer version: `{command}` shows the features that finalizing enables"
         );
     }
-    for (what, list) in [
+    for (label, list) in [
         ("without leader", &status.leaderless),
         ("without majority", &status.without_majority),
         ("under-replicated", &status.under_replicated),
     ] {
         if !list.is_empty() {
-            let _ = write!(text, "\n{what}: {}", partitions(list, 12));
+            let _ = write!(text, "\n{label}: {}", format_partitions(list, 12));
         }
     }
     let brokers: Vec<Row> = status.brokers.iter().map(broker_row).collect();
@@ -120,11 +120,11 @@ fn described(status: &pb::ClusterStatusResponse) -> String {
 }
 
 /// Downgrades `status` to degraded, with a reason, if fewer than `brokers` brokers are unfenced.
-fn expecting(brokers: usize, mut status: pb::ClusterStatusResponse) -> pb::ClusterStatusResponse {
-    let is_there = |broker: &&pb::BrokerInfo| broker.state() != pb::BrokerState::Fenced;
-    let there = status.brokers.iter().filter(is_there).count();
-    if there < brokers {
-        status.reasons.push(format!("only {there} of {brokers} brokers are available"));
+fn require_broker_count(brokers: usize, mut status: pb::ClusterStatusResponse) -> pb::ClusterStatusResponse {
+    let is_unfenced = |broker: &&pb::BrokerInfo| broker.state() != pb::BrokerState::Fenced;
+    let available = status.brokers.iter().filter(is_unfenced).count();
+    if available < brokers {
+        status.reasons.push(format!("only {available} of {brokers} brokers are available"));
         if status.verdict == HEALTHY {
             "degraded".clone_into(&mut status.verdict);
         }
@@ -138,9 +138,9 @@ fn show_health(context: &Context, status: &pb::ClusterStatusResponse) -> Result<
         let _ = write!(text, "\n  {reason}");
     }
     let healthy = status.verdict == HEALTHY;
-    let view = View::one(&CLUSTER, row(status)).detail(text);
+    let view = View::single(&CLUSTER, row(status)).detail(text);
     context.out.show(view.note_if(!healthy, "next: altair-cli cluster status"))?;
-    if healthy { Ok(()) } else { Err(Failure::Told(UNHEALTHY)) }
+    if healthy { Ok(()) } else { Err(Failure::Reported(UNHEALTHY)) }
 }
 
 /// Polls until the cluster is healthy, printing the reasons why it is not. On timeout, shows the last known
@@ -148,40 +148,40 @@ fn show_health(context: &Context, status: &pb::ClusterStatusResponse) -> Result<
 async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failure> {
     let deadline = Instant::now() + context.timeout();
     let mut last: Option<pb::ClusterStatusResponse> = None;
-    let mut told = (Instant::now(), Vec::new());
-    let mut tell = |reasons: &[String]| {
-        if told.0.elapsed() >= WAIT_TOLD_AFTER && told.1 != reasons {
+    let mut last_notice = (Instant::now(), Vec::new());
+    let mut report_waiting = |reasons: &[String]| {
+        if last_notice.0.elapsed() >= WAIT_NOTICE_INTERVAL && last_notice.1 != reasons {
             terminal::note(&format!("waiting: {}", reasons.join("; ")));
-            told = (Instant::now(), reasons.to_vec());
+            last_notice = (Instant::now(), reasons.to_vec());
         }
     };
     loop {
-        match tokio::time::timeout_at(deadline, ask(context)).await {
+        match tokio::time::timeout_at(deadline, fetch_cluster_status(context)).await {
             Ok(Ok(status)) => {
-                let status = expecting(brokers, status);
+                let status = require_broker_count(brokers, status);
                 if status.verdict == HEALTHY {
                     return show_health(context, &status);
                 }
-                tell(&status.reasons);
+                report_waiting(&status.reasons);
                 last = Some(status);
             }
             Ok(Err(Failure::Api(error))) if error.retriable() => {
                 // Show the diagnosis but keep polling: this may be the wrong port, or a proxy whose broker is
                 // still starting.
-                tell(&[context.explained(error).await.message]);
+                report_waiting(&[context.diagnose_connection_error(error).await.message]);
             }
             Ok(Err(failure)) => return Err(failure),
             // The deadline has passed.
             Err(_) => {}
         }
-        if Instant::now() + HEALTH_PAUSE >= deadline {
+        if Instant::now() + HEALTH_POLL_INTERVAL >= deadline {
             if let Some(status) = last {
                 return show_health(context, &status);
             }
             terminal::note(&format!("timed out waiting for a response from {}", context.addresses()));
-            return Err(Failure::Told(UNHEALTHY));
+            return Err(Failure::Reported(UNHEALTHY));
         }
-        tokio::time::sleep(HEALTH_PAUSE).await;
+        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_not_healthy_with_fewer_brokers_than_expected() {
+    fn cluster_with_fewer_brokers_than_expected_is_not_healthy() {
         let broker = |state: pb::BrokerState| pb::BrokerInfo { state: state.into(), ..Default::default() };
         let status = pb::ClusterStatusResponse {
             verdict: HEALTHY.to_owned(),
@@ -200,14 +200,14 @@ mod tests {
             ..Default::default()
         };
         for expected in [0, 2] {
-            assert_eq!(expecting(expected, status.clone()), status);
+            assert_eq!(require_broker_count(expected, status.clone()), status);
         }
-        let few = expecting(3, status.clone());
+        let too_few = require_broker_count(3, status.clone());
         assert_eq!(
-            (few.verdict.as_str(), few.reasons),
+            (too_few.verdict.as_str(), too_few.reasons),
             ("degraded", vec!["only 2 of 3 brokers are available".to_owned()])
         );
-        let lost = pb::ClusterStatusResponse { verdict: "unhealthy".to_owned(), ..status };
-        assert_eq!(expecting(3, lost).verdict, "unhealthy");
+        let unhealthy = pb::ClusterStatusResponse { verdict: "unhealthy".to_owned(), ..status };
+        assert_eq!(require_broker_count(3, unhealthy).verdict, "unhealthy");
     }
 }

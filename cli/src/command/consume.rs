@@ -14,9 +14,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::{Place, Range};
 
-use self::plan::{POLL, Plan, Span};
-use self::printer::Printer;
-use crate::args::Consume;
+use self::plan::{OffsetRange, POLL_TIMEOUT, ReadPlan};
+use self::printer::RecordPrinter;
+use crate::args::ConsumeArgs;
 use crate::brokers_time;
 use crate::context::Context;
 use crate::exit::Failure;
@@ -39,8 +39,8 @@ kind! {
     headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
-pub(crate) async fn run(context: &Context, args: &Consume) -> Result<(), Failure> {
-    context.out.explained(&RECORDS)?;
+pub(crate) async fn run(context: &Context, args: &ConsumeArgs) -> Result<(), Failure> {
+    context.out.exit_if_field_help(&RECORDS)?;
     if args.from.is_some_and(|range| range.to.is_some()) && (args.to.is_some() || args.follow) {
         return Err(Failure::usage(
             "--from already specifies an end position",
@@ -56,22 +56,27 @@ pub(crate) async fn run(context: &Context, args: &Consume) -> Result<(), Failure
         return group::run(context, args, group).await;
     }
     let client = context.client()?;
-    let reading = context.patient_client()?;
+    let fetch_client = context.streaming_client()?;
     let filter = args.filter.clone().unwrap_or_default();
-    let mut consumer = reading.consumer(ConsumerConfig { filter, ..ConsumerConfig::default() })?;
+    let mut consumer = fetch_client.consumer(ConsumerConfig { filter, ..ConsumerConfig::default() })?;
     let is_recreated = Arc::new(AtomicBool::new(false));
     let recreated = Arc::clone(&is_recreated);
     consumer.on_notice(move |notice| {
         recreated.fetch_or(matches!(notice, Notice::Recreated { .. }), Ordering::Relaxed);
         terminal::note(&notice.to_string());
     });
-    let mut reader =
-        Reader { context, args, consumer, printer: Printer::new(context, args, reading), is_recreated };
+    let mut reader = TopicReader {
+        context,
+        args,
+        consumer,
+        printer: RecordPrinter::new(context, args, fetch_client),
+        is_recreated,
+    };
     let work = async {
         if args.follow {
             reader.follow(&client).await
         } else {
-            let plan = Plan::of((&client, context.timeout()), args).await?;
+            let plan = ReadPlan::resolve((&client, context.timeout()), args).await?;
             reader.read(plan).await
         }
     };
@@ -79,23 +84,23 @@ pub(crate) async fn run(context: &Context, args: &Consume) -> Result<(), Failure
     let outcome = tokio::select! {
         outcome = work => outcome,
         () = interrupts.next() => Ok(()),
-        () = terminal::abandoned() => Err(Failure::BrokenPipe),
+        () = terminal::stdout_closed() => Err(Failure::BrokenPipe),
     };
     reader.printer.finish(context).await?;
     outcome
 }
 
-struct Reader<'a> {
+struct TopicReader<'a> {
     context: &'a Context,
-    args: &'a Consume,
+    args: &'a ConsumeArgs,
     consumer: Consumer,
-    printer: Printer,
+    printer: RecordPrinter,
     /// Set when the topic has been deleted and recreated since the command started.
     is_recreated: Arc<AtomicBool>,
 }
 
-impl Reader<'_> {
-    fn has_enough(&self) -> bool {
+impl TopicReader<'_> {
+    fn reached_count(&self) -> bool {
         self.args.count == Some(self.printer.printed)
     }
 
@@ -103,24 +108,26 @@ impl Reader<'_> {
     /// partitions are read from the beginning.
     async fn follow(&mut self, client: &Client) -> Result<(), Failure> {
         let from = match self.args.from {
-            Some(Range { from: Some(place), .. }) => place,
+            Some(Range { from: Some(position), .. }) => position,
             _ => Place::Latest,
         };
-        let of = plan::chosen(client, self.args).await?;
+        let partitions = plan::selected_partitions(client, self.args).await?;
         let positions = match from {
-            Place::Earliest => all_at(of, Position::Earliest),
-            Place::Latest => all_at(of, Position::Latest),
-            Place::Time(ms) => all_at(of, Position::Timestamp(ms)),
-            Place::Ago(ms) => all_at(of, Position::Timestamp(brokers_time::ago(client, ms).await?)),
+            Place::Earliest => with_same_position(partitions, Position::Earliest),
+            Place::Latest => with_same_position(partitions, Position::Latest),
+            Place::Time(ms) => with_same_position(partitions, Position::Timestamp(ms)),
+            Place::Ago(ms) => {
+                with_same_position(partitions, Position::Timestamp(brokers_time::ago(client, ms).await?))
+            }
             // Only the partition leaders can resolve these positions.
-            Place::Offset(_) | Place::Before(_) => self.planned(client).await?,
+            Place::Offset(_) | Place::Before(_) => self.resolve_start_positions(client).await?,
         };
         self.assign().await?;
-        for (at, position) in &positions {
-            self.consumer.seek(&at.topic, at.partition.0, *position)?;
+        for (topic_partition, position) in &positions {
+            self.consumer.seek(&topic_partition.topic, topic_partition.partition.0, *position)?;
         }
-        while !self.has_enough() {
-            let records = match self.consumer.poll(POLL).await {
+        while !self.reached_count() {
+            let records = match self.consumer.poll(POLL_TIMEOUT).await {
                 Err(error) if error.code() == ErrorCode::UnknownTopic => {
                     let topic = &self.args.topic;
                     terminal::note(&format!(
@@ -131,9 +138,9 @@ impl Reader<'_> {
                 }
                 records => records?,
             };
-            self.printer.learn(&records).await;
+            self.printer.load_partition_counts(&records).await;
             for record in records {
-                if !self.has_enough() {
+                if !self.reached_count() {
                     self.printer.print(&record);
                 }
             }
@@ -145,7 +152,7 @@ impl Reader<'_> {
     /// Assigns the requested partitions to the consumer, or the whole topic, including partitions that are
     /// added later.
     async fn assign(&mut self) -> Result<(), ClientError> {
-        let Consume { topic, partition, .. } = self.args;
+        let ConsumeArgs { topic, partition, .. } = self.args;
         if partition.is_empty() {
             return self.consumer.assign_topic(topic).await;
         }
@@ -157,104 +164,114 @@ impl Reader<'_> {
     async fn wait_for_topic(&mut self) -> Result<(), Failure> {
         loop {
             match self.assign().await {
-                Err(error) if error.code() == ErrorCode::UnknownTopic => tokio::time::sleep(POLL).await,
+                Err(error) if error.code() == ErrorCode::UnknownTopic => {
+                    tokio::time::sleep(POLL_TIMEOUT).await
+                }
                 assigned => return Ok(assigned?),
             }
         }
     }
 
     /// Resolves the start offset of every selected partition. Waits until all of them have a leader.
-    async fn planned(&self, client: &Client) -> Result<BTreeMap<TopicPartition, Position>, Failure> {
-        let mut is_told = false;
+    async fn resolve_start_positions(
+        &self,
+        client: &Client,
+    ) -> Result<BTreeMap<TopicPartition, Position>, Failure> {
+        let mut notified = false;
         loop {
-            let plan = Plan::of((client, self.context.timeout()), self.args).await?;
+            let plan = ReadPlan::resolve((client, self.context.timeout()), self.args).await?;
             if plan.missing.is_empty() {
-                let of = plan::chosen(client, self.args).await?.into_iter();
-                let place = |at: TopicPartition| {
-                    let span = plan.spans.get(&at.partition.0)?;
-                    Some((at, Position::Offset(span.next)))
+                let partitions = plan::selected_partitions(client, self.args).await?.into_iter();
+                let start_position = |topic_partition: TopicPartition| {
+                    let range = plan.ranges.get(&topic_partition.partition.0)?;
+                    Some((topic_partition, Position::Offset(range.next)))
                 };
-                return Ok(of.filter_map(place).collect());
+                return Ok(partitions.filter_map(start_position).collect());
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut notified, true) {
                 terminal::note(&format!(
                     "waiting for partitions without a leader: {}",
-                    plan::named(&plan.missing)
+                    plan::format_unavailable(&plan.missing)
                 ));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_TIMEOUT).await;
         }
     }
 
     /// Reads until every range is exhausted, `-n` is reached, or no progress is made within the timeout.
     /// Leaderless partitions are reported as an error at the end.
-    async fn read(&mut self, plan: Plan) -> Result<(), Failure> {
-        let Plan { mut spans, missing } = plan;
+    async fn read(&mut self, plan: ReadPlan) -> Result<(), Failure> {
+        let ReadPlan { mut ranges, missing } = plan;
         let topic = self.args.topic.as_str();
-        spans.retain(|_, span| !span.is_read());
-        if !spans.is_empty() {
-            self.consumer.assign(spans.keys().map(|partition| (topic, *partition))).await?;
+        ranges.retain(|_, range| !range.is_exhausted());
+        if !ranges.is_empty() {
+            self.consumer.assign(ranges.keys().map(|partition| (topic, *partition))).await?;
         }
-        for (partition, span) in &spans {
-            self.consumer.seek(topic, *partition, Position::Offset(span.next))?;
+        for (partition, range) in &ranges {
+            self.consumer.seek(topic, *partition, Position::Offset(range.next))?;
         }
         let mut last_progress = Instant::now();
-        while !self.has_enough() && !spans.values().all(Span::is_read) {
-            if self.take(&mut spans).await? {
+        while !self.reached_count() && !ranges.values().all(OffsetRange::is_exhausted) {
+            if self.poll_and_print(&mut ranges).await? {
                 last_progress = Instant::now();
             }
-            if !spans.values().all(Span::is_read) && last_progress.elapsed() > self.context.timeout() {
-                return Err(self.stuck(&spans));
+            if !ranges.values().all(OffsetRange::is_exhausted)
+                && last_progress.elapsed() > self.context.timeout()
+            {
+                return Err(self.timeout_error(&ranges));
             }
         }
-        if self.has_enough() { Ok(()) } else { plan::unread(&missing) }
+        if self.reached_count() { Ok(()) } else { plan::check_all_read(&missing) }
     }
 
     /// Polls once and prints the records received. Returns true if the consumer made progress.
-    async fn take(&mut self, spans: &mut BTreeMap<u32, Span>) -> Result<bool, Failure> {
-        let records = self.consumer.poll(self.context.timeout().min(POLL)).await?;
+    async fn poll_and_print(&mut self, ranges: &mut BTreeMap<u32, OffsetRange>) -> Result<bool, Failure> {
+        let records = self.consumer.poll(self.context.timeout().min(POLL_TIMEOUT)).await?;
         if self.is_recreated.load(Ordering::Relaxed) {
             let message =
                 format!("topic {:?} was deleted and recreated while it was being read", self.args.topic);
             let error = ApiError::new(ErrorCode::Conflict, message);
             return Err(Failure::Api(error.hint("run the command again to read the new topic")));
         }
-        self.printer.learn(&records).await;
+        self.printer.load_partition_counts(&records).await;
         for record in &records {
-            let Some(span) = spans.get_mut(&record.partition) else { continue };
-            if self.has_enough() || !(span.next..span.end).contains(&record.offset) {
+            let Some(range) = ranges.get_mut(&record.partition) else { continue };
+            if self.reached_count() || !(range.next..range.end).contains(&record.offset) {
                 continue;
             }
-            span.next = record.offset + 1;
+            range.next = record.offset + 1;
             self.printer.print(record);
         }
         self.printer.flush().await?;
-        let mut goes_on = !records.is_empty();
+        let mut progressed = !records.is_empty();
         // The position can advance without a record where offsets were removed or filtered out.
-        for (at, position) in self.consumer.positions() {
-            if let (Some(span), Some(position)) = (spans.get_mut(&at.partition.0), position) {
-                goes_on |= position > span.next;
-                span.next = span.next.max(position);
+        for (topic_partition, position) in self.consumer.positions() {
+            if let (Some(range), Some(position)) = (ranges.get_mut(&topic_partition.partition.0), position) {
+                progressed |= position > range.next;
+                range.next = range.next.max(position);
             }
         }
-        Ok(goes_on)
+        Ok(progressed)
     }
 
-    fn stuck(&self, spans: &BTreeMap<u32, Span>) -> Failure {
-        let open = spans.iter().filter(|(_, span)| !span.is_read());
-        let waiting: Vec<String> = open
-            .map(|(partition, span)| format!("{}/{partition} at {}", self.args.topic, span.next))
+    fn timeout_error(&self, ranges: &BTreeMap<u32, OffsetRange>) -> Failure {
+        let unfinished = ranges.iter().filter(|(_, range)| !range.is_exhausted());
+        let remaining: Vec<String> = unfinished
+            .map(|(partition, range)| format!("{}/{partition} at {}", self.args.topic, range.next))
             .collect();
         let message =
             format!("no records received for {}", humantime::format_duration(self.context.timeout()));
         let error = ApiError::new(ErrorCode::Timeout, message);
-        Failure::Api(error.reason(format!("still to read: {}", waiting.join(", "))).hint(format!(
+        Failure::Api(error.reason(format!("still to read: {}", remaining.join(", "))).hint(format!(
             "increase --timeout, or check for partitions without a leader: altair-cli topic describe {}",
             self.args.topic
         )))
     }
 }
 
-fn all_at(of: Vec<TopicPartition>, position: Position) -> BTreeMap<TopicPartition, Position> {
-    of.into_iter().map(|at| (at, position)).collect()
+fn with_same_position(
+    partitions: Vec<TopicPartition>,
+    position: Position,
+) -> BTreeMap<TopicPartition, Position> {
+    partitions.into_iter().map(|topic_partition| (topic_partition, position)).collect()
 }

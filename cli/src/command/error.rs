@@ -11,7 +11,7 @@ kind! {
         code "CODE", name "NAME", grpc_code "GRPC" Number + wide, http_status "HTTP" Number + wide,
         kafka_number "KAFKA" Number + wide, exit_code "EXIT" Number + wide, retriable "RETRIABLE",
         definite "DEFINITE", title "MEANING"
-    ] shown(code: ErrorCode)
+    ] error_row(code: ErrorCode)
     code: "string", "stable error code, identical across all protocols" = code.code();
     name: "string", "error name" = code.name();
     title: "string", "short description of the error" = code.title();
@@ -27,17 +27,19 @@ kind! {
 }
 
 pub(crate) fn run(context: &Context, code: Option<&str>) -> Result<(), Failure> {
-    context.out.explained(&ERRORS)?;
+    context.out.exit_if_field_help(&ERRORS)?;
     let Some(code) = code else {
-        return context.out.show(View::list(&ERRORS, ErrorCode::ALL.iter().map(|row| shown(*row)).collect()));
+        return context
+            .out
+            .show(View::list(&ERRORS, ErrorCode::ALL.iter().map(|row| error_row(*row)).collect()));
     };
     let found = ErrorCode::from_code(code).or_else(|| ErrorCode::from_name(code)).ok_or_else(|| {
         Failure::usage(format!("unknown error code {code:?}"), "to list all errors: altair-cli error")
     })?;
-    context.out.show(View::one(&ERRORS, shown(found)).detail(explained(found)))
+    context.out.show(View::single(&ERRORS, error_row(found)).detail(format_explanation(found)))
 }
 
-fn explained(code: ErrorCode) -> String {
+fn format_explanation(code: ErrorCode) -> String {
     let retriable = if code.retriable() { "a retry may succeed" } else { "a retry will not help" };
     let definite =
         if code.definite() { "the request had no effect" } else { "the request may have taken effect" };

@@ -17,9 +17,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::BatchHeader;
 
-use self::segment::{Scan, segment_base};
+use self::segment::{SegmentScanner, segment_base};
 use super::shown;
-use crate::args::Log;
+use crate::args::LogCommand;
 use crate::context::Context;
 use crate::convert::time_text;
 use crate::exit::Failure;
@@ -63,27 +63,27 @@ kind! {
     damage: "string", "segment: description and byte position of the corruption; all earlier data is intact";
 }
 
-pub(crate) fn run(context: &Context, command: Log) -> Result<(), Failure> {
-    context.out.explained(&FILES)?;
-    let Log::Dump { directory, full, group } = command;
+pub(crate) fn run(context: &Context, command: LogCommand) -> Result<(), Failure> {
+    context.out.exit_if_field_help(&FILES)?;
+    let LogCommand::Dump { directory, full, group } = command;
     let disk = OsDisk::new();
     let _lock = lock(&disk, &directory)?;
-    let mut dump = Dump { disk: &disk, root: &directory, full, group, rows: Vec::new() };
-    dump.identity()?;
-    dump.wal()?;
-    dump.checkpoints()?;
-    dump.plain_files("metadata", &layout::metadata_dir(&directory), snapshot_number)?;
-    dump.plain_files("quarantine", &layout::quarantine_dir(&directory), |_| Some(0))?;
-    dump.groups()?;
+    let mut dump = DirectoryDump { disk: &disk, root: &directory, full, group, rows: Vec::new() };
+    dump.dump_identity()?;
+    dump.dump_wal()?;
+    dump.dump_checkpoints()?;
+    dump.dump_opaque_files("metadata", &layout::metadata_dir(&directory), parse_snapshot_number)?;
+    dump.dump_opaque_files("quarantine", &layout::quarantine_dir(&directory), |_| Some(0))?;
+    dump.dump_groups()?;
     context.out.show(View::list(&FILES, dump.rows))
 }
 
 /// Locks the data directory so that no broker can start on it during the dump. Fails if the directory is in
 /// use.
 fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
-    let shown = root.display();
+    let root_display = root.display();
     if !disk.exists(&layout::meta_properties(root)) {
-        let message = format!("{shown} is not a broker data directory");
+        let message = format!("{root_display} is not a broker data directory");
         return Err(Failure::Api(
             ApiError::new(ErrorCode::InvalidDataDirectory, message)
                 .reason("meta.properties is missing")
@@ -98,24 +98,27 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure
     match disk.lock(&path) {
         Ok(lock) => Ok(Some(lock)),
         Err(DiskError::Locked { .. }) => Err(Failure::Api(
-            ApiError::new(ErrorCode::DirectoryLocked, format!("{shown} is in use by a running broker"))
-                .reason("the files would change during the dump")
-                .hint("stop the broker, or copy the directory and dump the copy"),
+            ApiError::new(
+                ErrorCode::DirectoryLocked,
+                format!("{root_display} is in use by a running broker"),
+            )
+            .reason("the files would change during the dump")
+            .hint("stop the broker, or copy the directory and dump the copy"),
         )),
-        Err(error) => Err(local(&error)),
+        Err(error) => Err(local_io_failure(&error)),
     }
 }
 
-fn local(error: &DiskError) -> Failure {
+fn local_io_failure(error: &DiskError) -> Failure {
     let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
     Failure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()).reason(reason))
 }
 
-fn snapshot_number(name: &str) -> Option<u64> {
+fn parse_snapshot_number(name: &str) -> Option<u64> {
     name.strip_suffix(".snap")?.parse().ok()
 }
 
-struct Dump<'a> {
+struct DirectoryDump<'a> {
     disk: &'a OsDisk,
     root: &'a Path,
     full: bool,
@@ -125,20 +128,26 @@ struct Dump<'a> {
 
 /// Identifies the replica that a directory belongs to.
 #[derive(Clone, Copy)]
-struct Owner {
+struct ReplicaKey {
     group: u64,
     replica: u64,
 }
 
-impl Dump<'_> {
-    fn push<const N: usize>(&mut self, kind: &str, path: &Path, mut json: Value, own: [(&str, String); N]) {
+impl DirectoryDump<'_> {
+    fn push<const N: usize>(
+        &mut self,
+        kind: &str,
+        path: &Path,
+        mut json: Value,
+        cell_overrides: [(&str, String); N],
+    ) {
         let path = path.strip_prefix(self.root).unwrap_or(path).display().to_string();
         json["kind"] = json!(kind);
         json["path"] = json!(path);
-        self.rows.push(Row { name: path, ..Row::with(&FILES, json, own) });
+        self.rows.push(Row { name: path, ..Row::from_json_with_cells(&FILES, json, cell_overrides) });
     }
 
-    fn identity(&mut self) -> Result<(), Failure> {
+    fn dump_identity(&mut self) -> Result<(), Failure> {
         let identity = NodeIdentity::load(self.disk, self.root).map_err(|error| {
             Failure::Api(
                 ApiError::new(ErrorCode::InvalidDataDirectory, error.to_string())
@@ -169,54 +178,54 @@ impl Dump<'_> {
         match self.disk.list(dir) {
             Ok(entries) => Ok(entries),
             Err(DiskError::NotFound { .. }) => Ok(Vec::new()),
-            Err(error) => Err(local(&error)),
+            Err(error) => Err(local_io_failure(&error)),
         }
     }
 
     /// Lists the files in `dir` without decoding their contents, which only the broker can interpret.
-    fn plain_files(
+    fn dump_opaque_files(
         &mut self,
         kind: &str,
         dir: &Path,
-        number: fn(&str) -> Option<u64>,
+        parse_sequence: fn(&str) -> Option<u64>,
     ) -> Result<(), Failure> {
         for entry in self.list(dir)? {
-            let found = number(&entry.name);
+            let found = parse_sequence(&entry.name);
             let note = if found.is_some() { "" } else { "incomplete or leftover file" };
             let mut json = json!({ "bytes": entry.len });
             if let Some(sequence) = found {
                 json["sequence"] = json!(sequence);
             }
-            let own = [("FROM", shown::optional(found)), ("NOTE", note.to_owned())];
-            self.push(kind, &dir.join(&entry.name), json, own);
+            let cell_overrides = [("FROM", shown::or_dash(found)), ("NOTE", note.to_owned())];
+            self.push(kind, &dir.join(&entry.name), json, cell_overrides);
         }
         Ok(())
     }
 
-    fn groups(&mut self) -> Result<(), Failure> {
+    fn dump_groups(&mut self) -> Result<(), Failure> {
         let root = layout::groups_dir(self.root);
         for shard in self.list(&root)? {
             let shard = root.join(shard.name);
             for entry in self.list(&shard)? {
                 let Some((group, replica)) = layout::parse_group_name(&entry.name) else { continue };
-                if self.group.is_none_or(|wanted| wanted == group) {
-                    self.replica(Owner { group, replica }, &shard.join(entry.name))?;
+                if self.group.is_none_or(|selected| selected == group) {
+                    self.dump_replica(ReplicaKey { group, replica }, &shard.join(entry.name))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn replica(&mut self, owner: Owner, dir: &Path) -> Result<(), Failure> {
+    fn dump_replica(&mut self, owner: ReplicaKey, dir: &Path) -> Result<(), Failure> {
         let entries = self.list(dir)?;
         for entry in &entries {
             let path = dir.join(&entry.name);
             if entry.is_dir && entry.name.starts_with("compacted-") {
-                self.replica(owner, &path)?;
+                self.dump_replica(owner, &path)?;
             } else if let Some(base) = segment_base(&entry.name) {
                 let sealed = entries.iter().any(|other| other.name == format!("{base:020}.sealed"));
-                self.segment(owner, dir, base, sealed)?;
-            } else if let Some(index) = entry.name.strip_prefix("state-").and_then(snapshot_number) {
+                self.dump_segment(owner, dir, base, sealed)?;
+            } else if let Some(index) = entry.name.strip_prefix("state-").and_then(parse_snapshot_number) {
                 let json = json!({
                     "raft_group": owner.group, "replica": owner.replica, "bytes": entry.len, "sequence": index,
                 });
@@ -227,40 +236,47 @@ impl Dump<'_> {
         Ok(())
     }
 
-    fn segment(&mut self, owner: Owner, dir: &Path, base: u64, sealed: bool) -> Result<(), Failure> {
+    fn dump_segment(
+        &mut self,
+        owner: ReplicaKey,
+        dir: &Path,
+        base: u64,
+        sealed: bool,
+    ) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(*self.disk);
-        let file = partition_log::open_segment(&disk, dir, Offset(base)).map_err(|error| local(&error))?;
+        let file = partition_log::open_segment(&disk, dir, Offset(base))
+            .map_err(|error| local_io_failure(&error))?;
         let path = &file.path().to_path_buf();
-        let mut scan = Scan::new(file.as_ref(), base).map_err(|error| local(&error))?;
+        let mut scan = SegmentScanner::new(file.as_ref(), base).map_err(|error| local_io_failure(&error))?;
         let mut batches = Vec::new();
-        while let Some((position, header)) = scan.next_batch().map_err(|error| local(&error))? {
+        while let Some((position, header)) = scan.next_batch().map_err(|error| local_io_failure(&error))? {
             if self.full {
                 batches.push((position, header));
             }
         }
         let mut json = json!({
             "raft_group": owner.group, "replica": owner.replica, "bytes": scan.length, "first_offset": base,
-            "next_offset": scan.next.unwrap_or(base), "batches": scan.batches, "records": scan.records,
+            "next_offset": scan.next_offset.unwrap_or(base), "batches": scan.batches, "records": scan.records,
             "sealed": sealed,
         });
         let mut note = format!("group {} replica {:x}", owner.group, owner.replica);
         note.push_str(if sealed { ", sealed" } else { ", active" });
-        if let Some(latest) = scan.latest {
+        if let Some(latest) = scan.max_timestamp {
             json["max_timestamp"] = json!(time_text(latest));
             note.push_str(&format!(", latest {}", time_text(latest)));
         }
-        if let Some(damage) = &scan.damage {
+        if let Some(damage) = &scan.corruption {
             json["damage"] = json!(damage);
             note.push_str(&format!(", {damage}"));
         }
         self.push("segment", path, json, [("NOTE", note)]);
         for (position, header) in batches {
-            self.batch(owner, path, position, &header);
+            self.dump_batch(owner, path, position, &header);
         }
         Ok(())
     }
 
-    fn batch(&mut self, owner: Owner, path: &Path, position: u64, header: &BatchHeader) {
+    fn dump_batch(&mut self, owner: ReplicaKey, path: &Path, position: u64, header: &BatchHeader) {
         let codec = header.compression().map_or_else(|_| "unknown".to_owned(), |codec| codec.to_string());
         let latest = time_text(header.max_timestamp);
         let json = json!({
@@ -280,7 +296,7 @@ impl Dump<'_> {
 mod tests {
     use std::path::PathBuf;
 
-    use partition_log::{DurableCopy, LogConfig, PartitionLog};
+    use partition_log::{LogConfig, PartitionLog, WalBatchLocation};
     use wire::ids::LeaderEpoch;
     use wire::record::{Compression, RecordBatchBuilder, stamp};
 
@@ -311,16 +327,16 @@ mod tests {
 
     fn dump(root: &Path, full: bool, group: Option<u64>) -> Vec<Value> {
         let disk = OsDisk::new();
-        let mut dump = Dump { disk: &disk, root, full, group, rows: Vec::new() };
-        dump.identity().unwrap();
-        dump.wal().unwrap();
-        dump.checkpoints().unwrap();
-        dump.groups().unwrap();
+        let mut dump = DirectoryDump { disk: &disk, root, full, group, rows: Vec::new() };
+        dump.dump_identity().unwrap();
+        dump.dump_wal().unwrap();
+        dump.dump_checkpoints().unwrap();
+        dump.dump_groups().unwrap();
         dump.rows.into_iter().map(|row| row.json).collect()
     }
 
     #[test]
-    fn whole_segments_are_counted_and_a_torn_end_is_told() {
+    fn dump_counts_complete_batches_and_reports_torn_tail() {
         let (dir, replica) = data_dir();
         write(&replica.join(format!("{:020}.log", 5)), &[batch(5, 3), batch(8, 2)].concat());
         write(&replica.join(format!("{:020}.sealed", 5)), b"x");
@@ -343,17 +359,17 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_in_a_file_of_the_write_ahead_log_is_read_from_there() {
+    fn batch_stored_in_wal_extent_is_read_from_extent() {
         let (dir, replica) = data_dir();
         let config = LogConfig { segment_bytes: 1_000, write_once_bytes: 0, ..LogConfig::default() };
         let (mut log, _) = PartitionLog::open(Arc::new(OsDisk::new()), &replica, config, None, None).unwrap();
         log.append(batch(0, 3).into(), LeaderEpoch(3), 1_000).unwrap();
         // After the first append and flush, the log counts as busy.
         log.flush_plan().unwrap().run().unwrap();
-        let durable = DurableCopy { file: 7, path: dir.path().join("7.wal"), offset: 0 };
+        let durable = WalBatchLocation { file: 7, path: dir.path().join("7.wal"), offset: 0 };
         write(&durable.path, &batch(0, 2));
         let header = wire::record::BatchHeader::parse(&batch(0, 2)).unwrap();
-        log.append_from((header, batch(0, 2).into()), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
+        log.append_parsed((header, batch(0, 2).into()), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
         log.flush_plan().unwrap().run().unwrap();
         drop(log);
         std::fs::remove_file(&durable.path).unwrap();
@@ -364,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn every_batch_is_listed_when_asked_and_other_groups_are_left_out() {
+    fn full_dump_lists_every_batch_of_the_selected_group_only() {
         let (dir, replica) = data_dir();
         write(&replica.join(format!("{:020}.log", 0)), &[batch(0, 3), batch(3, 2)].concat());
         let rows = dump(dir.path(), true, Some(17));
@@ -374,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_in_a_segment_is_damage_and_no_panic() {
+    fn garbage_in_segment_is_reported_as_corruption() {
         let (dir, replica) = data_dir();
         let mut flipped = batch(0, 3);
         flipped[70] ^= 1;
@@ -392,17 +408,17 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_in_use_and_one_that_is_none_are_refused() {
+    fn lock_rejects_directory_in_use_and_invalid_directory() {
         let (dir, _) = data_dir();
         let disk = OsDisk::new();
-        let refused = |root: &Path| match lock(&disk, root) {
+        let lock_error_code = |root: &Path| match lock(&disk, root) {
             Err(Failure::Api(error)) => error.code,
             _ => panic!("expected the lock to be rejected"),
         };
         let held = disk.lock(&layout::lock_file(dir.path())).unwrap();
-        assert_eq!(refused(dir.path()), ErrorCode::DirectoryLocked);
+        assert_eq!(lock_error_code(dir.path()), ErrorCode::DirectoryLocked);
         drop(held);
         assert!(lock(&disk, dir.path()).unwrap().is_some());
-        assert_eq!(refused(&dir.path().join("none")), ErrorCode::InvalidDataDirectory);
+        assert_eq!(lock_error_code(&dir.path().join("none")), ErrorCode::InvalidDataDirectory);
     }
 }

@@ -9,22 +9,22 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::job;
-use super::shown::{brokers, checked, optional};
-use crate::args::Partition;
+use super::shown::{check_item_error, format_brokers, or_dash};
+use crate::args::PartitionCommand;
 use crate::context::Context;
-use crate::convert::{counted, duration_text, partition_name};
+use crate::convert::{format_duration_ms, parse_partition_name, pluralize};
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
 use crate::terminal;
 
 kind! {
     PARTITIONS = "partitions" [
-        partition "PARTITION" Place, leader "LEADER" Number, leader_epoch "EPOCH" Number, replicas "REPLICAS",
+        partition "PARTITION" TopicPartition, leader "LEADER" Number, leader_epoch "EPOCH" Number, replicas "REPLICAS",
         isr "IN SYNC", log_start_offset "START" Number, high_watermark "END" Number, size_bytes "SIZE" Size,
-        "SEGMENTS" Number + wide = optional(leader.map(|status| status.segments)), raft_group "GROUP" Number + wide,
-        "COMMITTED" Number + wide = optional(leader.map(|status| status.committed_index)),
-        "APPLIED" Number + wide = optional(leader.map(|status| status.applied_index)),
-        "ERRORS" + wide = trouble(replicas)
+        "SEGMENTS" Number + wide = or_dash(leader.map(|status| status.segments)), raft_group "GROUP" Number + wide,
+        "COMMITTED" Number + wide = or_dash(leader.map(|status| status.committed_index)),
+        "APPLIED" Number + wide = or_dash(leader.map(|status| status.applied_index)),
+        "ERRORS" + wide = format_replica_errors(replicas)
     ]
     row(topic: &str, partition: &pb::PartitionInfo, leader: Option<&pb::ReplicaStatus>, replicas: &[pb::ReplicaStatus])
     topic: "string", "topic name" = topic;
@@ -49,41 +49,49 @@ kind! {
 
 kind! {
     RECOVERIES = "recoveries" [
-        partition "PARTITION" Place, survivor "SURVIVOR" Number, given_up "FENCED", end_offset "END" Number,
-        "MISSING" = missing(answer)
-    ] recovery_row(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_run: bool)
+        partition "PARTITION" TopicPartition, survivor "SURVIVOR" Number, given_up "FENCED", end_offset "END" Number,
+        "MISSING" = describe_data_loss(response)
+    ] recovery_row(topic: &str, index: u32, response: &pb::RecoverPartitionResponse, dry_run: bool)
     topic: "string", "topic name" = topic;
     partition: "number", "partition number" = index;
-    survivor: "number", "ID of the broker that hosts the surviving replica" = answer.survivor;
-    given_up: "array of number", "IDs of the brokers whose replicas are permanently fenced" = answer.given_up;
-    end_offset: "number", "offset after the last record that the survivor knows to be committed" = answer.end_offset;
-    entries_behind: "number", "number of entries in the survivor's log after end_offset; their records are also kept" = answer.entries_behind;
+    survivor: "number", "ID of the broker that hosts the surviving replica" = response.survivor;
+    given_up: "array of number", "IDs of the brokers whose replicas are permanently fenced" = response.given_up;
+    end_offset: "number", "offset after the last record that the survivor knows to be committed" = response.end_offset;
+    entries_behind: "number", "number of entries in the survivor's log after end_offset; their records are also kept" = response.entries_behind;
     missing: "string",
         "acknowledged records that may be missing: nothing, recent, entries (at least missing_entries) or unknown"
-        = answer.missing;
+        = response.missing;
     missing_entries: "number", "number of log entries that the survivor is known to be missing; each has at least one record"
-        = answer.missing_entries;
-    recent_ms: "number", "if missing is recent: only records from this many milliseconds before the leader failed can be lost" = answer.recent_ms;
-    leader_epoch: "number or null", "leader epoch in which the survivor became leader" = answer.leader_epoch;
+        = response.missing_entries;
+    recent_ms: "number", "if missing is recent: only records from this many milliseconds before the leader failed can be lost" = response.recent_ms;
+    leader_epoch: "number or null", "leader epoch in which the survivor became leader" = response.leader_epoch;
     dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 
-pub(crate) async fn run(context: &Context, command: Partition) -> Result<(), Failure> {
+pub(crate) async fn run(context: &Context, command: PartitionCommand) -> Result<(), Failure> {
     match command {
-        Partition::List { .. } | Partition::TransferLeader { .. } => context.out.explained(&PARTITIONS)?,
-        Partition::Recover { .. } => context.out.explained(&RECOVERIES)?,
-        Partition::Move { .. } => {}
+        PartitionCommand::List { .. } | PartitionCommand::TransferLeader { .. } => {
+            context.out.exit_if_field_help(&PARTITIONS)?
+        }
+        PartitionCommand::Recover { .. } => context.out.exit_if_field_help(&RECOVERIES)?,
+        PartitionCommand::Move { .. } => {}
     }
     match command {
-        Partition::List { topic, watch } => context.watch(&watch, || list(context, topic.as_deref())).await,
-        Partition::TransferLeader { partition, to } => transfer(context, &partition, to).await,
-        Partition::Recover { accepts_loss: false, dry_run: false, .. } => Err(loss_not_accepted()),
-        Partition::Recover { names, all, accepts_loss, dry_run } => {
-            let found = if all { needy(context, &[]).await? } else { chosen(context, names).await? };
+        PartitionCommand::List { topic, watch } => {
+            context.watch(&watch, || list(context, topic.as_deref())).await
+        }
+        PartitionCommand::TransferLeader { partition, to } => transfer(context, &partition, to).await,
+        PartitionCommand::Recover { accepts_loss: false, dry_run: false, .. } => Err(loss_not_accepted()),
+        PartitionCommand::Recover { names, all, accepts_loss, dry_run } => {
+            let found = if all {
+                find_unavailable(context, &[]).await?
+            } else {
+                resolve_targets(context, names).await?
+            };
             recover(context, found, accepts_loss, dry_run).await
         }
-        Partition::Move { partition, to, manner } => {
-            let (topic, partition) = partition_name(&partition)?;
+        PartitionCommand::Move { partition, to, manner } => {
+            let (topic, partition) = parse_partition_name(&partition)?;
             let order = Order::Move(pb::MovePartition { topic, partition, brokers: to });
             job::start(context, order, manner).await
         }
@@ -98,21 +106,22 @@ async fn list(context: &Context, topic: Option<&str>) -> Result<(), Failure> {
 pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<Row>, Failure> {
     let admin = context.client()?.admin();
     let names: Vec<String> = topic.iter().map(|name| (*name).to_owned()).collect();
-    let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest { names });
+    let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest { names });
     let topics = admin.describe_topics(request).await?.topics;
     if let (Some(name), true) = (topic, topics.is_empty()) {
         return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist")));
     }
     let request =
         pb::DescribePartitionsRequest { topic: topic.unwrap_or_default().to_owned(), ..Default::default() };
-    let answer = admin.describe_partitions(context.call("Admin/DescribePartitions", request)).await?;
+    let response =
+        admin.describe_partitions(context.log_request("Admin/DescribePartitions", request)).await?;
     let mut statuses: BTreeMap<(String, u32), Vec<pb::ReplicaStatus>> = BTreeMap::new();
-    for status in answer.replicas {
+    for status in response.replicas {
         statuses.entry((status.topic.clone(), status.partition)).or_default().push(status);
     }
     let mut rows = Vec::new();
     for topic in &topics {
-        checked(topic.error.clone())?;
+        check_item_error(topic.error.clone())?;
         for partition in &topic.partitions {
             let key = (topic.name.clone(), partition.partition);
             let replicas = statuses.remove(&key).unwrap_or_default();
@@ -125,11 +134,11 @@ pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<R
     Ok(rows)
 }
 
-fn trouble(replicas: &[pb::ReplicaStatus]) -> String {
+fn format_replica_errors(replicas: &[pb::ReplicaStatus]) -> String {
     let failed = replicas.iter().filter(|replica| !replica.error.is_empty());
-    let told: Vec<String> =
+    let messages: Vec<String> =
         failed.map(|replica| format!("broker {}: {}", replica.broker_id, replica.error)).collect();
-    told.join("; ")
+    messages.join("; ")
 }
 
 fn replica_json(status: &pb::ReplicaStatus) -> Value {
@@ -143,7 +152,7 @@ fn replica_json(status: &pb::ReplicaStatus) -> Value {
 }
 
 async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result<(), Failure> {
-    let (topic, index) = partition_name(partition)?;
+    let (topic, index) = parse_partition_name(partition)?;
     let request = pb::TransferLeaderRequest {
         topic: topic.clone(),
         partition: index,
@@ -151,8 +160,10 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
         timeout_ms: context.timeout_ms(),
     };
     let admin = context.client()?.admin();
-    let answer =
-        admin.transfer_leader(context.call("Admin/TransferLeader", request)).await.map_err(|error| {
+    let response = admin
+        .transfer_leader(context.log_request("Admin/TransferLeader", request))
+        .await
+        .map_err(|error| {
             // Older brokers return `NotReplica`, which is meant for consumers and suggests retrying on
             // another broker. Here it is a usage error.
             if error.code() == ErrorCode::NotReplica {
@@ -164,13 +175,13 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
                 error.into()
             }
         })?;
-    let text = format!("broker {} leads {partition} in epoch {}", answer.leader, answer.leader_epoch);
+    let text = format!("broker {} leads {partition} in epoch {}", response.leader, response.leader_epoch);
     let json = json!({
-        "topic": topic, "partition": index, "leader": answer.leader, "leader_epoch": answer.leader_epoch,
+        "topic": topic, "partition": index, "leader": response.leader, "leader_epoch": response.leader_epoch,
         "transferred": true,
     });
     let next = format!("next: altair-cli partition list {topic}");
-    context.out.show(View::one(&PARTITIONS, Row::called(partition, json)).detail(text).note(next))
+    context.out.show(View::single(&PARTITIONS, Row::without_cells(partition, json)).detail(text).note(next))
 }
 
 /// The error for a recovery without `--unsafe`. Data that only the lost brokers stored is gone afterwards, so
@@ -184,89 +195,92 @@ pub(super) fn loss_not_accepted() -> Failure {
 }
 
 /// Maximum number of partitions recovered concurrently. Each recovery waits for the partition's new leader.
-const RECOVERED_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_RECOVERIES: usize = 32;
 
 /// A partition to recover.
-struct Chosen {
+struct RecoveryTarget {
     topic: String,
     partition: u32,
     /// True if the user named this partition explicitly. It is then reported even if it needs no recovery.
-    named: bool,
+    explicit: bool,
 }
 
 /// Resolves `names` to the explicitly named partitions, plus the partitions of the named topics that have
 /// lost quorum.
-async fn chosen(context: &Context, names: Vec<String>) -> Result<Vec<Chosen>, Failure> {
+async fn resolve_targets(context: &Context, names: Vec<String>) -> Result<Vec<RecoveryTarget>, Failure> {
     let (partitions, topics): (Vec<String>, Vec<String>) =
         names.into_iter().partition(|name| name.contains('/'));
-    let mut chosen = Vec::new();
+    let mut targets = Vec::new();
     for name in &partitions {
-        let (topic, partition) = partition_name(name)?;
-        chosen.push(Chosen { topic, partition, named: true });
+        let (topic, partition) = parse_partition_name(name)?;
+        targets.push(RecoveryTarget { topic, partition, explicit: true });
     }
     if !topics.is_empty() {
-        chosen.extend(needy(context, &topics).await?);
+        targets.extend(find_unavailable(context, &topics).await?);
     }
-    Ok(chosen)
+    Ok(targets)
 }
 
 /// Finds the partitions that have no leader or no quorum in `topics`, or in all topics if `topics` is empty.
-async fn needy(context: &Context, topics: &[String]) -> Result<Vec<Chosen>, Failure> {
+async fn find_unavailable(context: &Context, topics: &[String]) -> Result<Vec<RecoveryTarget>, Failure> {
     let admin = context.client()?.admin();
-    let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest { names: topics.to_vec() });
-    let described = admin.describe_topics(request).await?.topics;
-    described.iter().try_for_each(|topic| checked(topic.error.clone()))?;
+    let request =
+        context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest { names: topics.to_vec() });
+    let topic_infos = admin.describe_topics(request).await?.topics;
+    topic_infos.iter().try_for_each(|topic| check_item_error(topic.error.clone()))?;
     let status =
-        admin.cluster_status(context.call("Admin/ClusterStatus", pb::ClusterStatusRequest {})).await?;
+        admin.cluster_status(context.log_request("Admin/ClusterStatus", pb::ClusterStatusRequest {})).await?;
     let all = status.leaderless.into_iter().chain(status.without_majority);
     let mut found: BTreeSet<_> = all.map(|found| (found.topic, found.partition)).collect();
     // Shortly after a failure, the metadata image may still list leaders that are gone, so also count live
     // replicas.
-    let answering = status.brokers.iter().filter(|broker| broker.state() != pb::BrokerState::Fenced);
-    let answering: BTreeSet<u32> = answering.map(|broker| broker.id).collect();
-    for topic in &described {
-        let lacks_most = |partition: &&pb::PartitionInfo| {
-            let there = partition.replicas.iter().filter(|broker| answering.contains(broker)).count();
-            there * 2 <= partition.replicas.len()
+    let live_brokers = status.brokers.iter().filter(|broker| broker.state() != pb::BrokerState::Fenced);
+    let live_brokers: BTreeSet<u32> = live_brokers.map(|broker| broker.id).collect();
+    for topic in &topic_infos {
+        let lacks_quorum = |partition: &&pb::PartitionInfo| {
+            let live_replicas =
+                partition.replicas.iter().filter(|broker| live_brokers.contains(broker)).count();
+            live_replicas * 2 <= partition.replicas.len()
         };
-        let lacking = topic.partitions.iter().filter(lacks_most);
-        found.extend(lacking.map(|partition| (topic.name.clone(), partition.partition)));
+        let without_quorum = topic.partitions.iter().filter(lacks_quorum);
+        found.extend(without_quorum.map(|partition| (topic.name.clone(), partition.partition)));
     }
     let found = found.into_iter().filter(|(topic, _)| topics.is_empty() || topics.contains(topic));
-    Ok(found.map(|(topic, partition)| Chosen { topic, partition, named: false }).collect())
+    Ok(found.map(|(topic, partition)| RecoveryTarget { topic, partition, explicit: false }).collect())
 }
 
 /// Recovers the partitions. A rejected recovery does not stop the others.
 async fn recover(
     context: &Context,
-    partitions: Vec<Chosen>,
+    partitions: Vec<RecoveryTarget>,
     accepts_loss: bool,
     dry_run: bool,
 ) -> Result<(), Failure> {
     let admin = context.client()?.admin();
-    let (mut recoveries, mut refusal) = (Vec::new(), None);
-    let ask = |Chosen { topic, partition, named }| {
+    let (mut recoveries, mut last_error) = (Vec::new(), None);
+    let send_request = |RecoveryTarget { topic, partition, explicit }| {
         let request = pb::RecoverPartitionRequest {
             topic: topic.clone(),
             partition,
             accepts_loss,
             dry_run,
-            if_needed: !named,
+            if_needed: !explicit,
         };
-        let request = context.call("Admin/RecoverPartition", request);
+        let request = context.log_request("Admin/RecoverPartition", request);
         let admin = &admin;
         async move { (topic, partition, admin.recover_partition(request).await) }
     };
-    let mut answers = futures::stream::iter(partitions.into_iter().map(ask)).buffered(RECOVERED_AT_ONCE);
-    while let Some((topic, partition, answer)) = answers.next().await {
-        match answer {
-            Ok(answer) if answer.needless => {}
-            Ok(answer) => {
+    let mut responses =
+        futures::stream::iter(partitions.into_iter().map(send_request)).buffered(MAX_CONCURRENT_RECOVERIES);
+    while let Some((topic, partition, response)) = responses.next().await {
+        match response {
+            Ok(response) if response.needless => {}
+            Ok(response) => {
                 let name = format!("{topic}/{partition}");
-                recoveries.push((name, recovery(&topic, partition, &answer, dry_run)));
+                recoveries.push((name, format_recovery(&topic, partition, &response, dry_run)));
             }
             Err(error) => {
-                if let Some(earlier) = refusal.replace(error.into_api()) {
+                if let Some(earlier) = last_error.replace(error.into_api()) {
                     terminal::print_error(&earlier, None);
                 }
             }
@@ -280,51 +294,56 @@ async fn recover(
     };
     if recoveries.len() == 1 {
         let (_, (row, text)) = recoveries.remove(0);
-        context.out.show(View::one(&RECOVERIES, row).detail(text).note(next))?;
-    } else if refusal.is_none() || !recoveries.is_empty() {
+        context.out.show(View::single(&RECOVERIES, row).detail(text).note(next))?;
+    } else if last_error.is_none() || !recoveries.is_empty() {
         let rows = recoveries.into_iter().map(|(_, (row, _))| row).collect();
         context.out.show(View::list(&RECOVERIES, rows).note(next))?;
     }
-    refusal.map_or(Ok(()), |error| Err(error.into()))
+    last_error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Formats a recovery result as a table row and as descriptive text.
-fn recovery(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_run: bool) -> (Row, String) {
+fn format_recovery(
+    topic: &str,
+    index: u32,
+    response: &pb::RecoverPartitionResponse,
+    dry_run: bool,
+) -> (Row, String) {
     let partition = format!("{topic}/{index}");
-    let mut text = match (dry_run, answer.leader_epoch) {
-        (true, _) => format!("{partition} would be recovered from broker {} alone", answer.survivor),
+    let mut text = match (dry_run, response.leader_epoch) {
+        (true, _) => format!("{partition} would be recovered from broker {} alone", response.survivor),
         (false, Some(epoch)) => {
             format!(
                 "{partition} was recovered from broker {}, which is the leader in epoch {epoch}",
-                answer.survivor
+                response.survivor
             )
         }
         (false, None) => {
             format!(
                 "{partition} was recovered from broker {}, which will become the leader shortly",
-                answer.survivor
+                response.survivor
             )
         }
     };
-    text += &format!("\n  records: up to offset {}", answer.end_offset);
-    if answer.entries_behind > 0 {
-        text += &format!(", plus the records of {}", counted(answer.entries_behind, "later write"));
+    text += &format!("\n  records: up to offset {}", response.end_offset);
+    if response.entries_behind > 0 {
+        text += &format!(", plus the records of {}", pluralize(response.entries_behind, "later write"));
     }
-    text += &format!("\n  missing: {}", missing(answer));
+    text += &format!("\n  missing: {}", describe_data_loss(response));
     let verb = if dry_run { "would be fenced" } else { "fenced" };
-    text += &format!("\n  {verb}: replicas on {}", brokers(&answer.given_up));
-    (recovery_row(topic, index, answer, dry_run), text)
+    text += &format!("\n  {verb}: replicas on {}", format_brokers(&response.given_up));
+    (recovery_row(topic, index, response, dry_run), text)
 }
 
 /// Describes which acknowledged records may have been lost.
-fn missing(answer: &pb::RecoverPartitionResponse) -> String {
-    match answer.missing.as_str() {
+fn describe_data_loss(response: &pb::RecoverPartitionResponse) -> String {
+    match response.missing.as_str() {
         "nothing" => "no acknowledged records".to_owned(),
         "recent" => format!(
             "at most the records acknowledged in the last {} before the leader failed",
-            duration_text(answer.recent_ms)
+            format_duration_ms(response.recent_ms)
         ),
-        "entries" => format!("the records of {} or more", counted(answer.missing_entries, "write")),
+        "entries" => format!("the records of {} or more", pluralize(response.missing_entries, "write")),
         _ => "unknown: this replica was lagging behind the others".to_owned(),
     }
 }

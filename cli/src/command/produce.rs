@@ -19,9 +19,9 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::pb;
 
 use self::args::TimeArgs;
-use self::recipe::{Recipe, key_rule};
-use self::report::{RECEIPT, SUMMARY, later, receipt, undelivered};
-use crate::args::Produce;
+use self::recipe::{RecordTemplate, key_rule};
+use self::report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
+use crate::args::ProduceArgs;
 use crate::context::{Context, millis};
 use crate::exit::Failure;
 use crate::output::View;
@@ -33,46 +33,46 @@ const STREAM_BATCH_BYTES: u32 = 256 << 10;
 /// further delay.
 const STREAM_LINGER_MS: u32 = 10;
 
-pub(crate) async fn run(context: &Context, args: &Produce) -> Result<(), Failure> {
+pub(crate) async fn run(context: &Context, args: &ProduceArgs) -> Result<(), Failure> {
     let single = args.value.is_some();
-    context.out.explained(if single { &RECEIPT } else { &SUMMARY })?;
+    context.out.exit_if_field_help(if single { &RECEIPT } else { &SUMMARY })?;
     // Validate the command line before connecting to the cluster.
-    let cut = if single { None } else { Some(format::cut(args)?) };
+    let framing = if single { None } else { Some(format::build_parser(args)?) };
     let client = context.client()?;
     let partitions = check_topic(&client, args).await?;
     let template = template(args);
-    let Some(cut) = cut else {
-        let producer = context.patient_client()?.producer(config(args))?;
-        return one(context, &producer, template, args.value.clone().unwrap_or_default()).await;
+    let Some(framing) = framing else {
+        let producer = context.streaming_client()?.producer(producer_config(args))?;
+        return produce_single(context, &producer, template, args.value.clone().unwrap_or_default()).await;
     };
-    let largest = largest_batch(context, &client, &args.topic).await?;
-    let bytes = STREAM_BATCH_BYTES.min(u32::try_from(largest).unwrap_or(u32::MAX));
+    let max_batch_bytes = fetch_max_batch_bytes(context, &client, &args.topic).await?;
+    let bytes = STREAM_BATCH_BYTES.min(u32::try_from(max_batch_bytes).unwrap_or(u32::MAX));
     // Halt on the first failure so that no record is written after a gap.
     let streaming = ProducerConfig {
         batch_size: bytes,
         linger_ms: STREAM_LINGER_MS,
         halt_on_failure: true,
-        ..config(args)
+        ..producer_config(args)
     };
-    let producer = context.patient_client()?.producer(streaming)?;
+    let producer = context.streaming_client()?.producer(streaming)?;
     let (keys, compression) = (key_rule(args), args.compression);
-    let target = (producer, Recipe { template, keys, compression, largest, partitions });
+    let target = (producer, RecordTemplate { template, keys, compression, max_batch_bytes, partitions });
     if args.atomic {
-        return Box::pin(atomic::run(context, args, target, cut)).await;
+        return Box::pin(atomic::run(context, args, target, framing)).await;
     }
-    Box::pin(stream::run(context, args, target, cut)).await
+    Box::pin(stream::run(context, args, target, framing)).await
 }
 
 /// Checks the topic and partition before reading any input, so that a mistyped topic does not consume the
 /// contents of a pipe. Returns the topic's partition count.
-async fn check_topic(client: &Client, args: &Produce) -> Result<u32, Failure> {
+async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Failure> {
     let partitions = client.partitions_to_write(&args.topic).await?;
     match args.partition {
         Some(partition) if partition >= partitions => {
             let message = format!(
                 "topic {:?} has {}, numbered from 0",
                 args.topic,
-                crate::convert::counted(partitions.into(), "partition")
+                crate::convert::pluralize(partitions.into(), "partition")
             );
             Err(Failure::new(ErrorCode::UnknownPartition, message))
         }
@@ -81,14 +81,15 @@ async fn check_topic(client: &Client, args: &Produce) -> Result<u32, Failure> {
 }
 
 /// Returns the maximum batch size that the topic accepts, in bytes.
-async fn largest_batch(context: &Context, client: &Client, topic: &str) -> Result<usize, Failure> {
+async fn fetch_max_batch_bytes(context: &Context, client: &Client, topic: &str) -> Result<usize, Failure> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
-    let described = client.admin().describe_topics(context.call("Admin/DescribeTopics", request)).await?;
-    let setting = described.topics.first().and_then(|topic| topic.config.get("max_batch_bytes"));
+    let response =
+        client.admin().describe_topics(context.log_request("Admin/DescribeTopics", request)).await?;
+    let setting = response.topics.first().and_then(|topic| topic.config.get("max_batch_bytes"));
     Ok(setting.and_then(|bytes| bytes.parse().ok()).unwrap_or(BATCH_BYTES_DEFAULT))
 }
 
-fn config(args: &Produce) -> ProducerConfig {
+fn producer_config(args: &ProduceArgs) -> ProducerConfig {
     ProducerConfig {
         acks: match args.acks.as_str() {
             "none" | "0" => Acks::None,
@@ -105,7 +106,7 @@ fn config(args: &Produce) -> ProducerConfig {
 }
 
 /// Builds a record with the fields that all produced records share.
-fn template(args: &Produce) -> ProducerRecord {
+fn template(args: &ProduceArgs) -> ProducerRecord {
     let TimeArgs { delay, at, ttl } = args.time;
     let at = at.map(|ms| UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or_default()));
     let record = ProducerRecord {
@@ -123,7 +124,7 @@ fn template(args: &Produce) -> ProducerRecord {
     ttl.into_iter().fold(record, ProducerRecord::ttl)
 }
 
-async fn one(
+async fn produce_single(
     context: &Context,
     producer: &Producer,
     template: ProducerRecord,
@@ -131,18 +132,20 @@ async fn one(
 ) -> Result<(), Failure> {
     let topic = Arc::clone(&template.topic);
     let record = ProducerRecord { value: Some(Bytes::from(value)), ..template };
-    context.call("Broker/ProduceStream", &record);
+    context.log_request("Broker/ProduceStream", &record);
     let sent = async {
         let delivery = producer.send(record).await.map_err(|error| Failure::Api(error.into_api()))?;
-        let schedule_id = delivery.schedule_id().await.map_err(undelivered)?;
-        Ok::<_, Failure>((delivery.await.map_err(undelivered)?, schedule_id))
+        let schedule_id = delivery.schedule_id().await.map_err(delivery_failure)?;
+        Ok::<_, Failure>((delivery.await.map_err(delivery_failure)?, schedule_id))
     };
-    let (written, schedule_id) = waits::telling(producer.clone(), terminal::note, sent).await?;
+    let (written, schedule_id) = waits::with_stall_notices(producer.clone(), terminal::note, sent).await?;
     if let Some(id) = schedule_id {
         let text = format!("topic {topic}\nscheduled for delayed delivery with ID {id}");
         let next =
             format!("next: altair-cli schedule list --topic {topic}   |   altair-cli schedule cancel {id}");
-        return context.out.show(View::one(&RECEIPT, later(&written, &id)).detail(text).note(next));
+        return context
+            .out
+            .show(View::single(&RECEIPT, delayed_receipt(&written, &id)).detail(text).note(next));
     }
     let next = match written.offset {
         Some(offset) => {
@@ -150,5 +153,5 @@ async fn one(
         }
         None => format!("next: altair-cli consume {topic} --from -1"),
     };
-    context.out.show(View::one(&RECEIPT, receipt(&written)).note(next))
+    context.out.show(View::single(&RECEIPT, receipt(&written)).note(next))
 }

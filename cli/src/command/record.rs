@@ -12,7 +12,11 @@ use crate::convert::time_text;
 use crate::visible;
 
 /// Converts a stored record from a broker response into a `ConsumedRecord` of the given partition.
-pub(crate) fn stored(topic: &str, partition: u32, record: Option<pb::StoredRecord>) -> ConsumedRecord {
+pub(crate) fn to_consumed_record(
+    topic: &str,
+    partition: u32,
+    record: Option<pb::StoredRecord>,
+) -> ConsumedRecord {
     let pb::StoredRecord { offset, record } = record.unwrap_or_default();
     let mut record = record.unwrap_or_default();
     ConsumedRecord {
@@ -74,26 +78,29 @@ fn put_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
 }
 
 /// Formats bytes as a single line with control characters escaped.
-pub(crate) fn shown(bytes: Option<&Bytes>) -> String {
-    bytes.map_or_else(|| "-".to_owned(), |bytes| visible::line(&String::from_utf8_lossy(bytes)).into_owned())
+pub(crate) fn format_bytes(bytes: Option<&Bytes>) -> String {
+    bytes.map_or_else(
+        || "-".to_owned(),
+        |bytes| visible::escape_line(&String::from_utf8_lossy(bytes)).into_owned(),
+    )
 }
 
 /// Formats a truncated prefix of the bytes for a table cell.
-pub(crate) fn brief(bytes: Option<&Bytes>) -> String {
-    const MOST: usize = 200;
-    let begin = bytes.map(|bytes| bytes.slice(..bytes.len().min(MOST)));
-    let rest = if bytes.is_some_and(|bytes| bytes.len() > MOST) { "…" } else { "" };
-    shown(begin.as_ref()) + rest
+pub(crate) fn format_preview(bytes: Option<&Bytes>) -> String {
+    const MAX_PREVIEW_BYTES: usize = 200;
+    let prefix = bytes.map(|bytes| bytes.slice(..bytes.len().min(MAX_PREVIEW_BYTES)));
+    let ellipsis = if bytes.is_some_and(|bytes| bytes.len() > MAX_PREVIEW_BYTES) { "…" } else { "" };
+    format_bytes(prefix.as_ref()) + ellipsis
 }
 
 /// Formats the key, each header and the value on separate lines.
 pub(crate) fn contents_text(record: &pb::Record) -> String {
-    let mut text = format!("  key: {}", shown(record.key.as_ref()));
+    let mut text = format!("  key: {}", format_bytes(record.key.as_ref()));
     for (key, value) in record.clone().take_headers() {
         let value = Some(&value).filter(|value| !is_null(value));
-        text.push_str(&format!("\n  header {}: {}", visible::line(&key), shown(value)));
+        text.push_str(&format!("\n  header {}: {}", visible::escape_line(&key), format_bytes(value)));
     }
-    text.push_str(&format!("\n  value: {}", shown(record.value.as_ref())));
+    text.push_str(&format!("\n  value: {}", format_bytes(record.value.as_ref())));
     text
 }
 
@@ -102,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contents_are_shown_line_by_line_and_cannot_make_lines_of_their_own() {
+    fn contents_text_escapes_newlines_and_control_characters() {
         let record = pb::Record {
             key: Some(Bytes::from_static(b"7")),
             value: Some(Bytes::from_static(b"a\n  key: 8\x1b[2J")),

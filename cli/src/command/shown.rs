@@ -4,35 +4,35 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use crate::convert::{count_text, duration_text};
+use crate::convert::{format_count, format_duration_ms};
 use crate::exit::Failure;
-use crate::output::{first_of, most};
+use crate::output::{display_limit, join_truncated};
 use crate::terminal;
 
 /// Formats a number, or `-` if there is none.
-pub(crate) fn optional(number: Option<impl ToString>) -> String {
+pub(crate) fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
 /// Formats broker IDs as "broker 2" or "brokers 2,3".
-pub(crate) fn brokers(list: &[u32]) -> String {
-    format!("broker{} {}", if list.len() == 1 { "" } else { "s" }, ids(list))
+pub(crate) fn format_brokers(list: &[u32]) -> String {
+    format!("broker{} {}", if list.len() == 1 { "" } else { "s" }, format_ids(list))
 }
 
 /// Formats IDs as `1,2,3`, or `-` if the list is empty.
-pub(crate) fn ids(list: &[u32]) -> String {
+pub(crate) fn format_ids(list: &[u32]) -> String {
     if list.is_empty() {
         return "-".to_owned();
     }
     list.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
-pub(crate) fn partitions(list: &[pb::PartitionRef], few: usize) -> String {
-    first_of(&partition_names(list), most(few), ", ")
+pub(crate) fn format_partitions(list: &[pb::PartitionRef], limit: usize) -> String {
+    join_truncated(&partition_names(list), display_limit(limit), ", ")
 }
 
 fn partition_names(list: &[pb::PartitionRef]) -> Vec<String> {
-    list.iter().map(|at| format!("{}/{}", at.topic, at.partition)).collect()
+    list.iter().map(|entry| format!("{}/{}", entry.topic, entry.partition)).collect()
 }
 
 pub(crate) fn partitions_json(list: &[pb::PartitionRef]) -> Value {
@@ -55,9 +55,10 @@ pub(crate) fn topic_status(topic: &pb::TopicInfo) -> String {
         return "being restored".to_owned();
     }
     let leaderless = topic.partitions.iter().filter(|p| p.leader.is_none()).count();
-    let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-    let behind = topic.partitions.iter().filter(|p| p.isr.len() < p.replicas.len().max(wanted)).count();
-    match (leaderless, behind) {
+    let replication_factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
+    let under_replicated =
+        topic.partitions.iter().filter(|p| p.isr.len() < p.replicas.len().max(replication_factor)).count();
+    match (leaderless, under_replicated) {
         (0, 0) => "ready".to_owned(),
         (0, n) => format!("{n} under-replicated"),
         (n, _) => format!("{n} without leader"),
@@ -65,14 +66,14 @@ pub(crate) fn topic_status(topic: &pb::TopicInfo) -> String {
 }
 
 /// Formats the topic's retention for display.
-pub(crate) fn retention(topic: &pb::TopicInfo) -> String {
+pub(crate) fn format_retention(topic: &pb::TopicInfo) -> String {
     if topic.config.get("cleanup_policy").is_some_and(|policy| policy == "compact") {
         return "by key".to_owned();
     }
     match topic.config.get("retention_ms").map(String::as_str) {
         None => "-".to_owned(),
         Some("" | "none") => "unlimited".to_owned(),
-        Some(ms) => ms.parse().map_or_else(|_| ms.to_owned(), duration_text),
+        Some(ms) => ms.parse().map_or_else(|_| ms.to_owned(), format_duration_ms),
     }
 }
 
@@ -80,13 +81,13 @@ pub(crate) fn retention(topic: &pb::TopicInfo) -> String {
 /// scripts must not mistake the data for current either.
 pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(ms) = stale_ms {
-        let age = duration_text(ms / 1000 * 1000);
+        let age = format_duration_ms(ms / 1000 * 1000);
         terminal::note(&format!("this data is {age} old: the metadata group has no quorum"));
     }
 }
 
 /// Converts the per-item error of a response, if any, into a `Failure`.
-pub(crate) fn checked(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
+pub(crate) fn check_item_error(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
     match error {
         Some(detail) if !detail.code.is_empty() => Err(ApiError::from(detail).into()),
         _ => Ok(()),
@@ -94,25 +95,25 @@ pub(crate) fn checked(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
 }
 
 /// Maps the timestamp 0, which means unset, to `None`.
-pub(crate) fn time(ms: i64) -> Option<i64> {
+pub(crate) fn nonzero_time(ms: i64) -> Option<i64> {
     Some(ms).filter(|ms| *ms != 0)
 }
 
 /// Maps an empty string to `None`.
-pub(crate) fn text(value: &str) -> Option<&str> {
+pub(crate) fn non_empty(value: &str) -> Option<&str> {
     Some(value).filter(|text| !text.is_empty())
 }
 
 /// Formats a record count, or `?` if it is unknown.
-pub(crate) fn records(lag: Option<u64>) -> String {
-    lag.map_or_else(|| "?".to_owned(), count_text)
+pub(crate) fn format_record_count(lag: Option<u64>) -> String {
+    lag.map_or_else(|| "?".to_owned(), format_count)
 }
 
 /// Formats a time lag: `?` if it is unknown, `-` if it is zero.
-pub(crate) fn behind(lag_ms: Option<u64>) -> String {
+pub(crate) fn format_time_lag(lag_ms: Option<u64>) -> String {
     match lag_ms {
         None => "?".to_owned(),
         Some(0) => "-".to_owned(),
-        Some(ms) => duration_text(ms),
+        Some(ms) => format_duration_ms(ms),
     }
 }

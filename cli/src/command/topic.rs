@@ -17,39 +17,39 @@ use wire::pb::start_job_request::Order;
 use wire::topic_label::Selector;
 
 use super::job;
-use super::job::args::Manner;
-use super::shown::{checked, topic_status, warn_if_stale};
-use crate::advice::word;
-use crate::args::{Topic, TopicCreate, TopicSettings, TopicUpdate};
+use super::job::args::JobFlags;
+use super::shown::{check_item_error, topic_status, warn_if_stale};
+use crate::advice::shell_quote;
+use crate::args::{TopicCommand, TopicCreateArgs, TopicSettings, TopicUpdateArgs};
 use crate::context::Context;
 use crate::convert;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
 use crate::terminal;
-use row::{TOPICS, current_rows, is_meant, labels_text, partition_json, topic_row};
+use row::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
 
 const SECOND_MS: u64 = 1_000;
 
-pub(crate) async fn run(context: &Context, command: Topic) -> Result<(), Failure> {
-    context.out.explained(&TOPICS)?;
+pub(crate) async fn run(context: &Context, command: TopicCommand) -> Result<(), Failure> {
+    context.out.exit_if_field_help(&TOPICS)?;
     match command {
-        Topic::Create(args) => create(context, &args).await,
-        Topic::List { filter, labels, deleted: true, watch } => {
+        TopicCommand::Create(args) => create(context, &args).await,
+        TopicCommand::List { filter, labels, deleted: true, watch } => {
             context.watch(&watch, || deleted::list(context, filter.as_deref(), &labels)).await
         }
-        Topic::List { filter, labels, deleted: false, watch } => {
+        TopicCommand::List { filter, labels, deleted: false, watch } => {
             context.watch(&watch, || list(context, filter.as_deref(), &labels)).await
         }
-        Topic::Describe { names, watch } => context.watch(&watch, || describe(context, &names)).await,
-        Topic::Update(args) => update(context, args).await,
-        Topic::Compact { names } => compact(context, &names).await,
-        Topic::Undelete(args) => deleted::undelete(context, &args).await,
-        Topic::Delete { names, yes, dry_run } => delete(context, &names, yes, dry_run).await,
+        TopicCommand::Describe { names, watch } => context.watch(&watch, || describe(context, &names)).await,
+        TopicCommand::Update(args) => update(context, args).await,
+        TopicCommand::Compact { names } => compact(context, &names).await,
+        TopicCommand::Undelete(args) => deleted::undelete(context, &args).await,
+        TopicCommand::Delete { names, yes, dry_run } => delete(context, &names, yes, dry_run).await,
     }
 }
 
 /// Merges all flags into one map of topic settings. A dedicated flag overrides `--config`.
-fn settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
     let mut all: BTreeMap<String, String> = args.config.iter().cloned().collect();
     let flags = [
         ("retention_ms", args.retention.clone()),
@@ -59,7 +59,7 @@ fn settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
     ];
     for (key, value) in flags {
         let Some(value) = value else { continue };
-        let (key, value) = convert::topic_setting(&format!("{key}={value}")).map_err(|message| {
+        let (key, value) = convert::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
             Failure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
         })?;
         all.insert(key, value);
@@ -70,9 +70,9 @@ fn settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
 
 /// Warns about a small retention value without a unit. It is interpreted as milliseconds, which suits scripts
 /// but is rarely what a person means.
-fn tell_of_milliseconds(args: &TopicSettings) {
-    let bare = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
-    if let Some(ms) = bare.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
+fn warn_unitless_retention(args: &TopicSettings) {
+    let unitless_ms = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
+    if let Some(ms) = unitless_ms.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
         terminal::note(&format!(
             "warning: --retention {ms} means {ms} milliseconds; add a unit for a longer retention, for \
                  example {ms}d"
@@ -80,9 +80,9 @@ fn tell_of_milliseconds(args: &TopicSettings) {
     }
 }
 
-async fn create(context: &Context, args: &TopicCreate) -> Result<(), Failure> {
-    let config = settings(&args.settings)?;
-    tell_of_milliseconds(&args.settings);
+async fn create(context: &Context, args: &TopicCreateArgs) -> Result<(), Failure> {
+    let config = collect_settings(&args.settings)?;
+    warn_unitless_retention(&args.settings);
     for name in &args.names {
         wire::topic_name::validate(name)?;
     }
@@ -99,68 +99,69 @@ async fn create(context: &Context, args: &TopicCreate) -> Result<(), Failure> {
             dry_run: args.dry_run,
             wait_ms: if args.no_wait || args.dry_run { 0 } else { context.timeout_ms() },
         };
-        let answer = admin.create_topic(context.call("Admin/CreateTopic", request)).await?;
-        terminal::warn(&answer.warnings);
+        let response = admin.create_topic(context.log_request("Admin/CreateTopic", request)).await?;
+        terminal::warn(&response.warnings);
         let topic =
-            answer.topic.unwrap_or_else(|| pb::TopicInfo { name: name.to_owned(), ..Default::default() });
+            response.topic.unwrap_or_else(|| pb::TopicInfo { name: name.to_owned(), ..Default::default() });
         let mut row = topic_row(&topic);
         row.set_status(match (args.dry_run, args.no_wait) {
             (true, _) => "not created (dry run)".to_owned(),
             (_, true) => "created".to_owned(),
-            _ if topic_status(&topic) == "ready" => format!("ready in {}ms", answer.ready_ms),
+            _ if topic_status(&topic) == "ready" => format!("ready in {}ms", response.ready_ms),
             _ => topic_status(&topic),
         });
-        row.add("ready_ms", json!(answer.ready_ms));
+        row.add("ready_ms", json!(response.ready_ms));
         row.add("dry_run", json!(args.dry_run));
-        row.add("warnings", json!(answer.warnings));
+        row.add("warnings", json!(response.warnings));
         Ok(row)
     };
-    let (rows, end) = context.each(&args.names, create).await;
-    let Some(first) = rows.first().map(|row| row.name.clone()) else { return end };
+    let (rows, outcome) = context.for_each_name(&args.names, create).await;
+    let Some(first) = rows.first().map(|row| row.name.clone()) else { return outcome };
     let next =
         format!("altair-cli produce {first} --key a hello   |   altair-cli consume {first} --from earliest");
-    context.out.show(View::list(&TOPICS, rows).next("created", args.dry_run, next))?;
-    end
+    context.out.show(View::list(&TOPICS, rows).suggest_next("created", args.dry_run, next))?;
+    outcome
 }
 
 async fn compact(context: &Context, names: &[String]) -> Result<(), Failure> {
     let admin = context.client()?.admin();
     let compact = async |name: &str| {
         let request = pb::CompactTopicRequest { name: name.to_owned(), partitions: Vec::new() };
-        let begun = admin.compact_topic(context.call("Admin/CompactTopic", request)).await?.partitions;
+        let started =
+            admin.compact_topic(context.log_request("Admin/CompactTopic", request)).await?.partitions;
         let request = pb::DescribeTopicsRequest { names: vec![name.to_owned()] };
-        let described = admin.describe_topics(context.call("Admin/DescribeTopics", request)).await?;
-        let topic = described.topics.into_iter().next().unwrap_or_default();
+        let response = admin.describe_topics(context.log_request("Admin/DescribeTopics", request)).await?;
+        let topic = response.topics.into_iter().next().unwrap_or_default();
         let mut row = topic_row(&topic);
-        row.set_status(match begun {
+        row.set_status(match started {
             0 => "nothing new to compact".to_owned(),
-            _ => format!("compacting {begun} of {} partitions", topic.partitions.len()),
+            _ => format!("compacting {started} of {} partitions", topic.partitions.len()),
         });
-        row.add("compacting_partitions", json!(begun));
+        row.add("compacting_partitions", json!(started));
         Ok(row)
     };
-    let (rows, end) = context.each(names, compact).await;
+    let (rows, outcome) = context.for_each_name(names, compact).await;
     context.out.show(View::list(&TOPICS, rows))?;
-    end
+    outcome
 }
 
 /// Returns one row per topic.
 pub(super) async fn rows(context: &Context) -> Result<Vec<Row>, Failure> {
-    let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
+    let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
     let topics = context.client()?.admin().describe_topics(request).await?.topics;
     Ok(topics.iter().map(topic_row).collect())
 }
 
 async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> Result<(), Failure> {
     let admin = context.client()?.admin();
-    let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
-    let answer = admin.describe_topics(request).await?;
-    warn_if_stale(answer.stale_ms);
-    let mut topics = answer.topics;
-    topics.retain(|topic| is_meant(topic, filter, labels));
+    let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
+    let response = admin.describe_topics(request).await?;
+    warn_if_stale(response.stale_ms);
+    let mut topics = response.topics;
+    topics.retain(|topic| matches_filter(topic, filter, labels));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-    let rows = current_rows(context, &topics, answer.stale_ms.is_some()).await;
-    context.out.show(View::list(&TOPICS, rows).if_empty(if labels.is_empty() {
+    let rows = current_rows(context, &topics, response.stale_ms.is_some()).await;
+    context.out.show(View::list(&TOPICS, rows).note_if_empty(if labels.is_empty() {
         "no topics; next: altair-cli topic create orders --rf 3"
     } else {
         "no topic has this label; to see all labels: altair-cli topic list -o wide"
@@ -170,16 +171,17 @@ async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> R
 async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
     let admin = context.client()?.admin();
     let request = pb::DescribeTopicsRequest { names: names.to_vec() };
-    let topics = admin.describe_topics(context.call("Admin/DescribeTopics", request)).await?.topics;
+    let topics = admin.describe_topics(context.log_request("Admin/DescribeTopics", request)).await?.topics;
     for topic in &topics {
-        checked(topic.error.clone())?;
+        check_item_error(topic.error.clone())?;
     }
     if let Some(missing) = names.iter().find(|name| topics.iter().all(|topic| topic.name != **name)) {
         return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {missing:?} does not exist")));
     }
-    let people = io::stdout().is_terminal();
-    let text = topics.iter().map(|topic| described(topic, people)).collect::<Vec<_>>().join("\n\n");
-    context.out.show(View::named(&TOPICS, topics.iter().map(topic_row).collect()).detail(text))
+    let human_readable = io::stdout().is_terminal();
+    let text =
+        topics.iter().map(|topic| format_topic(topic, human_readable)).collect::<Vec<_>>().join("\n\n");
+    context.out.show(View::single_or_list(&TOPICS, topics.iter().map(topic_row).collect()).detail(text))
 }
 
 kind! {
@@ -191,13 +193,13 @@ kind! {
 
 /// Formats the output of `topic describe`. Settings are shown with units if `human_readable` is set, and as
 /// the broker's raw values for scripts otherwise.
-fn described(topic: &pb::TopicInfo, people: bool) -> String {
+fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
     let mut text = format!(
         "topic {}   {}\nid {}   {}   replication factor {}",
         topic.name,
         topic_status(topic),
         topic.topic_id,
-        convert::counted(topic.partitions.len() as u64, "partition"),
+        convert::pluralize(topic.partitions.len() as u64, "partition"),
         topic.replication_factor
     );
     // Writing to a String cannot fail.
@@ -209,36 +211,37 @@ fn described(topic: &pb::TopicInfo, people: bool) -> String {
     }
     for (key, value) in &topic.config {
         let origin = if topic.overridden.contains(key) { "" } else { " (default)" };
-        let shown = if people { convert::setting_text(key, value) } else { value.clone() };
-        let _ = write!(text, "\n  {key}: {shown}{origin}");
+        let display_value = if human_readable { convert::format_setting(key, value) } else { value.clone() };
+        let _ = write!(text, "\n  {key}: {display_value}{origin}");
     }
-    let rows: Vec<Row> = topic.partitions.iter().map(|p| Row::of(&PARTITIONS, partition_json(p))).collect();
+    let rows: Vec<Row> =
+        topic.partitions.iter().map(|p| Row::from_json(&PARTITIONS, partition_json(p))).collect();
     let _ = write!(text, "\n\n{}", crate::output::render(&PARTITIONS, &rows, false));
     text
 }
 
-async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
-    let set = settings(&args.settings)?;
-    tell_of_milliseconds(&args.settings);
-    let reset: Vec<String> = args.reset.iter().map(|key| convert::setting_key(key)).collect();
+async fn update(context: &Context, args: TopicUpdateArgs) -> Result<(), Failure> {
+    let set = collect_settings(&args.settings)?;
+    warn_unitless_retention(&args.settings);
+    let reset: Vec<String> = args.reset.iter().map(|key| convert::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
-    let manner = Manner { dry_run: args.dry_run, wait: args.wait };
+    let flags = JobFlags { dry_run: args.dry_run, wait: args.wait };
     let protected = args.protect.then_some(true).or_else(|| args.unprotect.then_some(false));
-    let (put, removed): (Vec<_>, Vec<_>) = args.labels.into_iter().partition(|(_, value)| value.is_some());
+    let (added, removed): (Vec<_>, Vec<_>) = args.labels.into_iter().partition(|(_, value)| value.is_some());
     let labels: BTreeMap<String, String> =
-        put.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        added.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
     let remove_labels: Vec<String> = removed.into_iter().map(|(key, _)| key).collect();
-    let is_marked = protected.is_some() || !labels.is_empty() || !remove_labels.is_empty();
-    if set.is_empty() && reset.is_empty() && args.partitions.is_none() && !is_marked {
+    let changes_attributes = protected.is_some() || !labels.is_empty() || !remove_labels.is_empty();
+    if set.is_empty() && reset.is_empty() && args.partitions.is_none() && !changes_attributes {
         let Some(replicas) = replicas else {
             return Err(Failure::usage(
                 "no changes specified",
                 "use --partitions, --rf, --retention, --config, --reset, --label or --protect",
             ));
         };
-        return replicate(context, replicas, manner).await;
+        return set_replication_factor(context, replicas, flags).await;
     }
     let admin = context.client()?.admin();
     let request = pb::UpdateTopicRequest {
@@ -252,14 +255,15 @@ async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
         protected,
     };
     let confirmed = !args.yes && confirm::update(context, &request).await?;
-    let answer = admin.update_topic(context.call("Admin/UpdateTopic", request.clone())).await?;
-    let unseen = answer.warnings.iter().filter(|warning| !(confirmed && confirm::is_data_loss(warning)));
-    terminal::warn(&unseen.cloned().collect::<Vec<_>>());
+    let response = admin.update_topic(context.log_request("Admin/UpdateTopic", request.clone())).await?;
+    let new_warnings =
+        response.warnings.iter().filter(|warning| !(confirmed && confirm::is_data_loss(warning)));
+    terminal::warn(&new_warnings.cloned().collect::<Vec<_>>());
     let topic =
-        answer.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
+        response.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
     let mut row = topic_row(&topic);
     let changed = request.set.keys().chain(&request.reset);
-    let mut changed: Vec<String> = changed.filter_map(|key| now(&topic, key)).collect();
+    let mut changed: Vec<String> = changed.filter_map(|key| format_changed_setting(&topic, key)).collect();
     if !request.labels.is_empty() || !request.remove_labels.is_empty() {
         changed.push(format!("labels are now {}", labels_text(&topic)));
     }
@@ -268,37 +272,43 @@ async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
         format!("the topic is {state}")
     }));
     row.add("dry_run", json!(args.dry_run));
-    row.add("warnings", json!(answer.warnings));
+    row.add("warnings", json!(response.warnings));
     if args.dry_run {
         row.set_status("not changed (dry run)".to_owned());
     }
     let changed = changed.into_iter().filter(|_| !args.dry_run);
-    let view = changed.fold(View::one(&TOPICS, row), View::note);
+    let view = changed.fold(View::single(&TOPICS, row), View::note);
     context.out.show(view.note(format!("next: altair-cli topic describe {}", request.name)))?;
     match replicas {
-        Some(replicas) => replicate(context, replicas, manner).await,
+        Some(replicas) => set_replication_factor(context, replicas, flags).await,
         None => Ok(()),
     }
 }
 
-fn now(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    Some(format!("{key} is now {}", convert::setting_text(key, topic.config.get(key)?)))
+fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
+    Some(format!("{key} is now {}", convert::format_setting(key, topic.config.get(key)?)))
 }
 
 /// Starts a job that changes the topic's replication factor.
-async fn replicate(context: &Context, replicas: pb::SetReplicas, manner: Manner) -> Result<(), Failure> {
-    let started = job::start(context, Order::Replicas(replicas.clone()), manner).await;
+async fn set_replication_factor(
+    context: &Context,
+    replicas: pb::SetReplicas,
+    flags: JobFlags,
+) -> Result<(), Failure> {
+    let started = job::start(context, Order::Replicas(replicas.clone()), flags).await;
     started.map_err(|failure| match failure {
         Failure::Api(error) if error.code == ErrorCode::InvalidConfig => {
-            with_fewer_in_sync(error, &replicas).into()
+            hint_lower_min_insync(error, &replicas).into()
         }
         failure => failure,
     })
 }
 
 /// Adds a hint for a replication factor below `min_insync_replicas`: a single command that lowers both.
-fn with_fewer_in_sync(error: ApiError, replicas: &pb::SetReplicas) -> ApiError {
-    let (Some(topic), factor) = (word(&replicas.topic), replicas.replication_factor) else { return error };
+fn hint_lower_min_insync(error: ApiError, replicas: &pb::SetReplicas) -> ApiError {
+    let (Some(topic), factor) = (shell_quote(&replicas.topic), replicas.replication_factor) else {
+        return error;
+    };
     error.hint(format!("altair-cli topic update {topic} --min-insync-replicas {factor} --rf {factor}"))
 }
 
@@ -309,30 +319,30 @@ async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -
     let admin = context.client()?.admin();
     let delete = async |name: &str| {
         let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run };
-        let answer = admin.delete_topic(context.call("Admin/DeleteTopic", request)).await?;
+        let response = admin.delete_topic(context.log_request("Admin/DeleteTopic", request)).await?;
         let status = if dry_run { "would be deleted" } else { "deleted" };
         let json = json!({
-            "name": name, "topic_id": answer.topic_id, "status": status, "deleted": !dry_run, "dry_run": dry_run,
-            "removed_after_ms": answer.removed_after_ms,
+            "name": name, "topic_id": response.topic_id, "status": status, "deleted": !dry_run, "dry_run": dry_run,
+            "removed_after_ms": response.removed_after_ms,
         });
-        Ok((Row::of(&TOPICS, json), answer.removed_after_ms))
+        Ok((Row::from_json(&TOPICS, json), response.removed_after_ms))
     };
-    let (deleted, end) = context.each(names, delete).await;
+    let (deleted, outcome) = context.for_each_name(names, delete).await;
     if deleted.is_empty() {
-        return end;
+        return outcome;
     }
     let purged = deleted.iter().filter(|(_, wait)| *wait == 0);
-    let mut notes: Vec<String> = purged.map(|(row, _)| confirm::no_undo(&row.name)).collect();
+    let mut notes: Vec<String> = purged.map(|(row, _)| confirm::no_undo_warning(&row.name)).collect();
     if let Some((row, wait)) = deleted.iter().find(|(_, wait)| *wait > 0 && !dry_run) {
-        notes.extend([room_comes_back(*wait), format!("undo: altair-cli topic undelete {}", row.name)]);
+        notes.extend([disk_reclaim_note(*wait), format!("undo: altair-cli topic undelete {}", row.name)]);
     }
     let view = View::list(&TOPICS, deleted.into_iter().map(|(row, _)| row).collect());
     context.out.show(notes.into_iter().fold(view, View::note))?;
-    end
+    outcome
 }
 
 /// Formats the note that says when the disk space of deleted topics is reclaimed.
-fn room_comes_back(wait_ms: u64) -> String {
+fn disk_reclaim_note(wait_ms: u64) -> String {
     let wait = humantime::format_duration(Duration::from_millis(wait_ms));
     format!("disk space is reclaimed in {wait}, or immediately if a disk is nearly full")
 }
@@ -344,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_become_settings_and_win_over_config() {
+    fn dedicated_flags_override_config_flag() {
         let args = TopicSettings {
             retention: Some("7d".into()),
             retention_bytes: Some("none".into()),
@@ -353,7 +363,7 @@ mod tests {
             description: Some("-1".into()),
             config: vec![("retention_ms".into(), "5".into()), ("segment_bytes".into(), "9".into())],
         };
-        let all = settings(&args).unwrap();
+        let all = collect_settings(&args).unwrap();
         assert_eq!(all["retention_ms"], "604800000");
         assert_eq!(all["retention_bytes"], "none");
         assert_eq!((all["min_insync_replicas"].as_str(), all["cleanup_policy"].as_str()), ("2", "compact"));
@@ -362,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_described_topic_shows_settings_and_partitions() {
+    fn describe_shows_settings_and_partitions() {
         let topic = pb::TopicInfo {
             name: "orders".into(),
             topic_id: "id".into(),
@@ -380,8 +390,8 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(topic_row(&topic).cells.len(), TOPICS.columns.len());
-        assert!(described(&topic, false).contains("retention_ms: 1000 (default)"));
-        let text = described(&topic, true);
+        assert!(format_topic(&topic, false).contains("retention_ms: 1000 (default)"));
+        let text = format_topic(&topic, true);
         assert!(text.contains("\nprotected") && text.contains("\nlabels: env=a b, team=shop\n"), "{text}");
         assert!(text.starts_with("topic orders   1 without leader\n"), "{text}");
         assert!(text.contains("retention_ms: 1s (default)"), "{text}");
@@ -389,11 +399,11 @@ mod tests {
     }
 
     #[test]
-    fn fewer_replicas_than_must_be_in_sync_need_one_command_for_both() {
+    fn hint_lowers_min_insync_and_replication_factor_together() {
         let replicas = pb::SetReplicas { topic: "payments".into(), replication_factor: 1 };
-        let told = with_fewer_in_sync(ApiError::new(ErrorCode::InvalidConfig, "no"), &replicas);
-        let line = ["altair-cli", "topic", "update", "payments", "--min-insync-replicas", "1", "--rf", "1"];
-        assert_eq!(told.hint, line.join(" "));
-        crate::args::Cli::try_parse_from(line).unwrap();
+        let error = hint_lower_min_insync(ApiError::new(ErrorCode::InvalidConfig, "no"), &replicas);
+        let argv = ["altair-cli", "topic", "update", "payments", "--min-insync-replicas", "1", "--rf", "1"];
+        assert_eq!(error.hint, argv.join(" "));
+        crate::args::Cli::try_parse_from(argv).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::shown::warn_if_stale;
-use crate::args::Upgrade;
+use crate::args::UpgradeCommand;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind, render};
@@ -23,9 +23,9 @@ kind! {
              offline)"
         = status.brokers.iter().map(broker_json).collect::<Value>();
     gains: "array of object", "features that finalizing enables: feature_level, description"
-        = status.gains.iter().map(gain_json).collect::<Value>();
+        = status.gains.iter().map(feature_json).collect::<Value>();
     back_to: "string or null", "oldest release that brokers can be downgraded to; null if a downgrade is not possible" = status.back_to;
-    next: "string or null", "suggested next step" = next(status);
+    next: "string or null", "suggested next step" = next_step(status);
     stale_ms: "number or null", "age of the metadata in milliseconds, if no quorum could confirm that it is current" = status.stale_ms;
 }
 
@@ -41,63 +41,65 @@ kind! {
 }
 
 /// The feature level assumed for a broker that does not report one.
-const FIRST_LEVEL: u32 = 1;
-const FINALIZE: &str = "altair-cli cluster upgrade finalize";
+const INITIAL_FEATURE_LEVEL: u32 = 1;
+const FINALIZE_COMMAND: &str = "altair-cli cluster upgrade finalize";
 
-pub(super) async fn run(context: &Context, command: Upgrade) -> Result<(), Failure> {
+pub(super) async fn run(context: &Context, command: UpgradeCommand) -> Result<(), Failure> {
     match command {
-        Upgrade::Status { watch } => {
-            context.out.explained(&STATUS)?;
+        UpgradeCommand::Status { watch } => {
+            context.out.exit_if_field_help(&STATUS)?;
             context.watch(&watch, || status(context)).await
         }
-        Upgrade::Finalize { dry_run } => {
-            context.out.explained(&FINALIZED)?;
+        UpgradeCommand::Finalize { dry_run } => {
+            context.out.exit_if_field_help(&FINALIZED)?;
             finalize(context, dry_run).await
         }
     }
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let status = ask(context).await?;
+    let status = fetch_status(context).await?;
     warn_if_stale(status.stale_ms);
-    let view = View::one(&STATUS, row(&status)).detail(described(&status));
-    context.out.show(next(&status).into_iter().fold(view, |view, next| view.note(format!("next: {next}"))))
+    let view = View::single(&STATUS, row(&status)).detail(format_status(&status));
+    context
+        .out
+        .show(next_step(&status).into_iter().fold(view, |view, next| view.note(format!("next: {next}"))))
 }
 
-pub(super) async fn ask(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
-    let request = context.call("Admin/UpgradeStatus", pb::UpgradeStatusRequest {});
+pub(super) async fn fetch_status(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
+    let request = context.log_request("Admin/UpgradeStatus", pb::UpgradeStatusRequest {});
     match context.client()?.admin().upgrade_status(request).await {
-        Err(error) if error.code() == ErrorCode::UnsupportedVersion => all_old(context).await,
-        answer => Ok(answer?),
+        Err(error) if error.code() == ErrorCode::UnsupportedVersion => legacy_status(context).await,
+        response => Ok(response?),
     }
 }
 
 /// Builds the upgrade status for a cluster whose brokers are all too old to support the `UpgradeStatus` RPC.
-async fn all_old(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
-    let request = context.call("Admin/ListBrokers", pb::ListBrokersRequest {});
-    let answer = context.client()?.admin().list_brokers(request).await?;
-    let mut brokers = answer.brokers;
+async fn legacy_status(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
+    let request = context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {});
+    let response = context.client()?.admin().list_brokers(request).await?;
+    let mut brokers = response.brokers;
     brokers.sort_by_key(|broker| broker.id);
-    let described = brokers.into_iter().map(|broker| pb::BrokerVersion {
+    let versions = brokers.into_iter().map(|broker| pb::BrokerVersion {
         id: broker.id,
-        feature_level: (broker.state() != pb::BrokerState::Fenced).then_some(FIRST_LEVEL),
+        feature_level: (broker.state() != pb::BrokerState::Fenced).then_some(INITIAL_FEATURE_LEVEL),
         version: broker.version,
     });
     Ok(pb::UpgradeStatusResponse {
         phase: "none".to_owned(),
-        feature_level: FIRST_LEVEL,
-        feature_level_next: FIRST_LEVEL,
-        brokers: described.collect(),
-        stale_ms: answer.stale_ms,
+        feature_level: INITIAL_FEATURE_LEVEL,
+        feature_level_next: INITIAL_FEATURE_LEVEL,
+        brokers: versions.collect(),
+        stale_ms: response.stale_ms,
         ..pb::UpgradeStatusResponse::default()
     })
 }
 
-fn gain_json(gain: &pb::FeatureGain) -> Value {
-    json!({ "feature_level": gain.feature_level, "description": gain.description })
+fn feature_json(feature: &pb::FeatureGain) -> Value {
+    json!({ "feature_level": feature.feature_level, "description": feature.description })
 }
 
-fn described(status: &pb::UpgradeStatusResponse) -> String {
+fn format_status(status: &pb::UpgradeStatusResponse) -> String {
     let pb::UpgradeStatusResponse { feature_level, feature_level_next, .. } = status;
     let mut text = match status.phase.as_str() {
         "rolling" => "upgrade in progress: some brokers do not run the new version yet".to_owned(),
@@ -109,8 +111,8 @@ fn described(status: &pb::UpgradeStatusResponse) -> String {
     let _ = write!(text, "\n\n{}", render(&BROKERS, &rows, false));
     if feature_level_next > feature_level {
         let _ = write!(text, "\n\nfinalizing raises feature level {feature_level} to {feature_level_next}:");
-        for gain in &status.gains {
-            let _ = write!(text, "\n  {}", gain.description);
+        for feature in &status.gains {
+            let _ = write!(text, "\n  {}", feature.description);
         }
         text.push_str("\n\nUntil then, each broker can be downgraded to its previous version");
         if let Some(version) = &status.back_to {
@@ -122,13 +124,13 @@ fn described(status: &pb::UpgradeStatusResponse) -> String {
 }
 
 fn broker_row(status: &pb::UpgradeStatusResponse, broker: &pb::BrokerVersion) -> Row {
-    let program = match broker.feature_level {
+    let binary_state = match broker.feature_level {
         None => "offline: may return with any version",
         Some(level) if level < status.feature_level_next => "older",
         Some(_) if status.feature_level_next > status.feature_level => "new",
         Some(_) => "current",
     };
-    Row::with(&BROKERS, broker_json(broker), [("BINARY", program.to_owned())])
+    Row::from_json_with_cells(&BROKERS, broker_json(broker), [("BINARY", binary_state.to_owned())])
 }
 
 fn broker_json(broker: &pb::BrokerVersion) -> Value {
@@ -136,45 +138,47 @@ fn broker_json(broker: &pb::BrokerVersion) -> Value {
 }
 
 /// Returns the suggested next step, or `None` if there is nothing to do.
-fn next(status: &pb::UpgradeStatusResponse) -> Option<String> {
+fn next_step(status: &pb::UpgradeStatusResponse) -> Option<String> {
     match status.phase.as_str() {
-        "ready" => return Some(FINALIZE.to_owned()),
+        "ready" => return Some(FINALIZE_COMMAND.to_owned()),
         "rolling" => {}
         _ => return None,
     }
     // Suggest offline brokers first: restarting another broker while one is down could leave partitions
     // without a quorum.
-    let behind = |broker: &&pb::BrokerVersion| broker.feature_level < Some(status.feature_level_next);
+    let is_outdated = |broker: &&pb::BrokerVersion| broker.feature_level < Some(status.feature_level_next);
     let broker =
-        status.brokers.iter().filter(behind).min_by_key(|broker| (broker.feature_level, broker.id))?;
-    let how = if broker.feature_level.is_some() { "restart" } else { "start" };
+        status.brokers.iter().filter(is_outdated).min_by_key(|broker| (broker.feature_level, broker.id))?;
+    let action = if broker.feature_level.is_some() { "restart" } else { "start" };
     Some(format!(
-        "{how} broker {} with the new version, then altair-cli --timeout 10m cluster health --wait",
+        "{action} broker {} with the new version, then altair-cli --timeout 10m cluster health --wait",
         broker.id
     ))
 }
 
 async fn finalize(context: &Context, dry_run: bool) -> Result<(), Failure> {
-    let request = context.call("Admin/FinalizeUpgrade", pb::FinalizeUpgradeRequest { dry_run });
+    let request = context.log_request("Admin/FinalizeUpgrade", pb::FinalizeUpgradeRequest { dry_run });
     let pb::FinalizeUpgradeResponse { before, after } =
         match context.client()?.admin().finalize_upgrade(request).await {
-            Err(error) if error.code() == ErrorCode::UnsupportedVersion => return Err(asked_an_old_one()),
-            answer => answer?,
+            Err(error) if error.code() == ErrorCode::UnsupportedVersion => {
+                return Err(outdated_broker_error());
+            }
+            response => response?,
         };
     let text = match (before == after, dry_run) {
         (true, _) => format!("feature level {before}: there is nothing to finalize"),
         (false, true) => format!("feature level would change from {before} to {after}"),
         (false, false) => format!("feature level changed from {before} to {after}"),
     };
-    let row = Row::called(after, json!({ "before": before, "after": after, "dry_run": dry_run }));
+    let row = Row::without_cells(after, json!({ "before": before, "after": after, "dry_run": dry_run }));
     let warning =
         "Finalizing cannot be undone. To see the features that it enables: altair-cli cluster upgrade status";
-    context.out.show(View::one(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
+    context.out.show(View::single(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
 }
 
 /// The error for a broker that does not support `FinalizeUpgrade`. Such a broker is outdated, so it blocks
 /// the upgrade.
-fn asked_an_old_one() -> Failure {
+fn outdated_broker_error() -> Failure {
     let error = wire::api_error::ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet");
     Failure::Api(error.reason("some brokers run an older version").hint(
         "restart every broker with the new version; `altair-cli cluster upgrade status` lists the \
@@ -203,15 +207,15 @@ mod tests {
     }
 
     #[test]
-    fn the_next_step_is_a_broker_that_is_away_then_an_older_one_then_the_end() {
-        let away = status("rolling", 8, &[Some(8), Some(1), None]);
-        assert!(next(&away).unwrap().starts_with("start broker 3 "), "{away:?}");
+    fn next_step_is_offline_broker_then_outdated_broker_then_finalize() {
+        let offline = status("rolling", 8, &[Some(8), Some(1), None]);
+        assert!(next_step(&offline).unwrap().starts_with("start broker 3 "), "{offline:?}");
         let older = status("rolling", 8, &[Some(8), Some(1), Some(1)]);
-        assert!(next(&older).unwrap().starts_with("restart broker 2 "), "{older:?}");
-        assert!(described(&older).contains("down to 0.1.0"), "{}", described(&older));
-        assert_eq!(next(&status("ready", 8, &[Some(8), Some(8)])).as_deref(), Some(FINALIZE));
+        assert!(next_step(&older).unwrap().starts_with("restart broker 2 "), "{older:?}");
+        assert!(format_status(&older).contains("down to 0.1.0"), "{}", format_status(&older));
+        assert_eq!(next_step(&status("ready", 8, &[Some(8), Some(8)])).as_deref(), Some(FINALIZE_COMMAND));
         let none = status("none", 1, &[Some(1), None]);
-        assert_eq!(next(&none), None);
-        assert!(!described(&none).contains("downgraded"), "{}", described(&none));
+        assert_eq!(next_step(&none), None);
+        assert!(!format_status(&none).contains("downgraded"), "{}", format_status(&none));
     }
 }

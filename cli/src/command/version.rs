@@ -17,10 +17,10 @@ kind! {
 }
 
 pub(crate) fn run(context: &Context) -> Result<(), Failure> {
-    context.out.explained(&VERSION)?;
+    context.out.exit_if_field_help(&VERSION)?;
     let (program, version, api) = ("altair-cli", env!("CARGO_PKG_VERSION"), "altair.v1");
-    let row = Row::called(version, json!({"program": program, "version": version, "api": api}));
-    context.out.show(View::one(&VERSION, row).detail(format!("{program} {version} ({api})")))
+    let row = Row::without_cells(version, json!({"program": program, "version": version, "api": api}));
+    context.out.show(View::single(&VERSION, row).detail(format!("{program} {version} ({api})")))
 }
 
 /// Prints a shell completion script. The output format (`-o`) is ignored.

@@ -5,11 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use clap::Args;
 
-use super::piece::Parts;
+use super::piece::RecordFields;
 
 /// Flags that select the CSV columns for the key, value and headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-pub(crate) struct Columns {
+pub(crate) struct ColumnArgs {
     /// Name of the CSV column that holds the record key [default: key, if present]
     #[arg(id = "key_column", long = "key-column", value_name = "NAME")]
     pub(crate) key: Option<String>,
@@ -23,29 +23,33 @@ pub(crate) struct Columns {
 
 /// The indexes of the selected columns in a CSV row.
 #[derive(Debug)]
-pub(super) struct Layout {
-    pub(super) width: usize,
+pub(super) struct ColumnLayout {
+    pub(super) column_count: usize,
     key: Option<usize>,
     value: usize,
     headers: Vec<(usize, String)>,
 }
 
-impl Columns {
+impl ColumnArgs {
     /// Finds the selected columns among the header row's `names`. Fails with a message and a hint if one is
     /// missing.
-    pub(super) fn layout(&self, names: &[String]) -> Result<Layout, (String, &'static str)> {
-        let place = |wanted: &str| {
-            let same = |name: &&String| name.to_lowercase() == wanted.trim().to_lowercase();
-            let exact = names.iter().position(|name| name == wanted);
+    pub(super) fn layout(&self, names: &[String]) -> Result<ColumnLayout, (String, &'static str)> {
+        let find_index = |column_name: &str| {
+            let matches_ignoring_case =
+                |name: &&String| name.to_lowercase() == column_name.trim().to_lowercase();
+            let exact = names.iter().position(|name| name == column_name);
             // Fall back to a case-insensitive match only if it is unambiguous.
             exact.or_else(|| {
-                names.iter().position(|name| same(&name)).filter(|_| names.iter().filter(same).count() == 1)
+                names
+                    .iter()
+                    .position(|name| matches_ignoring_case(&name))
+                    .filter(|_| names.iter().filter(matches_ignoring_case).count() == 1)
             })
         };
-        let column = |wanted: &String| {
-            place(wanted).ok_or_else(|| {
-                let there: String = names.join(", ").chars().take(200).collect();
-                let message = format!("column {wanted:?} not found; available columns: {there}");
+        let column = |column_name: &String| {
+            find_index(column_name).ok_or_else(|| {
+                let available: String = names.join(", ").chars().take(200).collect();
+                let message = format!("column {column_name:?} not found; available columns: {available}");
                 (
                     message,
                     "select columns with --value-column, --key-column and --header-column; the first line \
@@ -53,43 +57,43 @@ impl Columns {
                 )
             })
         };
-        let headers = self.headers.iter().map(|name| column(name).map(|at| (at, name.clone())));
-        Ok(Layout {
-            width: names.len(),
-            key: self.key.as_ref().map_or_else(|| Ok(place("key")), |name| column(name).map(Some))?,
+        let headers = self.headers.iter().map(|name| column(name).map(|index| (index, name.clone())));
+        Ok(ColumnLayout {
+            column_count: names.len(),
+            key: self.key.as_ref().map_or_else(|| Ok(find_index("key")), |name| column(name).map(Some))?,
             value: column(self.value.as_ref().unwrap_or(&"value".to_owned()))?,
             headers: headers.collect::<Result<_, _>>()?,
         })
     }
 }
 
-impl Layout {
+impl ColumnLayout {
     /// Builds the record for a row whose cells are the given `ranges` of `text`. An empty cell gives an empty
     /// value, but no key and no header.
     ///
     /// # Errors
     /// Fails if the row has too many or too few cells.
-    pub(super) fn record(&self, text: &str, ranges: &[Range<usize>]) -> Result<Parts, String> {
-        let is_wider = ranges.iter().skip(self.width).any(|range| !range.is_empty());
-        if is_wider || ranges.len() < self.width {
-            let (there, named) = (ranges.len(), self.width);
+    pub(super) fn to_record(&self, text: &str, ranges: &[Range<usize>]) -> Result<RecordFields, String> {
+        let has_extra_cells = ranges.iter().skip(self.column_count).any(|range| !range.is_empty());
+        if has_extra_cells || ranges.len() < self.column_count {
+            let (actual, expected) = (ranges.len(), self.column_count);
             return Err(format!(
-                "the number of columns differs from the header row: {there} instead of {named}"
+                "the number of columns differs from the header row: {actual} instead of {expected}"
             ));
         }
         let text = Bytes::copy_from_slice(text.as_bytes());
         let cell =
             |column: usize| ranges.get(column).map(|range| text.slice(range.clone())).unwrap_or_default();
-        let filled = |column: usize| Some(cell(column)).filter(|cell| !cell.is_empty());
-        Ok(Parts {
-            key: self.key.and_then(filled),
+        let non_empty_cell = |column: usize| Some(cell(column)).filter(|cell| !cell.is_empty());
+        Ok(RecordFields {
+            key: self.key.and_then(non_empty_cell),
             value: Some(cell(self.value)),
             headers: self
                 .headers
                 .iter()
-                .filter_map(|(column, name)| Some((name.clone(), filled(*column)?)))
+                .filter_map(|(column, name)| Some((name.clone(), non_empty_cell(*column)?)))
                 .collect(),
-            ..Parts::default()
+            ..RecordFields::default()
         })
     }
 }

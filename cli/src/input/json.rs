@@ -6,28 +6,28 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use plain_text::Place;
+use plain_text::TextPosition;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
-use super::Stop;
-use super::piece::{Content, Fault, Parts};
-use super::text::Text;
+use super::StopReason;
+use super::piece::{InputError, RecordContent, RecordFields};
+use super::text::TextReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
-const OBJECT_BYTES_MAX: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
-const FIELDS: &str =
+const MAX_OBJECT_BYTES: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
+const FIELDS_HINT: &str =
     "a record needs value (or value_base64), and may have key, headers, timestamp_ms and partition";
 
 /// The parser's state between two objects, which determines what may come next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Between {
+enum ParserState {
     /// Outside an array. Expects an object or `[`.
-    Objects,
+    TopLevel,
     /// After `[`. Expects an object or `]`.
-    ListBegun,
+    ArrayStart,
     /// After an array element. Expects `,` or `]`.
     AfterElement,
     /// After `,`. Expects an object.
@@ -38,156 +38,158 @@ enum Between {
 
 /// Parses a sequence or an array of JSON objects into records. An object may span several lines. Everything
 /// before line `first_line` is skipped without being parsed.
-pub(crate) fn cut(mut text: Text<'_>, first: u64) -> Result<(), Stop> {
-    let mut between = if first > 1 { Between::Unknown } else { Between::Objects };
-    text.skip_to(first)?;
+pub(crate) fn parse(mut text: TextReader<'_>, first_line: u64) -> Result<(), StopReason> {
+    let mut state = if first_line > 1 { ParserState::Unknown } else { ParserState::TopLevel };
+    text.skip_to(first_line)?;
     let mut warned = false;
     loop {
-        let place = text.place;
-        text.begun = place.line();
-        let Some(sign) = text.next()? else { break };
-        between = between.then(sign, place)?;
-        if sign == '{' {
-            let (parts, warning) = record(place, &object(&mut text, place)?)?;
+        let position = text.position;
+        text.record_start_line = position.line();
+        let Some(character) = text.next()? else { break };
+        state = state.transition(character, position)?;
+        if character == '{' {
+            let (record_fields, warning) = parse_record(position, &read_object(&mut text, position)?)?;
             if let Some(warning) = warning.filter(|_| !warned) {
-                crate::terminal::warn(&[format!("line {}: {warning}", place.line())]);
+                crate::terminal::warn(&[format!("line {}: {warning}", position.line())]);
                 warned = true;
             }
-            text.put(place.line(), Content::Parts(Box::new(parts)));
+            text.emit(position.line(), RecordContent::Fields(Box::new(record_fields)));
         }
     }
-    match between {
-        Between::Objects | Between::Unknown => Ok(()),
-        _ => Err(cut_off("unterminated JSON array", text.place)),
+    match state {
+        ParserState::TopLevel | ParserState::Unknown => Ok(()),
+        _ => Err(truncated_input_error("unterminated JSON array", text.position)),
     }
 }
 
-fn cut_off(what: &str, place: Place) -> Stop {
+fn truncated_input_error(message: &str, position: TextPosition) -> StopReason {
     let hint = "the input may be truncated; the records before this position were written";
-    Fault::new(place.line(), what, hint).at(place).into()
+    InputError::new(position.line(), message, hint).with_position(position).into()
 }
 
 /// Reads the text of an object whose opening brace has been consumed.
-fn object(text: &mut Text<'_>, begun: Place) -> Result<String, Stop> {
+fn read_object(text: &mut TextReader<'_>, start: TextPosition) -> Result<String, StopReason> {
     let mut object = "{".to_owned();
-    let (mut depth, mut in_text, mut is_escaped) = (1, false, false);
+    let (mut depth, mut in_string, mut is_escaped) = (1, false, false);
     // The size of the object at the last syntax check.
-    let mut checked = 0;
+    let mut checked_len = 0;
     while depth > 0 {
-        let Some(sign) = text.next()? else { return Err(cut_off("unterminated JSON object", begun)) };
-        object.push(sign);
-        match sign {
+        let Some(character) = text.next()? else {
+            return Err(truncated_input_error("unterminated JSON object", start));
+        };
+        object.push(character);
+        match character {
             _ if is_escaped => is_escaped = false,
-            '\\' if in_text => is_escaped = true,
-            '"' => in_text = !in_text,
-            _ if in_text => {}
+            '\\' if in_string => is_escaped = true,
+            '"' => in_string = !in_string,
+            _ if in_string => {}
             '{' | '[' => depth += 1,
             '}' | ']' => depth -= 1,
             _ => {}
         }
         // Detect a malformed object before it consumes the rest of the input. The check runs each time the
         // size has doubled, so all checks together read each byte about twice.
-        if sign == '\n' && (in_text || object.len() >= 2 * checked) {
-            checked = object.len();
+        if character == '\n' && (in_string || object.len() >= 2 * checked_len) {
+            checked_len = object.len();
             if let Err(error) = serde_json::from_str::<&RawValue>(&object)
                 && !error.is_eof()
             {
-                return Err(malformed(begun, &error).into());
+                return Err(syntax_error(start, &error).into());
             }
         }
-        if object.len() > OBJECT_BYTES_MAX {
+        if object.len() > MAX_OBJECT_BYTES {
             let hint = "each JSON object is a record";
-            return Err(Fault::too_long(begun.line(), OBJECT_BYTES_MAX, hint).into());
+            return Err(InputError::too_long(start.line(), MAX_OBJECT_BYTES, hint).into());
         }
     }
     Ok(object)
 }
 
-impl Between {
+impl ParserState {
     /// Returns the next state after a character that is outside any object or that starts one.
-    fn then(self, sign: char, place: Place) -> Result<Self, Fault> {
-        use Between::{AfterComma, AfterElement, ListBegun, Objects, Unknown};
-        Ok(match (sign, self) {
-            (sign, between) if sign.is_ascii_whitespace() => between,
-            ('{', between @ (Objects | Unknown)) => between,
-            ('{', ListBegun | AfterComma) => AfterElement,
-            ('[', Objects | Unknown) => ListBegun,
-            (']', ListBegun | AfterElement | Unknown) => Objects,
+    fn transition(self, character: char, position: TextPosition) -> Result<Self, InputError> {
+        use ParserState::{AfterComma, AfterElement, ArrayStart, TopLevel, Unknown};
+        Ok(match (character, self) {
+            (character, state) if character.is_ascii_whitespace() => state,
+            ('{', state @ (TopLevel | Unknown)) => state,
+            ('{', ArrayStart | AfterComma) => AfterElement,
+            ('[', TopLevel | Unknown) => ArrayStart,
+            (']', ArrayStart | AfterElement | Unknown) => TopLevel,
             (',', AfterElement | Unknown) => AfterComma,
             ('{', AfterElement) => {
                 let message = "missing comma between two array elements";
-                return Err(Fault::new(place.line(), message, "").at(place));
+                return Err(InputError::new(position.line(), message, "").with_position(position));
             }
             _ => {
-                let message = format!("expected a JSON object, found {sign:?}");
+                let message = format!("expected a JSON object, found {character:?}");
                 let hint = "use --format lines to write each line as a value";
-                return Err(Fault::new(place.line(), message, hint).at(place));
+                return Err(InputError::new(position.line(), message, hint).with_position(position));
             }
         })
     }
 }
 
 /// Converts a syntax error in the object that starts at `start` to an error with its position in the input.
-fn malformed(begun: Place, error: &serde_json::Error) -> Fault {
+fn syntax_error(start: TextPosition, error: &serde_json::Error) -> InputError {
     let text = error.to_string();
-    let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
+    let message = text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message);
     // Column 0 refers to the end of the previous line.
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
     let column = error.column() as u64;
-    let column = if lines == 0 { begun.column() - 1 + column } else { column };
-    let fault = Fault::new(begun.line(), format!("invalid JSON: {what}"), "");
-    Fault { line: begun.line() + lines, column, ..fault }
+    let column = if lines == 0 { start.column() - 1 + column } else { column };
+    let input_error = InputError::new(start.line(), format!("invalid JSON: {message}"), "");
+    InputError { line: start.line() + lines, column, ..input_error }
 }
 
 /// The fields of an object as raw JSON text, so that numbers keep all their digits.
-type Fields = BTreeMap<String, Box<RawValue>>;
+type RawFields = BTreeMap<String, Box<RawValue>>;
 
 /// Parses an object into the fields of a record and an optional warning.
-fn record(begun: Place, object: &str) -> Result<(Parts, Option<String>), Fault> {
-    let fields: Fields = serde_json::from_str(object).map_err(|error| malformed(begun, &error))?;
-    parts(fields).map_err(|(message, hint)| Fault::new(begun.line(), message, hint))
+fn parse_record(start: TextPosition, object: &str) -> Result<(RecordFields, Option<String>), InputError> {
+    let fields: RawFields = serde_json::from_str(object).map_err(|error| syntax_error(start, &error))?;
+    to_record_fields(fields).map_err(|(message, hint)| InputError::new(start.line(), message, hint))
 }
 
 /// An invalid field: the error message and a hint.
-type Refusal = (String, &'static str);
+type FieldError = (String, &'static str);
 
 /// An optional, nullable field. The outer `None` means absent, and the inner `None` means `null`.
-type Field<T> = Option<Option<T>>;
+type NullableField<T> = Option<Option<T>>;
 
-fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
-    let (mut key, mut value): (Field<Bytes>, Field<Bytes>) = (None, None);
+fn to_record_fields(fields: RawFields) -> Result<(RecordFields, Option<String>), FieldError> {
+    let (mut key, mut value): (NullableField<Bytes>, NullableField<Bytes>) = (None, None);
     let (mut time, mut time_ms, mut warning) = (None, None, None);
-    let mut parts = Parts::default();
+    let mut record = RecordFields::default();
     for (name, raw) in fields {
-        let known = name.to_ascii_lowercase();
-        if known == "value" {
-            put(&mut value, content(&raw)?, "value")?;
+        let lowercase_name = name.to_ascii_lowercase();
+        if lowercase_name == "value" {
+            set_once(&mut value, parse_value(&raw)?, "value")?;
             continue;
         }
-        let field: Value = serde_json::from_str(raw.get()).map_err(|error| misread(&error))?;
-        match known.as_str() {
-            "key" => put(&mut key, text(&name, field)?, "key")?,
-            "key_base64" => put(&mut key, base64(&name, field)?, "key")?,
-            "value_base64" => put(&mut value, base64(&name, field)?, "value")?,
-            "headers" => parts.headers = headers(field)?,
-            "timestamp_ms" => time_ms = number(&name, &field)?,
-            "timestamp" => (time, warning) = (timestamp(&field)?, unit_warning(&field)),
-            "partition" => parts.partition = number(&name, &field)?,
-            "partitions" => parts.partitions = number(&name, &field)?,
+        let field: Value = serde_json::from_str(raw.get()).map_err(|error| to_field_error(&error))?;
+        match lowercase_name.as_str() {
+            "key" => set_once(&mut key, parse_string(&name, field)?, "key")?,
+            "key_base64" => set_once(&mut key, parse_base64(&name, field)?, "key")?,
+            "value_base64" => set_once(&mut value, parse_base64(&name, field)?, "value")?,
+            "headers" => record.headers = parse_headers(field)?,
+            "timestamp_ms" => time_ms = parse_integer(&name, &field)?,
+            "timestamp" => (time, warning) = (parse_timestamp(&field)?, unit_warning(&field)),
+            "partition" => record.partition = parse_integer(&name, &field)?,
+            "partitions" => record.source_partition_count = parse_integer(&name, &field)?,
             // Ignore the fields that `consume` and `queue receive` add about the record's origin and lease.
             "topic" | "offset" | "lease" | "attempt" | "lease_until_ms" => {}
-            _ => return Err((format!("unknown field {:?}", short(&name)), FIELDS)),
+            _ => return Err((format!("unknown field {:?}", truncate(&name)), FIELDS_HINT)),
         }
     }
-    parts.key = key.flatten();
-    parts.value =
+    record.key = key.flatten();
+    record.value =
         value.ok_or_else(|| ("missing field value".to_owned(), "for a tombstone, use \"value\": null"))?;
-    parts.timestamp_ms = time_ms.or(time);
-    Ok((parts, warning.filter(|_| time_ms.is_none())))
+    record.timestamp_ms = time_ms.or(time);
+    Ok((record, warning.filter(|_| time_ms.is_none())))
 }
 
-/// Warns if a numeric `timestamp` is probably in seconds, microseconds or nanoseconds, because the field's
-/// name does not state a unit.
+/// Warns if a numeric `parse_timestamp` is probably in seconds, microseconds or nanoseconds, because the
+/// field's name does not state a unit.
 fn unit_warning(field: &Value) -> Option<String> {
     /// From March 1973 to the year 5138.
     const PLAUSIBLE_MS: std::ops::Range<i64> = 100_000_000_000..100_000_000_000_000;
@@ -201,8 +203,8 @@ fn unit_warning(field: &Value) -> Option<String> {
     })
 }
 
-fn put<T>(field: &mut Field<T>, found: Option<T>, name: &str) -> Result<(), Refusal> {
-    match field.replace(found) {
+fn set_once<T>(field: &mut NullableField<T>, value: Option<T>, name: &str) -> Result<(), FieldError> {
+    match field.replace(value) {
         None => Ok(()),
         Some(_) => Err((format!("{name} is given twice"), "specify it either as a string or in base64")),
     }
@@ -210,21 +212,21 @@ fn put<T>(field: &mut Field<T>, found: Option<T>, name: &str) -> Result<(), Refu
 
 /// Converts the `value` field to bytes, as the REST API does: a string becomes its content, and any other
 /// JSON is kept verbatim.
-fn content(raw: &RawValue) -> Result<Option<Bytes>, Refusal> {
+fn parse_value(raw: &RawValue) -> Result<Option<Bytes>, FieldError> {
     match raw.get() {
         "null" => Ok(None),
         text if text.starts_with('"') => serde_json::from_str::<String>(text)
             .map(|text| Some(text.into()))
-            .map_err(|error| misread(&error)),
+            .map_err(|error| to_field_error(&error)),
         json => Ok(Some(Bytes::copy_from_slice(json.as_bytes()))),
     }
 }
 
-fn misread(error: &serde_json::Error) -> Refusal {
+fn to_field_error(error: &serde_json::Error) -> FieldError {
     (error.to_string(), "")
 }
 
-fn text(name: &str, field: Value) -> Result<Option<Bytes>, Refusal> {
+fn parse_string(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
     match field {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(Bytes::from(text))),
@@ -232,15 +234,15 @@ fn text(name: &str, field: Value) -> Result<Option<Bytes>, Refusal> {
     }
 }
 
-fn base64(name: &str, field: Value) -> Result<Option<Bytes>, Refusal> {
-    let Some(text) = text(name, field)? else { return Ok(None) };
+fn parse_base64(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
+    let Some(text) = parse_string(name, field)? else { return Ok(None) };
     let decoded = STANDARD.decode(&text).map_err(|_| {
         (format!("{name} is not valid base64"), "use standard base64 (RFC 4648) with = padding")
     })?;
     Ok(Some(Bytes::from(decoded)))
 }
 
-fn number<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, Refusal> {
+fn parse_integer<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, FieldError> {
     if field.is_null() {
         return Ok(None);
     }
@@ -252,87 +254,91 @@ fn number<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, Refus
 
 /// Parses a timestamp as `consume` prints it: RFC 3339, or Unix milliseconds if it is outside the range of
 /// that format.
-fn timestamp(field: &Value) -> Result<Option<i64>, Refusal> {
-    let Value::String(text) = field else { return number("timestamp", field) };
-    let since =
+fn parse_timestamp(field: &Value) -> Result<Option<i64>, FieldError> {
+    let Value::String(text) = field else { return parse_integer("timestamp", field) };
+    let since_epoch =
         humantime::parse_rfc3339(text).ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    let time = since.and_then(|since| i64::try_from(since.as_millis()).ok()).or_else(|| text.parse().ok());
+    let time = since_epoch
+        .and_then(|since_epoch| i64::try_from(since_epoch.as_millis()).ok())
+        .or_else(|| text.parse().ok());
     time.map(Some).ok_or_else(|| {
         (
-            format!("invalid timestamp {:?}", short(text)),
+            format!("invalid timestamp {:?}", truncate(text)),
             "use a time such as 2026-11-20T10:00:00.000Z, or Unix milliseconds in timestamp_ms",
         )
     })
 }
 
 /// Truncates text for use in an error message.
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(60).collect()
 }
 
 /// Parses headers, given as an array of objects with `key` and `value`, or as one object with a field per
 /// header.
-fn headers(field: Value) -> Result<Vec<(String, Bytes)>, Refusal> {
-    const SHAPE: &str = "headers are [{\"key\": \"a\", \"value\": \"1\"}] or {\"a\": \"1\"}";
-    let wrong = || ("invalid header format".to_owned(), SHAPE);
+fn parse_headers(field: Value) -> Result<Vec<(String, Bytes)>, FieldError> {
+    const FORMAT_HINT: &str = "headers are [{\"key\": \"a\", \"value\": \"1\"}] or {\"a\": \"1\"}";
+    let invalid = || ("invalid header format".to_owned(), FORMAT_HINT);
     let header = |field: Value| {
-        let Value::Object(mut map) = field else { return Err(wrong()) };
-        let Some(Value::String(key)) = map.remove("key") else { return Err(wrong()) };
+        let Value::Object(mut map) = field else { return Err(invalid()) };
+        let Some(Value::String(key)) = map.remove("key") else { return Err(invalid()) };
         let value = match (map.remove("value"), map.remove("value_base64")) {
-            (Some(value), None) => text("value", value)?,
-            (None, Some(value)) => base64("value_base64", value)?,
-            _ => return Err(wrong()),
+            (Some(value), None) => parse_string("value", value)?,
+            (None, Some(value)) => parse_base64("value_base64", value)?,
+            _ => return Err(invalid()),
         };
-        if map.is_empty() { Ok((key, value.unwrap_or_else(null))) } else { Err(wrong()) }
+        if map.is_empty() { Ok((key, value.unwrap_or_else(null))) } else { Err(invalid()) }
     };
     match field {
         Value::Null => Ok(Vec::new()),
         Value::Array(list) => list.into_iter().map(header).collect(),
         Value::Object(map) => {
-            let named = |(key, value): (String, Value)| {
-                text(&key, value).map(|value| (key, value.unwrap_or_else(null)))
+            let from_entry = |(key, value): (String, Value)| {
+                parse_string(&key, value).map(|value| (key, value.unwrap_or_else(null)))
             };
-            map.into_iter().map(named).collect()
+            map.into_iter().map(from_entry).collect()
         }
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use plain_text::Decoder;
+    use plain_text::TextDecoder;
     use proptest::prelude::*;
     use wire::record::is_null;
 
-    use super::super::piece::Piece;
-    use super::super::tests::{self, whole};
+    use super::super::piece::InputRecord;
+    use super::super::tests::{self, into_result};
     use super::*;
 
     /// Parses `text` from line `first_line` on, feeding it in chunks of `step` bytes.
-    fn from_line(first: u64, text: &str, step: usize) -> Result<Vec<Piece>, Fault> {
-        whole(tests::cut(text.as_bytes(), step, move |source| cut(Text::new(source, Decoder::new()), first)))
+    fn parse_from_line(first_line: u64, text: &str, step: usize) -> Result<Vec<InputRecord>, InputError> {
+        into_result(tests::parse_bytes(text.as_bytes(), step, move |source| {
+            parse(TextReader::new(source, TextDecoder::new()), first_line)
+        }))
     }
 
     /// Parses all records and returns each with its line number.
-    fn all(text: &str, step: usize) -> Result<Vec<(u64, Parts)>, Fault> {
-        let parts = |piece: Piece| match piece.content {
-            Content::Parts(parts) => (piece.number, *parts),
-            Content::Plain(line) => panic!("expected fields, found raw record {line:?}"),
+    fn parse_all(text: &str, step: usize) -> Result<Vec<(u64, RecordFields)>, InputError> {
+        let fields = |record: InputRecord| match record.content {
+            RecordContent::Fields(fields) => (record.number, *fields),
+            RecordContent::Raw(line) => panic!("expected fields, found raw record {line:?}"),
         };
-        Ok(from_line(1, text, step)?.into_iter().map(parts).collect())
+        Ok(parse_from_line(1, text, step)?.into_iter().map(fields).collect())
     }
 
-    fn read(text: &str) -> Result<Parts, Fault> {
-        all(text, 1_000).map(|mut all| all.remove(0).1)
+    fn parse_first(text: &str) -> Result<RecordFields, InputError> {
+        parse_all(text, 1_000).map(|mut all| all.remove(0).1)
     }
 
     #[test]
-    fn records_are_read_from_lists_and_over_several_lines_and_values_as_they_stand_there() {
+    fn arrays_and_multi_line_objects_parse_and_keep_values_verbatim() {
         let text = concat!(
             "{\"value\": \"a\"} {\"value\": \"}\\\"{\"}\r\n[\r\n  {\n    \"key\": \"k\",\n    \"value\": ",
             "{\"b\": [1.10, {\"c\": 12345678901234567890123}]}\n  },\n  {\"value\": 5}\n]\n[] [{\"value\": null}]"
         );
-        let wanted = [
+        let expected = [
             (1, Some("a")),
             (1, Some("}\"{")),
             (3, Some("{\"b\": [1.10, {\"c\": 12345678901234567890123}]}")),
@@ -340,70 +346,71 @@ mod tests {
             (9, None),
         ];
         for step in [1, 2, 7, 1_000] {
-            let found = all(text, step).unwrap();
+            let found = parse_all(text, step).unwrap();
             let found: Vec<_> = found
                 .iter()
-                .map(|(line, parts)| {
-                    (*line, parts.value.as_ref().map(|value| std::str::from_utf8(value).unwrap()))
+                .map(|(line, fields)| {
+                    (*line, fields.value.as_ref().map(|value| std::str::from_utf8(value).unwrap()))
                 })
                 .collect();
-            assert_eq!(found, wanted, "step {step}");
+            assert_eq!(found, expected, "step {step}");
         }
     }
 
     #[test]
-    fn reading_goes_on_in_the_middle_of_a_list() {
+    fn parsing_can_start_in_the_middle_of_an_array() {
         let text = "[\n{\"value\": 1},\n{\"value\": 2}\n,{\"value\": 3}]\n";
-        let out = from_line(3, text, 100).unwrap();
-        assert_eq!(out.iter().map(|piece| piece.number).collect::<Vec<_>>(), [3, 4]);
+        let out = parse_from_line(3, text, 100).unwrap();
+        assert_eq!(out.iter().map(|record| record.number).collect::<Vec<_>>(), [3, 4]);
     }
 
     #[test]
-    fn what_does_not_end_is_named_before_it_swallows_the_rest() {
-        for (text, line, said) in [
+    fn unterminated_input_is_reported_at_its_line() {
+        for (text, line, expected) in [
             ("{\"value\": \"a\"\n{\"value\": \"b\"}\n", 2, "expected `,` or `}`"),
             ("{\"value\": \"a\n\"}\n", 1, "control character"),
             ("{\"value\": \"a\"}\n{\"value\":", 2, "unterminated JSON object"),
             ("[{\"value\": \"a\"},\n{\"value\": \"b\"}", 2, "unterminated JSON array"),
             ("[{\"value\": \"a\"}\n{\"value\": \"b\"}]", 2, "missing comma"),
         ] {
-            let fault = all(text, 3).unwrap_err();
-            assert!(fault.error.message.contains(said), "{text}: {}", fault.error);
-            assert_eq!(fault.line, line, "{text}");
+            let error = parse_all(text, 3).unwrap_err();
+            assert!(error.error.message.contains(expected), "{text}: {}", error.error);
+            assert_eq!(error.line, line, "{text}");
         }
     }
 
     #[test]
-    fn what_consume_prints_is_a_record_again() {
+    fn consume_output_parses_as_a_record() {
         let line = r#"{"topic":"a","partition":2,"partitions":3,"offset":7,"timestamp":"1970-01-01T00:00:01.500Z","timestamp_ms":1500,
             "key":null,"value_base64":"/wA=","headers":[{"key":"h","value":"1"},{"key":"h","value_base64":"/w=="}]}"#;
-        let expected = Parts {
+        let expected = RecordFields {
             key: None,
             value: Some(Bytes::from_static(b"\xff\0")),
             headers: vec![("h".into(), Bytes::from_static(b"1")), ("h".into(), Bytes::from_static(b"\xff"))],
             timestamp_ms: Some(1_500),
             partition: Some(2),
-            partitions: Some(3),
+            source_partition_count: Some(3),
         };
-        assert_eq!(read(line), Ok(expected));
-        let none =
-            read(r#"{"value": "a", "headers": [{"key": "h", "value": null}, {"key": "h", "value": ""}]}"#);
-        let are_null = none.unwrap().headers.into_iter().map(|(_, value)| is_null(&value));
+        assert_eq!(parse_first(line), Ok(expected));
+        let null_headers = parse_first(
+            r#"{"value": "a", "headers": [{"key": "h", "value": null}, {"key": "h", "value": ""}]}"#,
+        );
+        let are_null = null_headers.unwrap().headers.into_iter().map(|(_, value)| is_null(&value));
         assert_eq!(are_null.collect::<Vec<_>>(), [true, false]);
-        let parts = read(
+        let fields = parse_first(
             r#"{"Key": "a", "VALUE": null, "headers": {"b": "c"}, "timestamp": "1970-01-01T00:00:02Z"}"#,
         )
         .unwrap();
         assert_eq!(
-            (parts.key.as_deref(), parts.value, parts.timestamp_ms),
+            (fields.key.as_deref(), fields.value, fields.timestamp_ms),
             (Some(&b"a"[..]), None, Some(2_000))
         );
-        assert_eq!(parts.headers, [("b".to_owned(), Bytes::from_static(b"c"))]);
+        assert_eq!(fields.headers, [("b".to_owned(), Bytes::from_static(b"c"))]);
     }
 
     #[test]
-    fn what_is_no_record_is_refused_with_its_cause() {
-        for (line, said) in [
+    fn invalid_record_is_rejected_with_its_reason() {
+        for (line, expected) in [
             (r#"{"key": "a"}"#, "missing field value"),
             (r#"{"vaule": "a"}"#, "unknown field \"vaule\""),
             (r#"{"value": "a", "key": 7}"#, "key must be a string or null"),
@@ -419,16 +426,16 @@ mod tests {
             (r#"{"value": "a",}"#, "trailing comma"),
             ("{“value”: \"a\"}", "invalid JSON"),
         ] {
-            let fault = read(line).unwrap_err();
-            assert!(fault.error.message.contains(said), "{line}: {}", fault.error);
+            let error = parse_first(line).unwrap_err();
+            assert!(error.error.message.contains(expected), "{line}: {}", error.error);
         }
-        assert_eq!(all(" \t\n\n", 1), Ok(Vec::new()));
+        assert_eq!(parse_all(" \t\n\n", 1), Ok(Vec::new()));
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in r#"[{}\[\]":,a-z0-9\\ \r\n]{0,40}"#, step in 1_usize..9) {
-            let _ = all(&text, step);
+        fn arbitrary_input_does_not_panic(text in r#"[{}\[\]":,a-z0-9\\ \r\n]{0,40}"#, step in 1_usize..9) {
+            let _ = parse_all(&text, step);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::split::find;
 
 /// How to extract a record's key from its text.
 #[derive(Debug, Clone)]
-pub(crate) enum KeyRule {
+pub(crate) enum KeyExtractor {
     /// The record has no key.
     None,
     /// The key is the text before the separator, and the value is the text after it.
@@ -15,16 +15,16 @@ pub(crate) enum KeyRule {
     Field(String),
 }
 
-impl KeyRule {
+impl KeyExtractor {
     /// Splits a record into key and value. The error is a sentence fragment that says what the record lacks.
-    pub(crate) fn apply(&self, record: Bytes) -> Result<(Option<Bytes>, Bytes), String> {
+    pub(crate) fn extract(&self, record: Bytes) -> Result<(Option<Bytes>, Bytes), String> {
         match self {
             Self::None => Ok((None, record)),
             Self::Separator(separator) => match find(&record, separator, 0) {
-                Some(at) => Ok((Some(record.slice(..at)), record.slice(at + separator.len()..))),
+                Some(index) => Ok((Some(record.slice(..index)), record.slice(index + separator.len()..))),
                 None => Err("has no key separator".to_owned()),
             },
-            Self::Field(name) => match field(&record, name) {
+            Self::Field(name) => match find_field(&record, name) {
                 Some(key) => Ok((Some(record.slice_ref(key)), record)),
                 None => Err(format!("has no line that begins with {name}:")),
             },
@@ -33,7 +33,7 @@ impl KeyRule {
 }
 
 /// Returns the trimmed value of `name:` in a text of `Name: value` lines.
-fn field<'a>(record: &'a [u8], name: &str) -> Option<&'a [u8]> {
+fn find_field<'a>(record: &'a [u8], name: &str) -> Option<&'a [u8]> {
     record
         .split(|byte| *byte == b'\n')
         .find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))
@@ -46,16 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_from_where_the_rule_says() {
+    fn key_is_extracted_by_field_or_separator() {
         let record = Bytes::from_static(b"Package: zlib \nSize: 5\nPackages: no");
-        let (key, value) = KeyRule::Field("Package".into()).apply(record.clone()).unwrap();
+        let (key, value) = KeyExtractor::Field("Package".into()).extract(record.clone()).unwrap();
         assert_eq!((key.as_deref(), &value), (Some(&b"zlib"[..]), &record));
-        let size = KeyRule::Field("Size".into()).apply(record.clone()).unwrap().0;
+        let size = KeyExtractor::Field("Size".into()).extract(record.clone()).unwrap().0;
         assert_eq!(size.as_deref(), Some(&b"5"[..]));
-        assert!(KeyRule::Field("Missing".into()).apply(record.clone()).is_err());
-        let (key, value) = KeyRule::Separator(b": ".to_vec()).apply(record.clone()).unwrap();
+        assert!(KeyExtractor::Field("Missing".into()).extract(record.clone()).is_err());
+        let (key, value) = KeyExtractor::Separator(b": ".to_vec()).extract(record.clone()).unwrap();
         assert_eq!((key.as_deref(), &value[..4]), (Some(&b"Package"[..]), &b"zlib"[..]));
-        assert!(KeyRule::Separator(b"|".to_vec()).apply(record.clone()).is_err());
-        assert_eq!(KeyRule::None.apply(record.clone()).unwrap(), (None, record));
+        assert!(KeyExtractor::Separator(b"|".to_vec()).extract(record.clone()).is_err());
+        assert_eq!(KeyExtractor::None.extract(record.clone()).unwrap(), (None, record));
     }
 }

@@ -1,42 +1,42 @@
 //! The records that input parsers produce, and the error that stops parsing.
 
 use bytes::Bytes;
-use plain_text::Place;
+use plain_text::TextPosition;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// A record parsed from the input, before it is converted for the producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct InputRecord {
     /// The record's 1-based number. Empty records are counted even if they are skipped. In line-based
     /// formats, this is the record's first line.
     pub(crate) number: u64,
-    pub(crate) content: Content,
+    pub(crate) content: RecordContent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum RecordContent {
     /// The record's bytes as they appear in the input. They may include the key.
-    Plain(Bytes),
+    Raw(Bytes),
     /// A record from a structured format (CSV or JSON).
-    Parts(Box<Parts>),
+    Fields(Box<RecordFields>),
 }
 
 /// The fields of a record from a structured format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Parts {
+pub(crate) struct RecordFields {
     pub(crate) key: Option<Bytes>,
     pub(crate) value: Option<Bytes>,
     pub(crate) headers: Vec<(String, Bytes)>,
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) partition: Option<u32>,
     /// The partition count of the topic that the record was consumed from.
-    pub(crate) partitions: Option<u32>,
+    pub(crate) source_partition_count: Option<u32>,
 }
 
 /// An error that stops the parsing of an input.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Fault {
+pub(crate) struct InputError {
     /// Number of the first record that was not emitted.
     pub(crate) number: u64,
     /// Line of the error, or the record's number if the format has no lines.
@@ -46,7 +46,7 @@ pub(crate) struct Fault {
     pub(crate) error: Box<ApiError>,
 }
 
-impl Fault {
+impl InputError {
     /// Creates the error for a record that is invalid in the input's format.
     pub(crate) fn new(number: u64, message: impl Into<String>, hint: impl Into<String>) -> Self {
         let error = ApiError::new(ErrorCode::InvalidRecord, message).hint(hint);
@@ -60,7 +60,7 @@ impl Fault {
         Self { number, line: number, column: 0, error: Box::new(error) }
     }
 
-    pub(crate) fn at(self, place: Place) -> Self {
-        Self { line: place.line(), column: place.column(), ..self }
+    pub(crate) fn with_position(self, position: TextPosition) -> Self {
+        Self { line: position.line(), column: position.column(), ..self }
     }
 }

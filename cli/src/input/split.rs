@@ -3,86 +3,86 @@
 use bytes::{Buf as _, BytesMut};
 use wire::limits::BATCH_BYTES_MAX;
 
-use super::piece::{Content, Fault};
-use super::{Source, Stop};
+use super::piece::{InputError, RecordContent};
+use super::{InputSource, StopReason};
 use crate::terminal;
 
 /// Splits the input at every delimiter. The delimiter is not part of any record, and the bytes after the last
 /// one form a record too. With an empty delimiter, the whole input is one record.
 #[derive(Debug)]
-pub(crate) struct Splitter {
+pub(crate) struct DelimiterSplitter {
     delimiter: Vec<u8>,
     keep_empty: bool,
     /// Number of the first record to emit.
-    first: u64,
-    record_max: usize,
+    first_record: u64,
+    max_record_bytes: usize,
 }
 
-impl Splitter {
+impl DelimiterSplitter {
     pub(crate) fn new(delimiter: Vec<u8>, keep_empty: bool) -> Self {
-        Self { delimiter, keep_empty, first: 1, record_max: BATCH_BYTES_MAX }
+        Self { delimiter, keep_empty, first_record: 1, max_record_bytes: BATCH_BYTES_MAX }
     }
 
     /// Skips the records before the one with this number, without validating them.
-    pub(crate) fn starting_at(self, first: u64) -> Self {
-        Self { first, ..self }
+    pub(crate) fn starting_at(self, first_record: u64) -> Self {
+        Self { first_record, ..self }
     }
 
-    pub(crate) fn cut(self, source: &mut Source) -> Result<(), Stop> {
-        if let Some(remark) = self.remark(source.head()?) {
-            terminal::note(remark);
+    pub(crate) fn parse(self, source: &mut InputSource) -> Result<(), StopReason> {
+        if let Some(warning) = self.encoding_warning(source.peek()?) {
+            terminal::note(warning);
         }
-        let (mut rest, mut number) = (BytesMut::new(), 1);
+        let (mut pending, mut number) = (BytesMut::new(), 1);
         // Length of the prefix of `pending` that is known not to contain the start of a delimiter.
         let mut searched = 0;
-        while let Some(bytes) = source.take()? {
-            rest.extend_from_slice(bytes);
-            while let Some(at) = find(&rest, &self.delimiter, searched) {
-                self.put(source, number, rest.split_to(at))?;
-                rest.advance(self.delimiter.len());
+        while let Some(bytes) = source.next_chunk()? {
+            pending.extend_from_slice(bytes);
+            while let Some(index) = find(&pending, &self.delimiter, searched) {
+                self.emit(source, number, pending.split_to(index))?;
+                pending.advance(self.delimiter.len());
                 (number, searched) = (number + 1, 0);
             }
             // The last bytes may be the start of a delimiter.
-            searched = (rest.len() + 1).saturating_sub(self.delimiter.len());
-            if number < self.first {
-                rest.advance(std::mem::take(&mut searched).min(rest.len()));
+            searched = (pending.len() + 1).saturating_sub(self.delimiter.len());
+            if number < self.first_record {
+                pending.advance(std::mem::take(&mut searched).min(pending.len()));
             }
-            if rest.len() > self.record_max + self.delimiter.len() {
-                return Err(self.too_long(number));
+            if pending.len() > self.max_record_bytes + self.delimiter.len() {
+                return Err(self.too_long_error(number));
             }
         }
-        if rest.is_empty() { Ok(()) } else { self.put(source, number, rest) }
+        if pending.is_empty() { Ok(()) } else { self.emit(source, number, pending) }
     }
 
-    fn put(&self, source: &mut Source, number: u64, record: BytesMut) -> Result<(), Stop> {
-        if number < self.first || (record.is_empty() && !self.keep_empty) {
+    fn emit(&self, source: &mut InputSource, number: u64, record: BytesMut) -> Result<(), StopReason> {
+        if number < self.first_record || (record.is_empty() && !self.keep_empty) {
             return Ok(());
         }
-        if record.len() > self.record_max {
-            return Err(self.too_long(number));
+        if record.len() > self.max_record_bytes {
+            return Err(self.too_long_error(number));
         }
-        source.put(number, Content::Plain(record.freeze()));
+        source.emit(number, RecordContent::Raw(record.freeze()));
         Ok(())
     }
 
-    fn too_long(&self, number: u64) -> Stop {
+    fn too_long_error(&self, number: u64) -> StopReason {
         let hint = if self.delimiter.is_empty() {
             "the whole input is one record; use --format or --delimiter to split it"
         } else {
             "check --delimiter: it was not found in the record"
         };
-        Fault::too_long(number, self.record_max, hint).into()
+        InputError::too_long(number, self.max_record_bytes, hint).into()
     }
 
     /// Returns a warning if the first bytes suggest a non-Unix text file (UTF-16, a byte-order mark or other
     /// line endings), whose extra bytes would end up in the records.
-    fn remark(&self, first: &[u8]) -> Option<&'static str> {
+    fn encoding_warning(&self, head: &[u8]) -> Option<&'static str> {
         if self.delimiter != b"\n" {
             return None;
         }
-        let end = find(first, b"\n", 0);
-        let is_windows = end.is_some_and(|end| first.get(..end).is_some_and(|line| line.ends_with(b"\r")));
-        match first {
+        let end = find(head, b"\n", 0);
+        let is_windows = end.is_some_and(|end| head.get(..end).is_some_and(|line| line.ends_with(b"\r")));
+        match head {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some(
                 "the input is UTF-16 text, and splitting it as bytes corrupts its characters; use \
                      --format text",
@@ -99,7 +99,7 @@ impl Splitter {
                 "input lines end with \\r\\n, and the \\r is kept in the records; use --format text to \
                      remove it",
             ),
-            _ if end.is_none() && first.contains(&b'\r') => Some(
+            _ if end.is_none() && head.contains(&b'\r') => Some(
                 "the input has classic Mac line endings (\\r) and is not split at them; use --format \
                      text",
             ),
@@ -111,14 +111,14 @@ impl Splitter {
 /// Returns the index of the first occurrence of `needle` in `bytes` at or after `from`. An empty needle never
 /// matches.
 pub(super) fn find(bytes: &[u8], needle: &[u8], from: usize) -> Option<usize> {
-    let first = *needle.first()?;
-    let mut at = from;
+    let first_byte = *needle.first()?;
+    let mut index = from;
     loop {
-        at += bytes.get(at..)?.iter().position(|byte| *byte == first)?;
-        if bytes.get(at..at + needle.len())? == needle {
-            return Some(at);
+        index += bytes.get(index..)?.iter().position(|byte| *byte == first_byte)?;
+        if bytes.get(index..index + needle.len())? == needle {
+            return Some(index);
         }
-        at += 1;
+        index += 1;
     }
 }
 
@@ -126,29 +126,29 @@ pub(super) fn find(bytes: &[u8], needle: &[u8], from: usize) -> Option<usize> {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::tests::{cut, plain, whole};
+    use super::super::tests::{into_result, parse_bytes, raw_bytes};
     use super::*;
 
     fn split(input: &[u8], delimiter: &[u8], step: usize, keep_empty: bool) -> Vec<Bytes> {
-        let splitter = Splitter::new(delimiter.to_vec(), keep_empty);
-        let out = whole(cut(input, step, |source| splitter.cut(source))).unwrap();
+        let splitter = DelimiterSplitter::new(delimiter.to_vec(), keep_empty);
+        let out = into_result(parse_bytes(input, step, |source| splitter.parse(source))).unwrap();
         assert!(out.is_sorted_by(|a, b| a.number < b.number));
-        out.into_iter().map(plain).collect()
+        out.into_iter().map(raw_bytes).collect()
     }
 
-    fn numbers(input: &[u8], step: usize, splitter: Splitter) -> (Vec<u64>, Option<Fault>) {
-        let (out, fault) = cut(input, step, |source| splitter.cut(source));
-        (out.iter().map(|piece| piece.number).collect(), fault)
+    fn numbers(input: &[u8], step: usize, splitter: DelimiterSplitter) -> (Vec<u64>, Option<InputError>) {
+        let (out, error) = parse_bytes(input, step, |source| splitter.parse(source));
+        (out.iter().map(|record| record.number).collect(), error)
     }
 
     #[test]
-    fn records_are_numbered_as_lines_are() {
-        let lines = Splitter::new(b"\n".to_vec(), false);
+    fn record_numbers_match_line_numbers() {
+        let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
         assert_eq!(numbers(b"one\n\nthree\nfour", 100, lines), (vec![1, 3, 4], None));
     }
 
     #[test]
-    fn records_are_the_same_however_the_bytes_arrive() {
+    fn records_are_independent_of_chunk_size() {
         let input = b"a\n\nbb\nb\n\n\n\nccc\n\n";
         for step in 1..=input.len() {
             assert_eq!(split(input, b"\n\n", step, false), ["a", "bb\nb", "ccc"], "step {step}");
@@ -158,45 +158,51 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_needs_no_delimiter() {
+    fn last_record_needs_no_delimiter() {
         assert_eq!(split(b"a\nb", b"\n", 100, false), ["a", "b"]);
         assert_eq!(split(b"a\nb\n", b"\n", 100, false), ["a", "b"]);
         assert_eq!(split(b"", b"\n", 100, true), [""; 0]);
     }
 
     #[test]
-    fn a_delimiter_that_repeats_itself_is_found() {
+    fn self_overlapping_delimiter_is_found() {
         assert_eq!(split(b"xaaab", b"aab", 1, false), ["xa"]);
         assert_eq!(split(b"aaaa", b"aa", 3, true), ["", ""]);
     }
 
     #[test]
-    fn every_byte_stays_and_what_windows_added_is_told() {
+    fn bytes_are_preserved_and_non_unix_text_gets_a_warning() {
         let input = b"\xef\xbb\xbfa\r\nb\r\n";
         assert_eq!(split(input, b"\n", 3, false), [&b"\xef\xbb\xbfa\r"[..], b"b\r"]);
-        let lines = Splitter::new(b"\n".to_vec(), false);
-        let remarks: [(&[u8], &str); 5] = [
+        let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
+        let cases: [(&[u8], &str); 5] = [
             (input, "mark"),
             (b"a\r\n", "\\r\\n"),
             (b"\xff\xfea\0", "is UTF-16"),
             (b"a\0\n\0", "like UTF-16"),
             (b"a\rb\r", "classic Mac"),
         ];
-        for (first, said) in remarks {
-            assert!(lines.remark(first).is_some_and(|remark| remark.contains(said)), "{said}");
+        for (head, expected) in cases {
+            assert!(
+                lines.encoding_warning(head).is_some_and(|warning| warning.contains(expected)),
+                "{expected}"
+            );
         }
-        assert_eq!(lines.remark(b"a\nb\r\n"), None);
-        assert_eq!(Splitter::new(b"\r\n".to_vec(), false).remark(input), None);
+        assert_eq!(lines.encoding_warning(b"a\nb\r\n"), None);
+        assert_eq!(DelimiterSplitter::new(b"\r\n".to_vec(), false).encoding_warning(input), None);
     }
 
     #[test]
-    fn a_record_without_an_end_is_refused_before_it_fills_the_memory() {
-        let lines = Splitter { record_max: 10, ..Splitter::new(b"\n".to_vec(), false) };
-        let (found, fault) = numbers(b"a\n01234567890123456789", 12, lines);
-        let fault = fault.unwrap();
-        assert_eq!((fault.number, found), (2, vec![1]));
-        assert!(fault.error.message.contains("larger than 10 bytes"), "{}", fault.error);
-        let behind = Splitter { record_max: 10, ..Splitter::new(b"\n\n".to_vec(), false) }.starting_at(2);
-        assert_eq!(numbers(b"0123456789012345\n\nb\n\nc", 3, behind), (vec![2, 3], None));
+    fn oversized_record_is_rejected_before_it_is_fully_buffered() {
+        let lines =
+            DelimiterSplitter { max_record_bytes: 10, ..DelimiterSplitter::new(b"\n".to_vec(), false) };
+        let (found, error) = numbers(b"a\n01234567890123456789", 12, lines);
+        let error = error.unwrap();
+        assert_eq!((error.number, found), (2, vec![1]));
+        assert!(error.error.message.contains("larger than 10 bytes"), "{}", error.error);
+        let skipping =
+            DelimiterSplitter { max_record_bytes: 10, ..DelimiterSplitter::new(b"\n\n".to_vec(), false) }
+                .starting_at(2);
+        assert_eq!(numbers(b"0123456789012345\n\nb\n\nc", 3, skipping), (vec![2, 3], None));
     }
 }

@@ -3,24 +3,24 @@
 
 use serde_json::{Value, json};
 
-use crate::convert::{count_text, duration_text, size_text, time_text};
+use crate::convert::{format_count, format_duration_ms, format_size, time_text};
 
 /// How a table column formats a JSON field.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Form {
+pub(crate) enum CellFormat {
     /// The value as it is. Array items are joined with commas.
     Text,
     /// Like `Text`, but an empty string is shown as a dash.
-    Dash,
+    TextOrDash,
     /// Array items are joined with a comma and a space.
     List,
     /// A partition index with its topic, such as `orders/3`.
-    Place,
+    TopicPartition,
     /// A Unix time in milliseconds, shown as a timestamp.
     Time,
     Number,
     /// A number, or `?` if it is unknown.
-    Known,
+    NumberOrUnknown,
     /// A count in human-readable form, or `?` if it is unknown.
     Count,
     /// A size in bytes, shown with a unit.
@@ -38,18 +38,18 @@ pub(crate) struct Column {
     pub(super) wide: bool,
     /// The JSON field that the column shows. Empty if the caller supplies the cell.
     field: &'static str,
-    form: Form,
+    form: CellFormat,
 }
 
 impl Column {
     /// Creates a left-aligned text column.
     pub(crate) const fn text(title: &'static str) -> Self {
-        Self { title, wide: false, field: "", form: Form::Text }
+        Self { title, wide: false, field: "", form: CellFormat::Text }
     }
 
     /// Creates a right-aligned number column.
     pub(crate) const fn number(title: &'static str) -> Self {
-        Self::text(title).form(Form::Number)
+        Self::text(title).form(CellFormat::Number)
     }
 
     /// Shows the column only with `-o wide`.
@@ -57,60 +57,72 @@ impl Column {
         Self { wide: true, ..self }
     }
 
-    pub(crate) const fn of(self, field: &'static str) -> Self {
+    pub(crate) const fn with_field(self, field: &'static str) -> Self {
         Self { field, ..self }
     }
 
-    pub(crate) const fn form(self, form: Form) -> Self {
+    pub(crate) const fn form(self, form: CellFormat) -> Self {
         Self { form, ..self }
     }
 
-    pub(super) fn is_right(&self) -> bool {
-        !matches!(self.form, Form::Text | Form::Dash | Form::List | Form::Place | Form::Time)
+    pub(super) fn is_right_aligned(&self) -> bool {
+        !matches!(
+            self.form,
+            CellFormat::Text
+                | CellFormat::TextOrDash
+                | CellFormat::List
+                | CellFormat::TopicPartition
+                | CellFormat::Time
+        )
     }
 
     /// Formats this column's cell for an item. A missing field is shown as a dash; a null field may be shown
     /// as unknown.
-    fn cell(&self, thing: &Value) -> String {
+    fn cell(&self, item: &Value) -> String {
         let dash = || "-".to_owned();
-        let Some(value) = thing.get(self.field) else { return dash() };
+        let Some(value) = item.get(self.field) else { return dash() };
         let unknown = || "?".to_owned();
         match self.form {
-            Form::Text | Form::Number => text(value, ","),
-            Form::Dash => Some(text(value, ",")).filter(|text| !text.is_empty()).unwrap_or_else(dash),
-            Form::List => text(value, ", "),
-            Form::Place => format!("{}/{value}", text(&thing["topic"], "")),
-            Form::Time => value.as_i64().filter(|ms| *ms != 0).map_or_else(dash, time_text),
-            Form::Known => value.as_u64().map_or_else(unknown, |number| number.to_string()),
-            Form::Count => value.as_u64().map_or_else(unknown, count_text),
-            Form::Size => value.as_u64().map_or_else(dash, size_text),
-            Form::Lag if value == 0 => dash(),
-            Form::Duration | Form::Lag => value.as_u64().map_or_else(unknown, duration_text),
+            CellFormat::Text | CellFormat::Number => format_value(value, ","),
+            CellFormat::TextOrDash => {
+                Some(format_value(value, ",")).filter(|text| !text.is_empty()).unwrap_or_else(dash)
+            }
+            CellFormat::List => format_value(value, ", "),
+            CellFormat::TopicPartition => format!("{}/{value}", format_value(&item["topic"], "")),
+            CellFormat::Time => value.as_i64().filter(|ms| *ms != 0).map_or_else(dash, time_text),
+            CellFormat::NumberOrUnknown => value.as_u64().map_or_else(unknown, |number| number.to_string()),
+            CellFormat::Count => value.as_u64().map_or_else(unknown, format_count),
+            CellFormat::Size => value.as_u64().map_or_else(dash, format_size),
+            CellFormat::Lag if value == 0 => dash(),
+            CellFormat::Duration | CellFormat::Lag => value.as_u64().map_or_else(unknown, format_duration_ms),
         }
     }
 }
 
-fn text(value: &Value, between: &str) -> String {
+fn format_value(value: &Value, separator: &str) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::Bool(is_so) => if *is_so { "yes" } else { "no" }.to_owned(),
+        Value::Bool(flag) => if *flag { "yes" } else { "no" }.to_owned(),
         Value::Number(number) => number.to_string(),
         Value::String(text) => text.clone(),
-        Value::Array(items) if items.is_empty() && between == "," => "-".to_owned(),
-        Value::Array(items) => items.iter().map(|item| text(item, between)).collect::<Vec<_>>().join(between),
+        Value::Array(items) if items.is_empty() && separator == "," => "-".to_owned(),
+        Value::Array(items) => {
+            items.iter().map(|item| format_value(item, separator)).collect::<Vec<_>>().join(separator)
+        }
         Value::Object(map) if map.is_empty() => "-".to_owned(),
         Value::Object(map) => {
-            let named = map.iter().map(|(name, value)| format!("{name}={}", text(value, between)));
-            named.collect::<Vec<_>>().join(", ")
+            let entries =
+                map.iter().map(|(name, value)| format!("{name}={}", format_value(value, separator)));
+            entries.collect::<Vec<_>>().join(", ")
         }
     }
 }
 
 /// The output schema of a command: its table columns and its documented JSON fields.
 #[derive(Debug)]
-pub(crate) struct Kind {
+pub(crate) struct OutputSchema {
     /// The key of the item list in JSON output, such as `topics`.
-    pub(crate) many: &'static str,
+    pub(crate) list_key: &'static str,
     pub(crate) columns: &'static [Column],
     /// The name, type and description of each JSON field.
     pub(crate) fields: &'static [(&'static str, &'static str, &'static str)],
@@ -127,7 +139,7 @@ macro_rules! columns {
     ($($($field:ident)? $title:literal $($form:ident)? $(+ $wide:ident)? $(= $own:expr)?),* $(,)?) => {
         &[$($crate::output::Column::text($title)
             $(.with_field(stringify!($field)))?
-            $(.form($crate::output::Form::$form))?
+            $(.form($crate::output::CellFormat::$form))?
             $(.$wide())?),*]
     };
 }
@@ -160,8 +172,8 @@ macro_rules! kind {
         $($field:ident: $type:literal, $meaning:literal;)*
     ) => {
         $(#[$about])*
-        $visible const $name: $crate::output::Kind = $crate::output::Kind {
-            many: $many,
+        $visible const $name: $crate::output::OutputSchema = $crate::output::OutputSchema {
+            list_key: $many,
             columns: $crate::output::columns![$($columns)*],
             fields: &[$((stringify!($field), $type, $meaning)),*],
         };
@@ -183,23 +195,31 @@ pub(crate) struct Row {
 
 impl Row {
     /// Builds a row from a JSON object. The first cell becomes the row's name.
-    pub(crate) fn of(kind: &Kind, json: Value) -> Self {
-        let cells: Vec<String> = kind.columns.iter().map(|column| column.cell(&json)).collect();
+    pub(crate) fn from_json(schema: &OutputSchema, json: Value) -> Self {
+        let cells: Vec<String> = schema.columns.iter().map(|column| column.cell(&json)).collect();
         let name = cells.first().filter(|name| *name != "-").cloned().unwrap_or_default();
         Self { name, cells, json }
     }
 
     /// Like [`Row::from_json`], but overrides the cells of some columns, identified by title.
-    pub(crate) fn with<const N: usize>(kind: &Kind, json: Value, own: [(&str, String); N]) -> Self {
-        Self::of(kind, json).but(kind, own)
+    pub(crate) fn from_json_with_cells<const N: usize>(
+        schema: &OutputSchema,
+        json: Value,
+        overrides: [(&str, String); N],
+    ) -> Self {
+        Self::from_json(schema, json).with_cells(schema, overrides)
     }
 
     /// Overrides the cells of some columns, identified by title.
-    pub(crate) fn but<const N: usize>(mut self, kind: &Kind, own: [(&str, String); N]) -> Self {
-        for (title, text) in own {
-            let at = kind.columns.iter().position(|column| column.title == title);
-            debug_assert!(at.is_some(), "the schema of {} has no column {title}", kind.many);
-            if let Some(cell) = at.and_then(|at| self.cells.get_mut(at)) {
+    pub(crate) fn with_cells<const N: usize>(
+        mut self,
+        schema: &OutputSchema,
+        overrides: [(&str, String); N],
+    ) -> Self {
+        for (title, text) in overrides {
+            let index = schema.columns.iter().position(|column| column.title == title);
+            debug_assert!(index.is_some(), "the schema of {} has no column {title}", schema.list_key);
+            if let Some(cell) = index.and_then(|index| self.cells.get_mut(index)) {
                 *cell = text;
             }
         }
@@ -207,18 +227,18 @@ impl Row {
     }
 
     /// Builds a row without cells, for an item that is never shown in a table.
-    pub(crate) fn called(name: impl ToString, json: Value) -> Self {
+    pub(crate) fn without_cells(name: impl ToString, json: Value) -> Self {
         Self { name: name.to_string(), cells: Vec::new(), json }
     }
 
     /// Adds a field to the row's JSON object.
     pub(crate) fn add(&mut self, key: &str, value: Value) {
-        extend(&mut self.json, json!({ key: value }));
+        merge_json(&mut self.json, json!({ key: value }));
     }
 }
 
 /// Copies the fields of the JSON object `more` into `object`.
-pub(crate) fn extend(object: &mut Value, more: Value) {
+pub(crate) fn merge_json(object: &mut Value, more: Value) {
     if let (Value::Object(object), Value::Object(more)) = (object, more) {
         object.extend(more);
     }

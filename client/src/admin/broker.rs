@@ -16,7 +16,7 @@ described! {
         /// The broker's rack (failure domain), if one is configured.
         rack: Option<String> = text(broker.rack),
         /// Whether the broker is alive, fenced or draining.
-        state: BrokerState = state(broker.state),
+        state: BrokerState = parse_broker_state(broker.state),
         /// The Altair version that the broker runs.
         version: String = broker.version,
         /// The number of replicas that the broker hosts.
@@ -40,8 +40,8 @@ pub enum BrokerState {
     Unknown,
 }
 
-fn state(number: i32) -> BrokerState {
-    match pb::BrokerState::try_from(number) {
+fn parse_broker_state(value: i32) -> BrokerState {
+    match pb::BrokerState::try_from(value) {
         Ok(pb::BrokerState::Alive) => BrokerState::Alive,
         Ok(pb::BrokerState::Fenced) => BrokerState::Fenced,
         Ok(pb::BrokerState::Draining) => BrokerState::Draining,
@@ -57,7 +57,7 @@ described! {
         /// The ID of the broker that hosts the replica.
         broker: u32 = replica.broker_id,
         /// The replica's role in the partition.
-        role: ReplicaRole = role(&replica.role),
+        role: ReplicaRole = parse_replica_role(&replica.role),
         /// Offset of the oldest record.
         log_start_offset: u64 = replica.log_start_offset,
         /// The high watermark: the offset after the last record that is visible to consumers.
@@ -88,8 +88,8 @@ pub enum ReplicaRole {
     Unknown,
 }
 
-fn role(word: &str) -> ReplicaRole {
-    match word {
+fn parse_replica_role(name: &str) -> ReplicaRole {
+    match name {
         "leader" => ReplicaRole::Leader,
         "follower" => ReplicaRole::Follower,
         "candidate" => ReplicaRole::Candidate,

@@ -38,7 +38,7 @@ macro_rules! calls {
                     let call = |connection: crate::connection::Connection, request| async move {
                         calls!(@ask connection, request, $service.$name $(, $other.$call)?).await
                     };
-                    self.core.any_broker(crate::retry::Repeat::$repeat, wait, call, request).await
+                    self.core.call_any_broker(crate::retry::RetryPolicy::$repeat, wait, call, request).await
                 }
             )+
         }
@@ -54,6 +54,6 @@ macro_rules! calls {
 pub(super) use calls;
 
 /// Returns the time that a broker may take for `request` in addition to the normal request timeout.
-pub(super) fn wait<Q>(request: &Q, of: impl Fn(&Q) -> Duration) -> Duration {
-    of(request)
+pub(super) fn wait<Q>(request: &Q, timeout_for: impl Fn(&Q) -> Duration) -> Duration {
+    timeout_for(request)
 }

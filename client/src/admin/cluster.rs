@@ -6,7 +6,7 @@ use wire::pb;
 
 use super::broker::{BrokerDescription, ReplicaDescription};
 use super::calls::calls;
-use super::request::{Request, incomplete};
+use super::request::{Request, missing_field_error};
 use super::topic::{DeletedTopic, TopicChange, TopicDescription};
 use crate::any_broker::ask;
 use crate::error::ClientError;
@@ -14,7 +14,7 @@ use crate::time::ms;
 
 /// Extra timeout for unclean recovery, which contacts the lost brokers once more and then waits for the
 /// surviving replica to be elected.
-const RECOVERY: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 calls! {
     /// Manages topics, partitions and brokers. Any broker can serve these requests.
@@ -60,9 +60,9 @@ calls! {
         |request| ms(request.timeout_ms.max(5_000));
     /// Performs unclean recovery of a partition that has permanently lost its quorum, using the most
     /// up-to-date surviving replica.
-    recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse, IfDefinite, |_| RECOVERY;
+    recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
     /// Recovers the cluster after a majority of the metadata voters has been permanently lost.
-    recover_cluster(RecoverClusterRequest) -> RecoverClusterResponse, IfDefinite, |_| RECOVERY;
+    recover_cluster(RecoverClusterRequest) -> RecoverClusterResponse, IfDefinite, |_| RECOVERY_TIMEOUT;
 }
 
 impl Admin {
@@ -112,8 +112,8 @@ impl Admin {
     /// # Errors
     /// Fails if no broker responds.
     pub async fn deleted_topics(&self) -> Result<Vec<DeletedTopic>, ClientError> {
-        let answer = self.list_deleted_topics(pb::ListDeletedTopicsRequest {}).await?;
-        Ok(answer.topics.into_iter().map(Into::into).collect())
+        let response = self.list_deleted_topics(pb::ListDeletedTopicsRequest {}).await?;
+        Ok(response.topics.into_iter().map(Into::into).collect())
     }
 
     /// Adds partitions to a topic or changes its configuration, and returns the updated description. This
@@ -123,8 +123,8 @@ impl Admin {
     /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example,
     /// `InvalidConfig`), and [`ClientError::Unknown`] if it may have taken effect.
     pub async fn alter_topic(&self, change: TopicChange) -> Result<TopicDescription, ClientError> {
-        let answer = self.update_topic(change.into()).await?;
-        answer.topic.map(Into::into).ok_or_else(|| incomplete("the topic"))
+        let response = self.update_topic(change.into()).await?;
+        response.topic.map(Into::into).ok_or_else(|| missing_field_error("the topic"))
     }
 
     /// Describes all topics.
@@ -132,8 +132,8 @@ impl Admin {
     /// # Errors
     /// Fails if no broker responds.
     pub async fn topics(&self) -> Result<Vec<TopicDescription>, ClientError> {
-        let answer = self.describe_topics(pb::DescribeTopicsRequest::default()).await?;
-        Ok(answer.topics.into_iter().map(Into::into).collect())
+        let response = self.describe_topics(pb::DescribeTopicsRequest::default()).await?;
+        Ok(response.topics.into_iter().map(Into::into).collect())
     }
 
     /// Describes one topic: its partitions, their leaders and its configuration.
@@ -143,7 +143,7 @@ impl Admin {
     pub async fn topic(&self, name: &str) -> Result<TopicDescription, ClientError> {
         let request = pb::DescribeTopicsRequest { names: vec![name.to_owned()] };
         let found = self.describe_topics(request).await?.topics.pop();
-        let topic = found.ok_or_else(|| incomplete("the topic"))?;
+        let topic = found.ok_or_else(|| missing_field_error("the topic"))?;
         match topic.error {
             Some(error) => Err(ClientError::Failed(error.into())),
             None => Ok(topic.into()),
@@ -157,8 +157,8 @@ impl Admin {
     /// broker does not respond, this is reported in the `error` field of its replicas.
     pub async fn replicas(&self, topic: &str) -> Result<Vec<ReplicaDescription>, ClientError> {
         let request = pb::DescribePartitionsRequest { topic: topic.to_owned(), ..Default::default() };
-        let answer = self.describe_partitions(request).await?;
-        Ok(answer.replicas.into_iter().map(Into::into).collect())
+        let response = self.describe_partitions(request).await?;
+        Ok(response.replicas.into_iter().map(Into::into).collect())
     }
 
     /// Describes all brokers in the cluster.
@@ -166,8 +166,8 @@ impl Admin {
     /// # Errors
     /// Fails if no broker responds.
     pub async fn brokers(&self) -> Result<Vec<BrokerDescription>, ClientError> {
-        let answer = self.list_brokers(pb::ListBrokersRequest {}).await?;
-        Ok(answer.brokers.into_iter().map(Into::into).collect())
+        let response = self.list_brokers(pb::ListBrokersRequest {}).await?;
+        Ok(response.brokers.into_iter().map(Into::into).collect())
     }
 
     /// Adds partitions to a topic, and sets or resets its configuration values. This client's metadata
@@ -180,12 +180,12 @@ impl Admin {
         &self,
         request: pb::UpdateTopicRequest,
     ) -> Result<pb::UpdateTopicResponse, ClientError> {
-        let is_real = !request.dry_run;
-        let answer = ask!(self.core, IfDefinite, admin.update_topic(request))?;
-        if let Some(topic) = answer.topic.clone().filter(|_| is_real) {
-            self.core.metadata.learn(topic);
+        let applies_changes = !request.dry_run;
+        let response = ask!(self.core, IfDefinite, admin.update_topic(request))?;
+        if let Some(topic) = response.topic.clone().filter(|_| applies_changes) {
+            self.core.metadata.update_topic(topic);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns one broker's view of the brokers, topics, partitions and leaders. An empty list requests all

@@ -32,6 +32,6 @@ pub(super) fn text(text: String) -> Option<String> {
 }
 
 /// Converts each message in a list.
-pub(super) fn all<M, T: From<M>>(messages: Vec<M>) -> Vec<T> {
+pub(super) fn convert_all<M, T: From<M>>(messages: Vec<M>) -> Vec<T> {
     messages.into_iter().map(T::from).collect()
 }

@@ -7,9 +7,9 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use super::calls::calls;
-use super::described::{all, described, text};
-use super::request::incomplete;
-use crate::consumer::{Position, place};
+use super::described::{convert_all, described, text};
+use super::request::missing_field_error;
+use crate::consumer::{Position, topic_partition};
 use crate::error::ClientError;
 
 calls! {
@@ -42,8 +42,8 @@ impl GroupAdmin {
     /// # Errors
     /// Fails if no broker responds.
     pub async fn list(&self) -> Result<Vec<GroupListing>, ClientError> {
-        let answer = self.list_groups(pb::ListGroupsRequest::default()).await?;
-        Ok(answer.groups.into_iter().map(Into::into).collect())
+        let response = self.list_groups(pb::ListGroupsRequest::default()).await?;
+        Ok(response.groups.into_iter().map(Into::into).collect())
     }
 
     /// Describes one group: its members, partitions and lag.
@@ -53,7 +53,7 @@ impl GroupAdmin {
     pub async fn describe(&self, group: &str) -> Result<GroupDescription, ClientError> {
         let request = pb::DescribeGroupsRequest { group_ids: vec![group.to_owned()], lag: true };
         let found = self.describe_groups(request).await?.groups.pop();
-        let group = found.ok_or_else(|| incomplete("the group"))?;
+        let group = found.ok_or_else(|| missing_field_error("the group"))?;
         match group.error {
             Some(error) => Err(ClientError::Failed(error.into())),
             None => Ok(group.into()),
@@ -70,11 +70,12 @@ impl GroupAdmin {
         let request =
             pb::FetchOffsetsRequest { group_id: group.to_owned(), linearizable: true, ..Default::default() };
         let mut offsets = BTreeMap::new();
-        for found in self.fetch_offsets(request).await?.partitions {
-            if let Some(error) = found.error {
+        for entry in self.fetch_offsets(request).await?.partitions {
+            if let Some(error) = entry.error {
                 return Err(ClientError::Failed(error.into()));
             }
-            offsets.extend(found.offset.map(|offset| (place(found.topic, found.partition), offset)));
+            offsets
+                .extend(entry.offset.map(|offset| (topic_partition(entry.topic, entry.partition), offset)));
         }
         Ok(offsets)
     }
@@ -86,8 +87,8 @@ impl GroupAdmin {
     /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example, `UnknownGroup`),
     /// and [`ClientError::Unknown`] if it may have taken effect.
     pub async fn reset(&self, reset: GroupReset) -> Result<Vec<MovedOffset>, ClientError> {
-        let answer = self.reset_offsets(reset.into()).await?;
-        Ok(answer.partitions.into_iter().map(Into::into).collect())
+        let response = self.reset_offsets(reset.into()).await?;
+        Ok(response.partitions.into_iter().map(Into::into).collect())
     }
 
     /// Deletes a group that has no members, including its committed offsets.
@@ -124,7 +125,7 @@ described! {
         /// The group ID.
         id: String = group.group_id,
         /// The state of the group.
-        state: GroupState = state(&group.state),
+        state: GroupState = parse_group_state(&group.state),
         /// True while the group is paused.
         paused: bool = group.paused,
         /// The number of members.
@@ -148,8 +149,8 @@ pub enum GroupState {
     Unknown,
 }
 
-fn state(word: &str) -> GroupState {
-    match word {
+fn parse_group_state(name: &str) -> GroupState {
+    match name {
         "empty" => GroupState::Empty,
         "rebalancing" => GroupState::Rebalancing,
         "stable" => GroupState::Stable,
@@ -208,7 +209,7 @@ described! {
     /// A consumer group's offsets and lag in one partition.
     GroupPartition from partition: GroupPartition {
         /// The topic and partition.
-        at: TopicPartition = place(partition.topic, partition.partition),
+        at: TopicPartition = topic_partition(partition.topic, partition.partition),
         /// The ID of the member that the partition is assigned to.
         member: Option<String> = text(partition.member_id),
         /// The committed offset (the next offset to read), or `None` if nothing has been committed.
@@ -229,13 +230,13 @@ impl From<pb::GroupDescription> for GroupDescription {
     fn from(group: pb::GroupDescription) -> Self {
         let summary = group.summary.unwrap_or_default();
         Self {
-            state: state(&summary.state),
+            state: parse_group_state(&summary.state),
             id: summary.group_id,
             paused: summary.paused,
             assignor: summary.assignor,
             generation: summary.generation,
-            members: all(group.members),
-            partitions: all(group.partitions),
+            members: convert_all(group.members),
+            partitions: convert_all(group.partitions),
             lag_records: group.lag_records,
             lag: group.lag_ms.map(Duration::from_millis),
             lost_records: group.lost_records,
@@ -307,7 +308,7 @@ described! {
     /// A committed offset that was changed by a reset.
     MovedOffset from moved: ResetOffset {
         /// The topic and partition.
-        at: TopicPartition = place(moved.topic, moved.partition),
+        at: TopicPartition = topic_partition(moved.topic, moved.partition),
         /// The previous offset, or `None` if nothing had been committed.
         before: Option<u64> = moved.before,
         /// The new offset.
@@ -320,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_that_is_named_whole_stays_whole() {
+    fn selecting_a_partition_does_not_narrow_a_fully_selected_topic() {
         let reset = GroupReset::new("g", Position::Latest).partition("a", 1).partition("a", 0);
         let message = pb::ResetOffsetsRequest::from(reset.topic("b").partition("b", 7));
         let scope: Vec<_> = message.scope.into_iter().map(|scope| (scope.topic, scope.partitions)).collect();

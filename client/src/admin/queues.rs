@@ -10,14 +10,14 @@ use wire::pb;
 use super::calls::calls;
 use crate::any_broker::ask;
 use crate::error::ClientError;
-use crate::retry::unanswered;
+use crate::retry::read_only_error;
 use crate::time::{ms, to_ms};
 
 /// Maximum time that an endpoint test waits for the endpoint's response. Brokers time out every call after
 /// 150 s.
-const ENDPOINT_ANSWERS_WITHIN: Duration = Duration::from_secs(140);
+const ENDPOINT_TEST_TIMEOUT: Duration = Duration::from_secs(140);
 /// Extra time allowed for redriving dead letters, in addition to the normal request timeout.
-const LETTERS_WITHIN: Duration = Duration::from_secs(60);
+const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 calls! {
     /// Manages queues, dead letters and delayed records. Any broker can serve these requests. A request that
@@ -45,13 +45,13 @@ calls! {
     /// Generates a new webhook signing secret. The secret is returned only in this response.
     rotate_secret(RotateSecretRequest) -> QueueDescription, IfDefinite;
     /// Sends one test record to the webhook endpoint, without retries, and returns the endpoint's response.
-    test_endpoint(TestEndpointRequest) -> DeliveryAttempt, IfDefinite, |_| ENDPOINT_ANSWERS_WITHIN;
+    test_endpoint(TestEndpointRequest) -> DeliveryAttempt, IfDefinite, |_| ENDPOINT_TEST_TIMEOUT;
     /// Reports the outcomes of leased records. Each settlement is accepted or rejected individually.
     settle(SettleRequest) -> SettleResponse, IfDefinite;
     /// Lists dead letters. If the request names no topic, lists the topics that have dead letters.
     list_dead_letters(ListDeadLettersRequest) -> ListDeadLettersResponse, Always;
     /// Redrives dead letters to their original topics, or discards them.
-    settle_dead_letters(SettleDeadLettersRequest) -> SettleDeadLettersResponse, IfDefinite, |_| LETTERS_WITHIN;
+    settle_dead_letters(SettleDeadLettersRequest) -> SettleDeadLettersResponse, IfDefinite, |_| REDRIVE_TIMEOUT;
     /// Lists the delayed records that have not been delivered yet.
     list_scheduled(ListScheduledRequest) -> ListScheduledResponse, Always;
     /// Cancels a delayed record that has not been delivered yet.
@@ -95,10 +95,11 @@ impl QueueAdmin {
         request: pb::ReceiveRequest,
     ) -> Result<impl Stream<Item = Result<pb::ReceiveResponse, ClientError>> + Send + use<>, ClientError>
     {
-        let answers = ask!(self.core, IfDefinite, queues.receive_stream(request))?;
+        let responses = ask!(self.core, IfDefinite, queues.receive_stream(request))?;
         // A failed receive is always a definite failure, because any records it leased are redelivered.
-        let told = |status: tonic::Status| ClientError::Failed(unanswered(ApiError::from_status(&status)));
-        Ok(answers.map(move |answer| answer.map_err(told)))
+        let to_client_error =
+            |status: tonic::Status| ClientError::Failed(read_only_error(ApiError::from_status(&status)));
+        Ok(responses.map(move |response| response.map_err(to_client_error)))
     }
 }
 
@@ -146,8 +147,8 @@ impl NewQueue {
 
     /// Sets the lease duration (visibility timeout) that applies when a worker does not request one. Default:
     /// 30 s.
-    pub fn lease(mut self, time: Duration) -> Self {
-        self.settings.lease_ms = Some(to_ms(time));
+    pub fn lease(mut self, duration: Duration) -> Self {
+        self.settings.lease_ms = Some(to_ms(duration));
         self
     }
 
@@ -161,17 +162,17 @@ impl NewQueue {
 
     /// Sets the retry backoff. The start of the range is the delay after a record's first failure. The delay
     /// doubles with each further failure, up to the end of the range. Default: 1 s to 10 min.
-    pub fn backoff(mut self, pause: RangeInclusive<Duration>) -> Self {
-        let ms = |time: &Duration| Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-        self.settings.backoff_first_ms = ms(pause.start());
-        self.settings.backoff_most_ms = ms(pause.end());
+    pub fn backoff(mut self, range: RangeInclusive<Duration>) -> Self {
+        let ms = |duration: &Duration| Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+        self.settings.backoff_first_ms = ms(range.start());
+        self.settings.backoff_most_ms = ms(range.end());
         self
     }
 
     /// Sets the time to live (TTL). Records older than this expire, and are dead-lettered if the queue has a
     /// dead-letter topic. Default: no TTL.
-    pub fn ttl(mut self, time: Duration) -> Self {
-        self.settings.ttl_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    pub fn ttl(mut self, duration: Duration) -> Self {
+        self.settings.ttl_ms = Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
         self
     }
 

@@ -14,7 +14,7 @@ use crate::error::ClientError;
 /// [`Admin::delete_topic`](super::Admin::delete_topic) or
 /// [`Admin::undelete_topic`](super::Admin::undelete_topic): a [`NewTopic`], an [`Undelete`], a topic name or
 /// a raw protocol request. With a raw request, the method returns the raw response.
-pub trait Request<Message, Told>: sealed::Sealed {
+pub trait Request<Message, Response>: sealed::Sealed {
     /// The type that the method returns for this argument.
     type Answer;
 
@@ -24,7 +24,7 @@ pub trait Request<Message, Told>: sealed::Sealed {
 
     /// Converts the broker's response into the method's return value.
     #[doc(hidden)]
-    fn answer(told: Told) -> Result<Self::Answer, ClientError>;
+    fn answer(response: Response) -> Result<Self::Answer, ClientError>;
 }
 
 mod sealed {
@@ -50,51 +50,51 @@ macro_rules! requests {
                 $message(self)
             }
 
-            fn answer(told: pb::$response) -> Result<$answer, ClientError> {
-                $told(told)
+            fn answer(response: pb::$response) -> Result<$answer, ClientError> {
+                $told(response)
             }
         }
     )+};
 }
 
 requests! {
-    NewTopic: CreateTopicRequest -> CreateTopicResponse, TopicDescription, Into::into, created;
-    Undelete: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, Into::into, undeleted;
-    &str: DeleteTopicRequest -> DeleteTopicResponse, (), delete, deleted;
-    &String: DeleteTopicRequest -> DeleteTopicResponse, (), delete, deleted;
-    String: DeleteTopicRequest -> DeleteTopicResponse, (), delete, deleted;
-    &str: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete, undeleted;
-    &String: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete, undeleted;
-    String: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete, undeleted;
+    NewTopic: CreateTopicRequest -> CreateTopicResponse, TopicDescription, Into::into, from_create_response;
+    Undelete: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, Into::into, from_undelete_response;
+    &str: DeleteTopicRequest -> DeleteTopicResponse, (), delete_request, from_delete_response;
+    &String: DeleteTopicRequest -> DeleteTopicResponse, (), delete_request, from_delete_response;
+    String: DeleteTopicRequest -> DeleteTopicResponse, (), delete_request, from_delete_response;
+    &str: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete_request, from_undelete_response;
+    &String: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete_request, from_undelete_response;
+    String: UndeleteTopicRequest -> UndeleteTopicResponse, TopicDescription, undelete_request, from_undelete_response;
     pb::CreateTopicRequest: CreateTopicRequest -> CreateTopicResponse, pb::CreateTopicResponse, identity, Ok;
     pb::DeleteTopicRequest: DeleteTopicRequest -> DeleteTopicResponse, pb::DeleteTopicResponse, identity, Ok;
     pb::UndeleteTopicRequest: UndeleteTopicRequest -> UndeleteTopicResponse, pb::UndeleteTopicResponse, identity, Ok;
 }
 
-fn delete(name: impl Into<String>) -> pb::DeleteTopicRequest {
+fn delete_request(name: impl Into<String>) -> pb::DeleteTopicRequest {
     pb::DeleteTopicRequest { name: name.into(), dry_run: false }
 }
 
-fn undelete(name: impl Into<String>) -> pb::UndeleteTopicRequest {
+fn undelete_request(name: impl Into<String>) -> pb::UndeleteTopicRequest {
     Undelete::new(name).into()
 }
 
-fn created(told: pb::CreateTopicResponse) -> Result<TopicDescription, ClientError> {
-    told.topic.map(Into::into).ok_or_else(|| incomplete("the topic"))
+fn from_create_response(response: pb::CreateTopicResponse) -> Result<TopicDescription, ClientError> {
+    response.topic.map(Into::into).ok_or_else(|| missing_field_error("the topic"))
 }
 
-fn deleted(_: pb::DeleteTopicResponse) -> Result<(), ClientError> {
+fn from_delete_response(_: pb::DeleteTopicResponse) -> Result<(), ClientError> {
     Ok(())
 }
 
-fn undeleted(told: pb::UndeleteTopicResponse) -> Result<TopicDescription, ClientError> {
-    told.topic.map(Into::into).ok_or_else(|| incomplete("the topic"))
+fn from_undelete_response(response: pb::UndeleteTopicResponse) -> Result<TopicDescription, ClientError> {
+    response.topic.map(Into::into).ok_or_else(|| missing_field_error("the topic"))
 }
 
 /// Returns the error for a response that lacks a required field. The request may have taken effect.
-pub(super) fn incomplete(what: &str) -> ClientError {
+pub(super) fn missing_field_error(field: &str) -> ClientError {
     ClientError::Unknown(ApiError::new(
         ErrorCode::Internal,
-        format!("the broker's response is missing {what}"),
+        format!("the broker's response is missing {field}"),
     ))
 }

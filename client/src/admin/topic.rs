@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wire::pb;
 
-use super::described::{all, described};
+use super::described::{convert_all, described};
 use crate::time::to_ms;
 
 /// A builder for a new topic. See [`Admin::create_topic`](super::Admin::create_topic).
@@ -56,8 +56,8 @@ impl NewTopic {
 
     /// Sets how long the create call waits for every partition to have a leader. With zero it does not wait.
     /// The topic is created even if no leader has been elected yet.
-    pub fn ready_within(mut self, longest: Duration) -> Self {
-        self.0.wait_ms = to_ms(longest);
+    pub fn ready_within(mut self, timeout: Duration) -> Self {
+        self.0.wait_ms = to_ms(timeout);
         self
     }
 
@@ -206,7 +206,7 @@ described! {
         /// The number of replicas of each partition.
         replication_factor: u32 = topic.replication_factor,
         /// The partitions, ordered by partition number starting at 0.
-        partitions: Vec<PartitionDescription> = all(topic.partitions),
+        partitions: Vec<PartitionDescription> = convert_all(topic.partitions),
         /// The effective values of all settings.
         config: BTreeMap<String, String> = topic.config,
         /// Settings that differ from the brokers' defaults.

@@ -8,7 +8,7 @@ use wire::ids::Offset;
 use wire::record::{OwnedRecord, decode_batch, split_batches};
 
 use super::record::ConsumedRecord;
-use super::shared::{Chunk, Shared};
+use super::shared::{Chunk, SharedConsumerState};
 use crate::config::ConsumerConfig;
 use crate::error::ClientError;
 
@@ -16,7 +16,7 @@ use crate::error::ClientError;
 #[derive(Debug)]
 pub(super) struct OpenChunk {
     pub(super) chunk: Chunk,
-    rest: VecDeque<Bytes>,
+    remaining_batches: VecDeque<Bytes>,
     /// The batch that `records` was decoded from.
     batch: Option<Bytes>,
     records: std::vec::IntoIter<OwnedRecord>,
@@ -28,16 +28,23 @@ pub(super) struct OpenChunk {
 
 impl OpenChunk {
     pub(super) fn new(mut chunk: Chunk) -> Self {
-        let rest = std::mem::take(&mut chunk.batches);
+        let remaining_batches = std::mem::take(&mut chunk.batches);
         let position = chunk.from;
-        Self { position, chunk, rest, batch: None, records: Vec::new().into_iter(), batch_end: 0 }
+        Self {
+            position,
+            chunk,
+            remaining_batches,
+            batch: None,
+            records: Vec::new().into_iter(),
+            batch_end: 0,
+        }
     }
 
     /// Converts back into a `Chunk` that starts at the first record not yet returned.
-    pub(super) fn put_back(self) -> Chunk {
-        let Self { mut chunk, rest, batch, position, .. } = self;
+    pub(super) fn into_remaining(self) -> Chunk {
+        let Self { mut chunk, remaining_batches, batch, position, .. } = self;
         chunk.from = position;
-        chunk.batches = batch.into_iter().chain(rest).collect();
+        chunk.batches = batch.into_iter().chain(remaining_batches).collect();
         chunk
     }
 
@@ -46,25 +53,25 @@ impl OpenChunk {
     pub(super) fn read(
         &mut self,
         config: &ConsumerConfig,
-        shared: &Shared,
-        most: usize,
+        shared: &SharedConsumerState,
+        limit: usize,
         out: &mut Vec<ConsumedRecord>,
     ) -> Result<bool, ClientError> {
-        if !shared.is_wanted(&self.chunk) {
+        if !shared.is_current(&self.chunk) {
             return Ok(false);
         }
         loop {
-            let before = out.len();
-            while out.len() < most {
+            let initial_len = out.len();
+            while out.len() < limit {
                 let Some(record) = self.records.next() else { break };
                 if record.offset.0 < self.position {
                     continue;
                 }
                 self.position = record.offset.0 + 1;
-                out.push(self.consumed(record));
+                out.push(self.to_consumed_record(record));
             }
-            let returned = out.len() - before;
-            if out.len() >= most && !self.records.as_slice().is_empty() {
+            let returned = out.len() - initial_len;
+            if out.len() >= limit && !self.records.as_slice().is_empty() {
                 shared.advance(&self.chunk, self.position, returned);
                 return Ok(true);
             }
@@ -73,20 +80,20 @@ impl OpenChunk {
             self.position = self.position.max(self.batch_end);
             shared.advance(&self.chunk, self.position, returned);
             self.batch = None;
-            let Some(batch) = self.rest.front() else { return Ok(false) };
+            let Some(batch) = self.remaining_batches.front() else { return Ok(false) };
             // An offset gap between consecutive batches is normal: compaction removed those records.
             let (header, records) = decode_batch(batch, config.inflated_bytes_max as usize, config.check_crc)
                 .map_err(|error| ClientError::Failed(error.into()))?;
             self.batch_end = header.next_offset().0;
             self.records = records.into_iter();
-            self.batch = self.rest.pop_front();
+            self.batch = self.remaining_batches.pop_front();
         }
     }
 
-    fn consumed(&self, record: OwnedRecord) -> ConsumedRecord {
+    fn to_consumed_record(&self, record: OwnedRecord) -> ConsumedRecord {
         ConsumedRecord {
             topic: self.chunk.topic.clone(),
-            partition: self.chunk.at.partition.0,
+            partition: self.chunk.tp.partition.0,
             offset: record.offset.0,
             timestamp_ms: record.timestamp_ms,
             key: record.key,
@@ -98,7 +105,7 @@ impl OpenChunk {
 
 /// Splits fetched bytes into batches. Also returns the offset after the last batch and the corruption error,
 /// if any. Splitting stops at a corrupt batch, because the start of the next batch is unknown.
-pub(super) fn batches_of(bytes: Bytes) -> (VecDeque<Bytes>, Option<Offset>, Option<ApiError>) {
+pub(super) fn split_fetched_batches(bytes: Bytes) -> (VecDeque<Bytes>, Option<Offset>, Option<ApiError>) {
     let mut batches = VecDeque::new();
     let mut end = None;
     for batch in split_batches(bytes) {

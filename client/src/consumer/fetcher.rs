@@ -16,66 +16,70 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 use wire::pb;
 
-use super::chunk::batches_of;
-use super::flights::Flights;
-use super::offsets::{self, Answers, PARTITIONS_MAX, Query};
-use super::record::{Position, place};
-use super::shared::{Chunk, Shared, State};
-use super::slot::{About, Call, Jump, Next, Slot};
+use super::chunk::split_fetched_batches;
+use super::flights::InFlightFetches;
+use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
+use super::record::{Position, topic_partition};
+use super::shared::{Chunk, ConsumerState, SharedConsumerState};
+use super::slot::{InFlightCall, NextAction, PartitionFetchState, ResetCause, TopicMatch};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::metadata::{MetadataChanges, Route, TopicView, View};
+use crate::metadata::{ClusterView, MetadataChanges, Route, TopicView};
 use crate::time::{ms, sleep_until};
 
 /// Time allowed for a healthy broker to respond after the long poll has expired.
-const ANSWER_GRACE: Duration = Duration::from_secs(2);
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-pub(super) enum Done {
-    Fetched { call: u64, wanted: Vec<TopicPartition>, answer: Result<pb::FetchResponse, CallFailure> },
-    Resolved { call: u64, answers: Answers },
-    Looked(Looked),
+pub(super) enum CallResult {
+    Fetched { call: u64, partitions: Vec<TopicPartition>, response: Result<pb::FetchResponse, CallFailure> },
+    OffsetsResolved { call: u64, results: LeaderOffsets },
+    TopicLookup(TopicLookup),
 }
 
 /// The result of looking up a topic that a broker did not know or that may have been recreated.
-pub(super) struct Looked {
+pub(super) struct TopicLookup {
     pub(super) topic: String,
-    pub(super) found: Result<Option<TopicView>, ClientError>,
+    pub(super) result: Result<Option<TopicView>, ClientError>,
 }
 
 /// The fetch and offset lookups being assembled for one broker.
-struct Target {
+struct BrokerRequest {
     address: String,
     call: u64,
     /// The partitions to fetch, each with its fetch offset.
-    wanted: Vec<(TopicPartition, u64)>,
-    queries: Vec<Query>,
+    partitions: Vec<(TopicPartition, u64)>,
+    offset_queries: Vec<OffsetQuery>,
 }
 
 pub(super) struct Fetcher {
     pub(super) core: Arc<ClientCore>,
     pub(super) config: ConsumerConfig,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedConsumerState>,
     metadata: MetadataChanges,
-    pub(super) calls: JoinSet<Done>,
-    flights: Flights,
+    pub(super) calls: JoinSet<CallResult>,
+    in_flight: InFlightFetches,
     /// Topics that are currently being looked up.
-    pub(super) looking: BTreeSet<String>,
-    turn: usize,
+    pub(super) pending_lookups: BTreeSet<String>,
+    rotation: usize,
 }
 
 impl Fetcher {
-    pub(super) fn new(core: Arc<ClientCore>, config: ConsumerConfig, shared: Arc<Shared>) -> Self {
-        let flights = Flights::new(ms(config.fetch_max_wait_ms));
+    pub(super) fn new(
+        core: Arc<ClientCore>,
+        config: ConsumerConfig,
+        shared: Arc<SharedConsumerState>,
+    ) -> Self {
+        let in_flight = InFlightFetches::new(ms(config.fetch_max_wait_ms));
         Self {
             metadata: core.metadata.changes(),
             core,
             config,
             shared,
             calls: JoinSet::new(),
-            flights,
-            looking: BTreeSet::new(),
-            turn: 0,
+            in_flight,
+            pending_lookups: BTreeSet::new(),
+            rotation: 0,
         }
     }
 
@@ -83,14 +87,14 @@ impl Fetcher {
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let shared = Arc::clone(&self.shared);
         loop {
-            let next = self.start_calls(Instant::now());
+            let next_wakeup = self.start_calls(Instant::now());
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some(done) = self.calls.join_next() => match done {
-                    Ok(Done::Fetched { call, wanted, answer }) => self.on_fetched(call, &wanted, answer),
-                    Ok(Done::Resolved { call, answers }) => self.on_resolved(call, answers),
-                    Ok(Done::Looked(looked)) => self.on_looked(looked),
+                Some(joined) = self.calls.join_next() => match joined {
+                    Ok(CallResult::Fetched { call, partitions: wanted, response: answer }) => self.on_fetched(call, &wanted, answer),
+                    Ok(CallResult::OffsetsResolved { call, results }) => self.on_resolved(call, results),
+                    Ok(CallResult::TopicLookup(lookup)) => self.on_topic_lookup(lookup),
                     // The request was aborted because it was no longer needed.
                     Err(error) if error.is_cancelled() => {}
                     // The request task panicked. Its result is unknown, so its partitions are not fetched
@@ -99,7 +103,7 @@ impl Fetcher {
                 },
                 () = shared.changed() => {}
                 () = self.metadata.changed() => {}
-                () = sleep_until(next) => {}
+                () = sleep_until(next_wakeup) => {}
             }
         }
     }
@@ -109,217 +113,241 @@ impl Fetcher {
     fn start_calls(&mut self, now: Instant) -> Option<Instant> {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
-        let has_room = shared.has_room(&state);
+        let has_capacity = shared.has_buffer_capacity(&state);
         let view = self.core.metadata.view();
         // A topic assigned as a whole may have gained partitions.
-        let whole = state.whole.as_ref().and_then(|whole| view.topic(&whole.topic));
-        if let Some(count) = whole.map(TopicView::partition_count) {
+        let assigned_topic =
+            state.topic_assignment.as_ref().and_then(|assigned_topic| view.topic(&assigned_topic.topic));
+        if let Some(count) = assigned_topic.map(TopicView::partition_count) {
             state.grow(count);
         }
-        self.give_up_calls(&mut state, &view);
-        let mut targets: BTreeMap<u32, Target> = BTreeMap::new();
-        let (mut crowded, mut doubtful) = (BTreeSet::new(), BTreeMap::new());
-        let mut next: Option<Instant> = None;
-        for (at, slot) in state.slots.iter_mut().filter(|(_, slot)| slot.is_free()) {
-            if let Some(until) = slot.not_before.filter(|until| *until > now) {
-                next = Some(next.map_or(until, |next| next.min(until)));
+        self.abort_stale_calls(&mut state, &view);
+        let mut requests: BTreeMap<u32, BrokerRequest> = BTreeMap::new();
+        let (mut saturated_brokers, mut topics_to_look_up) = (BTreeSet::new(), BTreeMap::new());
+        let mut next_wakeup: Option<Instant> = None;
+        for (tp, partition_state) in
+            state.partitions.iter_mut().filter(|(_, partition_state)| partition_state.is_fetchable())
+        {
+            if let Some(until) = partition_state.not_before.filter(|until| *until > now) {
+                next_wakeup = Some(next_wakeup.map_or(until, |next_wakeup| next_wakeup.min(until)));
                 continue;
             }
-            let route = view.route(&slot.topic, at.partition.0);
-            if slot.in_doubt || matches!(route, Route::UnknownTopic | Route::UnknownPartition) {
-                slot.in_doubt = true;
-                let most = doubtful.entry(at.topic.clone()).or_insert(0);
-                *most = at.partition.0.max(*most);
+            let route = view.route(&partition_state.topic, tp.partition.0);
+            if partition_state.needs_topic_lookup
+                || matches!(route, Route::UnknownTopic | Route::UnknownPartition)
+            {
+                partition_state.needs_topic_lookup = true;
+                let max_partition = topics_to_look_up.entry(tp.topic.clone()).or_insert(0);
+                *max_partition = tp.partition.0.max(*max_partition);
                 continue;
             }
             let Route::Leader { broker, address, epoch } = route else {
-                let wait = now + self.wait(slot, 0);
-                next = Some(next.map_or(wait, |next| next.min(wait)));
+                let retry_at = now + self.back_off(partition_state, 0);
+                next_wakeup = Some(next_wakeup.map_or(retry_at, |next_wakeup| next_wakeup.min(retry_at)));
                 self.core.metadata.request_refresh();
                 continue;
             };
-            let target = targets.entry(broker).or_insert_with(|| {
-                let call = self.flights.number();
-                Target { address, call, wanted: Vec::new(), queries: Vec::new() }
+            let request = requests.entry(broker).or_insert_with(|| {
+                let call = self.in_flight.next_call_id();
+                BrokerRequest { address, call, partitions: Vec::new(), offset_queries: Vec::new() }
             });
-            match slot.next {
-                Next::Resolve(position) if target.queries.len() < PARTITIONS_MAX => {
-                    target.queries.push((at.clone(), position));
+            match partition_state.next {
+                NextAction::Resolve(position) if request.offset_queries.len() < PARTITIONS_MAX => {
+                    request.offset_queries.push((tp.clone(), position));
                 }
-                Next::Fetch(offset) if has_room && target.wanted.len() < PARTITIONS_MAX => {
-                    if !self.flights.has_room(broker) {
-                        crowded.insert(broker);
+                NextAction::Fetch(offset) if has_capacity && request.partitions.len() < PARTITIONS_MAX => {
+                    if !self.in_flight.has_capacity(broker) {
+                        saturated_brokers.insert(broker);
                         continue;
                     }
-                    target.wanted.push((at.clone(), offset));
+                    request.partitions.push((tp.clone(), offset));
                 }
                 _ => continue,
             }
-            slot.call = Some(Call { number: target.call, broker, epoch });
+            partition_state.call = Some(InFlightCall { id: request.call, broker, leader_epoch: epoch });
         }
-        for (topic, partition) in doubtful {
-            self.look(topic, partition);
+        for (topic, partition) in topics_to_look_up {
+            self.start_topic_lookup(topic, partition);
         }
-        for (broker, target) in targets {
-            self.ask(broker, target);
+        for (broker, request) in requests {
+            self.send_requests(broker, request);
         }
-        for broker in crowded {
-            let ready = self.join(&mut state, broker, now);
-            next = Some(next.map_or(ready, |next| next.min(ready)));
+        for broker in saturated_brokers {
+            let ready = self.merge_idle_fetch(&mut state, broker, now);
+            next_wakeup = Some(next_wakeup.map_or(ready, |next_wakeup| next_wakeup.min(ready)));
         }
-        next
+        next_wakeup
     }
 
     /// Detaches partitions from requests to a former leader, which may never respond, and aborts fetches that
     /// no partition needs any more.
-    fn give_up_calls(&mut self, state: &mut State, view: &View) {
-        let mut wanted = BTreeSet::new();
-        for (at, slot) in &mut state.slots {
-            let Some(call) = slot.call else { continue };
-            match view.route(&slot.topic, at.partition.0) {
-                Route::Leader { broker, epoch, .. } if broker != call.broker && epoch > call.epoch => {
-                    slot.call = None;
+    fn abort_stale_calls(&mut self, state: &mut ConsumerState, view: &ClusterView) {
+        let mut active_calls = BTreeSet::new();
+        for (tp, partition_state) in &mut state.partitions {
+            let Some(call) = partition_state.call else { continue };
+            match view.route(&partition_state.topic, tp.partition.0) {
+                Route::Leader { broker, epoch, .. } if broker != call.broker && epoch > call.leader_epoch => {
+                    partition_state.call = None;
                 }
-                _ => drop(wanted.insert(call.number)),
+                _ => drop(active_calls.insert(call.id)),
             }
         }
-        self.flights.keep(|call| wanted.contains(&call));
+        self.in_flight.retain(|call| active_calls.contains(&call));
     }
 
     /// Called when a partition is blocked by a broker's in-flight limit. Aborts the fetch that has been idle
     /// longest, so that its partitions share the next fetch with the blocked partition. Returns when to check
     /// again.
-    fn join(&mut self, state: &mut State, broker: u32, now: Instant) -> Instant {
-        let idle = match self.flights.longest_idle(broker, now) {
-            Ok(idle) => idle,
-            Err(later) => return later,
+    fn merge_idle_fetch(&mut self, state: &mut ConsumerState, broker: u32, now: Instant) -> Instant {
+        let idle_call = match self.in_flight.longest_idle(broker, now) {
+            Ok(idle_call) => idle_call,
+            Err(retry_at) => return retry_at,
         };
-        for slot in state.slots.values_mut().filter(|slot| slot.call.is_some_and(|call| call.number == idle))
+        for partition_state in state
+            .partitions
+            .values_mut()
+            .filter(|partition_state| partition_state.call.is_some_and(|call| call.id == idle_call))
         {
-            slot.call = None;
+            partition_state.call = None;
         }
-        self.flights.keep(|call| call != idle);
+        self.in_flight.retain(|call| call != idle_call);
         now
     }
 
-    fn ask(&mut self, broker: u32, target: Target) {
-        let Target { address, call, wanted, queries } = target;
-        if !queries.is_empty() {
+    fn send_requests(&mut self, broker: u32, request: BrokerRequest) {
+        let BrokerRequest { address, call, partitions, offset_queries } = request;
+        if !offset_queries.is_empty() {
             let (core, address) = (Arc::clone(&self.core), address.clone());
-            let timeout = ANSWER_GRACE;
+            let timeout = RESPONSE_GRACE_PERIOD;
             self.calls.spawn(async move {
-                Done::Resolved { call, answers: offsets::ask(&core, address, queries, false, timeout).await }
+                CallResult::OffsetsResolved {
+                    call,
+                    results: offsets::query_leader(&core, address, offset_queries, false, timeout).await,
+                }
             });
         }
-        if !wanted.is_empty() {
-            self.fetch(broker, address, call, wanted);
+        if !partitions.is_empty() {
+            self.fetch(broker, address, call, partitions);
         }
     }
 
-    fn fetch(&mut self, broker: u32, address: String, call: u64, mut wanted: Vec<(TopicPartition, u64)>) {
+    fn fetch(&mut self, broker: u32, address: String, call: u64, mut partitions: Vec<(TopicPartition, u64)>) {
         // Rotate the partition order for fairness, because the response size limit may cut off the last
         // partitions.
-        self.turn = self.turn.wrapping_add(1);
-        let first = self.turn % wanted.len().max(1);
-        wanted.rotate_left(first);
+        self.rotation = self.rotation.wrapping_add(1);
+        let first = self.rotation % partitions.len().max(1);
+        partitions.rotate_left(first);
         // Never request more than the client's message size limit. A quarter of the limit is reserved for the
         // rest of the response.
-        let most = self.core.config.message_bytes_max / 4 * 3;
+        let max_bytes = self.core.config.message_bytes_max / 4 * 3;
         let request = pb::FetchRequest {
-            partitions: wanted
+            partitions: partitions
                 .iter()
-                .map(|(at, offset)| pb::PartitionFetch {
-                    topic: at.topic.clone(),
-                    partition: at.partition.0,
+                .map(|(tp, offset)| pb::PartitionFetch {
+                    topic: tp.topic.clone(),
+                    partition: tp.partition.0,
                     offset: *offset,
-                    max_bytes: self.config.partition_fetch_bytes.min(most),
+                    max_bytes: self.config.partition_fetch_bytes.min(max_bytes),
                     leader_epoch: 0,
                 })
                 .collect(),
-            min_bytes: self.config.fetch_min_bytes.min(most),
-            max_bytes: self.config.fetch_max_bytes.min(most),
+            min_bytes: self.config.fetch_min_bytes.min(max_bytes),
+            max_bytes: self.config.fetch_max_bytes.min(max_bytes),
             max_wait_ms: self.config.fetch_max_wait_ms,
             plain: false,
             gaps: true,
             filter: self.config.filter.clone(),
         };
-        let timeout = ms(self.config.fetch_max_wait_ms) + ANSWER_GRACE;
+        let timeout = ms(self.config.fetch_max_wait_ms) + RESPONSE_GRACE_PERIOD;
         let core = Arc::clone(&self.core);
         let handle = self.calls.spawn(async move {
-            let answer = core
+            let response = core
                 .connections
                 .call(&address, timeout, |connection| async move { connection.broker().fetch(request).await })
                 .await;
-            Done::Fetched { call, wanted: wanted.into_iter().map(|(at, _)| at).collect(), answer }
+            CallResult::Fetched {
+                call,
+                partitions: partitions.into_iter().map(|(tp, _)| tp).collect(),
+                response,
+            }
         });
-        self.flights.started(call, broker, handle);
+        self.in_flight.insert(call, broker, handle);
     }
 
-    fn on_resolved(&mut self, call: u64, answers: Answers) {
+    fn on_resolved(&mut self, call: u64, results: LeaderOffsets) {
         let view = self.core.metadata.view();
         let mut state = self.shared.state.lock();
-        for (at, answer) in answers {
-            if current(&mut state, &at, call).is_none() {
+        for (tp, result) in results {
+            if complete_call(&mut state, &tp, call).is_none() {
                 continue;
             }
-            match answer {
-                Ok(found) => {
-                    if self.is_about_this(&mut state, &at, &found.topic_id, Some(&view)) {
-                        state.resolved(&at, found.offset);
+            match result {
+                Ok(partition_offset) => {
+                    if self.check_topic_id(&mut state, &tp, &partition_offset.topic_id, Some(&view)) {
+                        state.set_resolved_offset(&tp, partition_offset.offset);
                     }
                 }
-                Err(error) => self.failed(&mut state, &at, error),
+                Err(error) => self.handle_error(&mut state, &tp, error),
             }
         }
         drop(state);
-        self.shared.announce_starts();
+        self.shared.notify_start_offsets();
     }
 
     fn on_fetched(
         &mut self,
         call: u64,
-        wanted: &[TopicPartition],
-        answer: Result<pb::FetchResponse, CallFailure>,
+        partitions: &[TopicPartition],
+        response: Result<pb::FetchResponse, CallFailure>,
     ) {
-        self.flights.ended(call);
-        let answer = match answer {
-            Ok(answer) => answer,
+        self.in_flight.remove(call);
+        let response = match response {
+            Ok(response) => response,
             Err(failure) => {
                 self.core.metadata.request_refresh();
                 let mut state = self.shared.state.lock();
-                for at in wanted {
-                    if current(&mut state, at, call).is_some() {
-                        self.failed(&mut state, at, failure.error.clone());
+                for tp in partitions {
+                    if complete_call(&mut state, tp, call).is_some() {
+                        self.handle_error(&mut state, tp, failure.error.clone());
                     }
                 }
                 drop(state);
-                self.shared.announce();
+                self.shared.wake_poll();
                 return;
             }
         };
         let view = self.core.metadata.view();
         let mut state = self.shared.state.lock();
-        for fetched in answer.partitions {
-            let at = place(&fetched.topic, fetched.partition);
-            if current(&mut state, &at, call).is_some() {
-                self.take(&mut state, &view, &at, fetched);
+        for fetched in response.partitions {
+            let tp = topic_partition(&fetched.topic, fetched.partition);
+            if complete_call(&mut state, &tp, call).is_some() {
+                self.handle_partition_response(&mut state, &view, &tp, fetched);
             }
         }
         // Partitions absent from the response had no new records.
-        for at in wanted {
-            let _ = current(&mut state, at, call);
+        for tp in partitions {
+            let _ = complete_call(&mut state, tp, call);
         }
         drop(state);
-        self.shared.announce();
+        self.shared.wake_poll();
     }
 
     /// Handles one partition of a fetch response.
-    fn take(&self, state: &mut State, view: &View, at: &TopicPartition, fetched: pb::PartitionFetched) {
-        if !self.is_about_this(state, at, &fetched.topic_id, Some(view)) {
+    fn handle_partition_response(
+        &self,
+        state: &mut ConsumerState,
+        view: &ClusterView,
+        tp: &TopicPartition,
+        fetched: pb::PartitionFetched,
+    ) {
+        if !self.check_topic_id(state, tp, &fetched.topic_id, Some(view)) {
             return;
         }
-        let Some(slot) = state.slots.get_mut(at) else { return };
-        if view.topic(&at.topic).is_some_and(|known| known.partition_count() < fetched.topic_partitions) {
+        let Some(partition_state) = state.partitions.get_mut(tp) else { return };
+        if view
+            .topic(&tp.topic)
+            .is_some_and(|topic_view| topic_view.partition_count() < fetched.topic_partitions)
+        {
             self.core.metadata.request_refresh();
         }
         if let Some(detail) = fetched.error {
@@ -327,105 +355,114 @@ impl Fetcher {
             if error.code == ErrorCode::OffsetOutOfRange && fetched.topic_id.is_empty() {
                 // The response has no topic ID, so defer the error until a lookup confirms that the topic was
                 // not recreated.
-                (slot.in_doubt, slot.out_of_range) = (true, Some(error));
+                (partition_state.needs_topic_lookup, partition_state.out_of_range) = (true, Some(error));
                 return;
             }
-            return self.failed(state, at, error);
+            return self.handle_error(state, tp, error);
         }
         if !self.config.filter.is_empty() && fetched.next_offset.is_none() {
             let message = "the broker does not support consumer filters";
             let error = ApiError::new(ErrorCode::NotSupported, message).hint("upgrade the cluster");
-            return self.failed(state, at, error);
+            return self.handle_error(state, tp, error);
         }
-        let Next::Fetch(from) = slot.next else { return };
-        slot.backoff.reset();
-        slot.not_before = None;
-        slot.high_watermark = Some(fetched.high_watermark);
+        let NextAction::Fetch(from) = partition_state.next else { return };
+        partition_state.backoff.reset();
+        partition_state.not_before = None;
+        partition_state.high_watermark = Some(fetched.high_watermark);
         let bytes = fetched.batches.len();
-        let (batches, end, damage) = batches_of(fetched.batches);
-        if end.is_none() && damage.is_none() {
-            slot.troubles = 0;
+        let (batches, end, corruption) = split_fetched_batches(fetched.batches);
+        if end.is_none() && corruption.is_none() {
+            partition_state.consecutive_errors = 0;
         }
         if let Some(Offset(end)) = end {
-            slot.next = Next::Fetch(end.max(from));
-            let (topic, generation) = (Arc::clone(&slot.topic), slot.generation);
-            state.push(Chunk { at: at.clone(), topic, generation, from, batches, bytes });
+            partition_state.next = NextAction::Fetch(end.max(from));
+            let (topic, generation) = (Arc::clone(&partition_state.topic), partition_state.generation);
+            state.push(Chunk { tp: tp.clone(), topic, generation, from, batches, bytes });
         }
-        if let Some(error) = damage {
-            state.report(at, ClientError::Failed(error));
+        if let Some(error) = corruption {
+            state.report_and_retry(tp, ClientError::Failed(error));
         }
     }
 
     /// Returns false if a response refers to a different topic with the same name. In that case the consumer
     /// either switches to the new topic or, if the broker's metadata was stale, retries. If the response has
     /// no topic ID, the ID in `view` is used.
-    pub(super) fn is_about_this(
+    pub(super) fn check_topic_id(
         &self,
-        state: &mut State,
-        at: &TopicPartition,
+        state: &mut ConsumerState,
+        tp: &TopicPartition,
         id: &str,
-        view: Option<&View>,
+        view: Option<&ClusterView>,
     ) -> bool {
-        let Some(slot) = state.slots.get_mut(at) else { return false };
-        let known = view.and_then(|view| view.topic(&at.topic)).map_or("", |topic| &*topic.id);
-        let (id, is_told) = if id.is_empty() { (known, false) } else { (id, true) };
-        slot.identity.is_told |= is_told && view.is_some();
-        match slot.identity.judge(id, Instant::now()) {
-            About::This => true,
+        let Some(partition_state) = state.partitions.get_mut(tp) else { return false };
+        let known_id = view.and_then(|view| view.topic(&tp.topic)).map_or("", |topic| &*topic.id);
+        let (id, id_from_broker) = if id.is_empty() { (known_id, false) } else { (id, true) };
+        partition_state.identity.broker_sends_id |= id_from_broker && view.is_some();
+        match partition_state.identity.classify(id, Instant::now()) {
+            TopicMatch::Current => true,
             // The stale ID came from the client's own metadata, not from the broker.
-            About::Former if !is_told => true,
-            About::Former => {
-                self.wait(slot, 0);
+            TopicMatch::Previous if !id_from_broker => true,
+            TopicMatch::Previous => {
+                self.back_off(partition_state, 0);
                 false
             }
-            About::Another => {
-                self.begin_another(state, at, id);
+            TopicMatch::Different => {
+                self.switch_topic(state, tp, id);
                 false
             }
         }
     }
 
     /// Handles a failed attempt for one partition: retries later, resets the position, or reports the error.
-    pub(super) fn failed(&self, state: &mut State, at: &TopicPartition, error: ApiError) {
-        state.tally.errors += 1;
-        let Some(slot) = state.slots.get_mut(at) else { return };
-        slot.call = None;
+    pub(super) fn handle_error(&self, state: &mut ConsumerState, tp: &TopicPartition, error: ApiError) {
+        state.counters.errors += 1;
+        let Some(partition_state) = state.partitions.get_mut(tp) else { return };
+        partition_state.call = None;
         match error.code {
             ErrorCode::OffsetOutOfRange => {
-                let missed = Jump::Missed(slot.reached());
+                let missed = ResetCause::Missed(partition_state.fetch_offset());
                 match self.config.offset_reset {
-                    OffsetReset::Earliest => slot.look_up(Position::Earliest, missed),
-                    OffsetReset::Latest => slot.look_up(Position::Latest, missed),
-                    OffsetReset::Error => state.fail(at, ClientError::Failed(error)),
+                    OffsetReset::Earliest => partition_state.begin_reset(Position::Earliest, missed),
+                    OffsetReset::Latest => partition_state.begin_reset(Position::Latest, missed),
+                    OffsetReset::Error => state.report_and_halt(tp, ClientError::Failed(error)),
                 }
             }
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
-                slot.in_doubt = true;
-                self.wait(slot, error.retry_after_ms);
+                partition_state.needs_topic_lookup = true;
+                self.back_off(partition_state, error.retry_after_ms);
             }
             code if code.retriable() => {
-                slot.doubt();
-                self.core.metadata.not_leader(&at.topic, at.partition.0, error.leader.as_ref());
-                self.wait(slot, error.retry_after_ms);
+                partition_state.require_lookup_if_id_unknown();
+                self.core.metadata.on_not_leader(&tp.topic, tp.partition.0, error.leader.as_ref());
+                self.back_off(partition_state, error.retry_after_ms);
             }
-            _ => state.report(at, ClientError::Failed(error)),
+            _ => state.report_and_retry(tp, ClientError::Failed(error)),
         }
     }
 
-    pub(super) fn wait(&self, slot: &mut Slot, retry_after_ms: u32) -> Duration {
-        let wait = slot.backoff.next(&self.core.config.retry, &self.core.random, retry_after_ms);
-        slot.not_before = Some(Instant::now() + wait);
-        wait
+    pub(super) fn back_off(
+        &self,
+        partition_state: &mut PartitionFetchState,
+        retry_after_ms: u32,
+    ) -> Duration {
+        let delay =
+            partition_state.backoff.next_delay(&self.core.config.retry, &self.core.random, retry_after_ms);
+        partition_state.not_before = Some(Instant::now() + delay);
+        delay
     }
 }
 
 /// Clears the partition's in-flight request and returns its state, or returns `None` if `call` has been
 /// superseded.
-fn current<'s>(state: &'s mut State, at: &TopicPartition, call: u64) -> Option<&'s mut Slot> {
-    let slot = state.slots.get_mut(at)?;
-    if slot.call.is_none_or(|under_way| under_way.number != call) {
+fn complete_call<'s>(
+    state: &'s mut ConsumerState,
+    tp: &TopicPartition,
+    call: u64,
+) -> Option<&'s mut PartitionFetchState> {
+    let partition_state = state.partitions.get_mut(tp)?;
+    if partition_state.call.is_none_or(|in_flight| in_flight.id != call) {
         return None;
     }
-    slot.call = None;
-    Some(slot)
+    partition_state.call = None;
+    Some(partition_state)
 }

@@ -8,58 +8,58 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 /// Maximum number of concurrent fetches per broker.
-const CALLS_MAX: usize = 3;
+const MAX_FETCHES_PER_BROKER: usize = 3;
 
 /// A fetch with no response after this time is considered idle: the broker is just waiting for new records.
-const IDLE_AFTER: Duration = Duration::from_millis(500);
+const IDLE_THRESHOLD: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightFetch {
     broker: u32,
-    since: Instant,
+    started_at: Instant,
     handle: AbortHandle,
 }
 
 /// The in-flight fetches of a consumer, keyed by call ID.
 #[derive(Debug)]
-pub(super) struct Flights {
-    fetches: BTreeMap<u64, Flight>,
-    numbers: u64,
+pub(super) struct InFlightFetches {
+    fetches: BTreeMap<u64, InFlightFetch>,
+    last_call_id: u64,
     /// The long-poll duration. An older fetch is no longer idle: its response is being transferred, and
     /// aborting it would force the broker to send it again.
-    wait: Duration,
+    max_wait: Duration,
 }
 
-impl Flights {
-    pub(super) fn new(wait: Duration) -> Self {
-        Self { fetches: BTreeMap::new(), numbers: 0, wait }
+impl InFlightFetches {
+    pub(super) fn new(max_wait: Duration) -> Self {
+        Self { fetches: BTreeMap::new(), last_call_id: 0, max_wait }
     }
 
     /// Allocates an ID for a new call.
-    pub(super) fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    pub(super) fn next_call_id(&mut self) -> u64 {
+        self.last_call_id += 1;
+        self.last_call_id
     }
 
-    pub(super) fn started(&mut self, call: u64, broker: u32, handle: AbortHandle) {
-        self.fetches.insert(call, Flight { broker, since: Instant::now(), handle });
+    pub(super) fn insert(&mut self, call: u64, broker: u32, handle: AbortHandle) {
+        self.fetches.insert(call, InFlightFetch { broker, started_at: Instant::now(), handle });
     }
 
-    pub(super) fn ended(&mut self, call: u64) {
+    pub(super) fn remove(&mut self, call: u64) {
         self.fetches.remove(&call);
     }
 
     /// True if another fetch may be sent to the broker.
-    pub(super) fn has_room(&self, broker: u32) -> bool {
-        self.fetches.values().filter(|flight| flight.broker == broker).count() < CALLS_MAX
+    pub(super) fn has_capacity(&self, broker: u32) -> bool {
+        self.fetches.values().filter(|fetch| fetch.broker == broker).count() < MAX_FETCHES_PER_BROKER
     }
 
     /// Aborts and removes the fetches for which `is_needed` returns false.
-    pub(super) fn keep(&mut self, is_wanted: impl Fn(u64) -> bool) {
-        self.fetches.retain(|call, flight| {
-            let keep = is_wanted(*call);
+    pub(super) fn retain(&mut self, is_needed: impl Fn(u64) -> bool) {
+        self.fetches.retain(|call, fetch| {
+            let keep = is_needed(*call);
             if !keep {
-                flight.handle.abort();
+                fetch.handle.abort();
             }
             keep
         });
@@ -68,15 +68,15 @@ impl Flights {
     /// Returns the fetch to `broker` that has been idle longest, so that it can be replaced by a fetch that
     /// includes a blocked partition. If no fetch is idle, `Err` holds the time to check again.
     pub(super) fn longest_idle(&self, broker: u32, now: Instant) -> Result<u64, Instant> {
-        let waiting = self
+        let polling = self
             .fetches
             .iter()
-            .filter(|(_, flight)| flight.broker == broker && now < flight.since + self.wait);
-        let Some((call, flight)) = waiting.min_by_key(|(_, flight)| flight.since) else {
-            return Err(now + IDLE_AFTER);
+            .filter(|(_, fetch)| fetch.broker == broker && now < fetch.started_at + self.max_wait);
+        let Some((call, fetch)) = polling.min_by_key(|(_, fetch)| fetch.started_at) else {
+            return Err(now + IDLE_THRESHOLD);
         };
-        let idle = flight.since + IDLE_AFTER;
-        if idle <= now { Ok(*call) } else { Err(idle) }
+        let idle_at = fetch.started_at + IDLE_THRESHOLD;
+        if idle_at <= now { Ok(*call) } else { Err(idle_at) }
     }
 }
 
@@ -87,22 +87,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_fetch_is_idle_only_while_its_broker_may_wait() {
-        let mut flights = Flights::new(Duration::from_secs(20));
+    async fn fetch_is_idle_only_during_long_poll() {
+        let mut in_flight = InFlightFetches::new(Duration::from_secs(20));
         let mut tasks: JoinSet<()> = JoinSet::new();
-        let mut start = |flights: &mut Flights| {
-            let call = flights.number();
-            flights.started(call, 1, tasks.spawn(std::future::pending()));
+        let mut start = |in_flight: &mut InFlightFetches| {
+            let call = in_flight.next_call_id();
+            in_flight.insert(call, 1, tasks.spawn(std::future::pending()));
             call
         };
-        let first = start(&mut flights);
-        let began = Instant::now();
-        assert!(flights.longest_idle(1, began).unwrap_err() <= began + IDLE_AFTER);
-        assert_eq!(flights.longest_idle(1, began + IDLE_AFTER), Ok(first));
-        assert!(flights.longest_idle(2, began + IDLE_AFTER).is_err(), "broker 2 has no fetch in flight");
-        let late = began + Duration::from_secs(20);
+        let first = start(&mut in_flight);
+        let start_time = Instant::now();
+        assert!(in_flight.longest_idle(1, start_time).unwrap_err() <= start_time + IDLE_THRESHOLD);
+        assert_eq!(in_flight.longest_idle(1, start_time + IDLE_THRESHOLD), Ok(first));
         assert!(
-            flights.longest_idle(1, late).unwrap_err() > late,
+            in_flight.longest_idle(2, start_time + IDLE_THRESHOLD).is_err(),
+            "broker 2 has no fetch in flight"
+        );
+        let late = start_time + Duration::from_secs(20);
+        assert!(
+            in_flight.longest_idle(1, late).unwrap_err() > late,
             "a fetch past its long-poll duration is not idle"
         );
     }

@@ -34,9 +34,9 @@ use wire::ids::TopicPartition;
 
 use self::chunk::OpenChunk;
 use self::fetcher::Fetcher;
-use self::notice::Listener;
-use self::offsets::Offsets;
-use self::shared::{Arrival, WholeTopic};
+use self::notice::NoticeListener;
+use self::offsets::OffsetResults;
+use self::shared::{FetchEvent, TopicAssignment};
 use crate::config::ConsumerConfig;
 use crate::core::ClientCore;
 use crate::error::ClientError;
@@ -46,29 +46,29 @@ use crate::tasks::Tasks;
 use crate::time::{deadline_after, ms};
 
 pub use self::notice::Notice;
-pub(crate) use self::record::place;
+pub(crate) use self::record::topic_partition;
 pub use self::record::{ConsumedRecord, Position};
-pub(crate) use self::shared::Shared;
+pub(crate) use self::shared::SharedConsumerState;
 
 /// A consumer that reads manually assigned partitions. Dropping it stops all background tasks.
 #[derive(Debug)]
 pub struct Consumer {
     core: Arc<ClientCore>,
     config: ConsumerConfig,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedConsumerState>,
     /// The fetched chunk whose records are currently being returned.
-    open: Option<OpenChunk>,
-    listener: Listener,
+    open_chunk: Option<OpenChunk>,
+    listener: NoticeListener,
     tasks: Tasks,
 }
 
 impl Consumer {
     pub(crate) fn start(core: Arc<ClientCore>, config: ConsumerConfig) -> Result<Self, ClientError> {
         config.validate()?;
-        let shared = Arc::new(Shared::new(config.prefetch_bytes as usize));
+        let shared = Arc::new(SharedConsumerState::new(config.prefetch_bytes as usize));
         let tasks = Tasks::new(&core.runtime);
         tasks.spawn(Fetcher::new(Arc::clone(&core), config.clone(), Arc::clone(&shared)).run(tasks.token()));
-        Ok(Self { core, config, shared, open: None, listener: Listener::default(), tasks })
+        Ok(Self { core, config, shared, open_chunk: None, listener: NoticeListener::default(), tasks })
     }
 
     /// Replaces the assignment with the given partitions. Partitions that were already assigned keep their
@@ -81,15 +81,15 @@ impl Consumer {
         &mut self,
         partitions: impl IntoIterator<Item = (S, u32)>,
     ) -> Result<(), ClientError> {
-        let wanted: BTreeSet<TopicPartition> =
-            partitions.into_iter().map(|(topic, partition)| place(topic, partition)).collect();
-        for at in &wanted {
-            let count = self.count(&at.topic).await?;
-            if at.partition.0 >= count {
-                return Err(ClientError::Failed(unknown_partition(at, count)));
+        let assignment: BTreeSet<TopicPartition> =
+            partitions.into_iter().map(|(topic, partition)| topic_partition(topic, partition)).collect();
+        for tp in &assignment {
+            let partition_count = self.partition_count(&tp.topic).await?;
+            if tp.partition.0 >= partition_count {
+                return Err(ClientError::Failed(unknown_partition(tp, partition_count)));
             }
         }
-        self.shared.assign(wanted, None, self.initial());
+        self.shared.assign(assignment, None, self.initial_position());
         Ok(())
     }
 
@@ -99,12 +99,12 @@ impl Consumer {
     /// # Errors
     /// Same as [`assign`](Self::assign).
     pub async fn assign_topic(&mut self, topic: &str) -> Result<(), ClientError> {
-        let partitions = self.count(topic).await?;
-        let whole = WholeTopic { topic: topic.to_owned(), partitions };
+        let partitions = self.partition_count(topic).await?;
+        let topic_assignment = TopicAssignment { topic: topic.to_owned(), partitions };
         self.shared.assign(
-            (0..partitions).map(|partition| place(topic, partition)).collect(),
-            Some(whole),
-            self.initial(),
+            (0..partitions).map(|partition| topic_partition(topic, partition)).collect(),
+            Some(topic_assignment),
+            self.initial_position(),
         );
         Ok(())
     }
@@ -121,14 +121,14 @@ impl Consumer {
     /// # Errors
     /// `InvalidRequest` if the partition is not assigned.
     pub fn seek(&mut self, topic: &str, partition: u32, to: Position) -> Result<(), ClientError> {
-        let at = place(topic, partition);
-        self.shared.seek(&at, to).then_some(()).ok_or_else(|| not_assigned(&at))
+        let tp = topic_partition(topic, partition);
+        self.shared.seek(&tp, to).then_some(()).ok_or_else(|| not_assigned(&tp))
     }
 
     /// [`seek`](Self::seek) for every assigned partition.
     pub fn seek_all(&mut self, to: Position) {
-        for (at, _) in self.shared.positions() {
-            self.shared.seek(&at, to);
+        for (tp, _) in self.shared.positions() {
+            self.shared.seek(&tp, to);
         }
     }
 
@@ -147,7 +147,7 @@ impl Consumer {
     /// # Cancel safety
     /// Cancel safe: records that were not returned are returned by the next call.
     pub async fn poll(&mut self, timeout: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
-        self.wait(self.config.max_poll_records as usize, deadline_after(timeout)).await
+        self.wait_for_records(self.config.max_poll_records as usize, deadline_after(timeout)).await
     }
 
     /// Returns an endless stream of records. Errors do not end the stream; see [`poll`](Self::poll). The
@@ -156,9 +156,9 @@ impl Consumer {
     pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumedRecord, ClientError>> + '_ {
         futures::stream::unfold(self, async |consumer| {
             loop {
-                match consumer.wait(1, deadline_after(STREAM_PATIENCE)).await {
-                    Ok(mut one) => {
-                        if let Some(record) = one.pop() {
+                match consumer.wait_for_records(1, deadline_after(STREAM_POLL_TIMEOUT)).await {
+                    Ok(mut records) => {
+                        if let Some(record) = records.pop() {
                             return Some((Ok(record), consumer));
                         }
                     }
@@ -178,8 +178,10 @@ impl Consumer {
     pub fn pause(&mut self, topic: &str, partition: u32) -> bool {
         let is_assigned = self.shared.set_paused(topic, partition, true);
         // Keep the unreturned records of the open chunk if they cannot be fetched again.
-        if let Some(open) = self.open.take_if(|open| self.shared.is_held(&open.chunk)) {
-            self.shared.put_back(open.put_back());
+        if let Some(open_chunk) =
+            self.open_chunk.take_if(|open_chunk| self.shared.is_chunk_paused(&open_chunk.chunk))
+        {
+            self.shared.requeue(open_chunk.into_remaining());
         }
         is_assigned
     }
@@ -206,9 +208,9 @@ impl Consumer {
     /// The first partition's error, after retries.
     pub async fn end_offsets(
         &self,
-        of: &[TopicPartition],
+        partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
-        all(self.find_offsets(of, Position::Latest, self.patience() * 3).await)
+        collect_offsets(self.find_offsets(partitions, Position::Latest, self.request_timeout() * 3).await)
     }
 
     /// The offset of the oldest record of each partition.
@@ -217,9 +219,9 @@ impl Consumer {
     /// The first partition's error, after retries.
     pub async fn beginning_offsets(
         &self,
-        of: &[TopicPartition],
+        partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
-        all(self.find_offsets(of, Position::Earliest, self.patience() * 3).await)
+        collect_offsets(self.find_offsets(partitions, Position::Earliest, self.request_timeout() * 3).await)
     }
 
     /// The offset of the first record at or after a timestamp in each partition, or the end offset if there
@@ -229,10 +231,13 @@ impl Consumer {
     /// The first partition's error, after retries.
     pub async fn offsets_for_time(
         &self,
-        of: &[TopicPartition],
+        partitions: &[TopicPartition],
         timestamp_ms: i64,
     ) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
-        all(self.find_offsets(of, Position::Timestamp(timestamp_ms), self.patience() * 3).await)
+        collect_offsets(
+            self.find_offsets(partitions, Position::Timestamp(timestamp_ms), self.request_timeout() * 3)
+                .await,
+        )
     }
 
     /// Resolves `position` to an offset in each partition, with a separate result per partition. A leaderless
@@ -240,15 +245,15 @@ impl Consumer {
     /// call.
     pub async fn find_offsets(
         &self,
-        of: &[TopicPartition],
+        partitions: &[TopicPartition],
         position: Position,
-        patience: Duration,
+        timeout: Duration,
     ) -> BTreeMap<TopicPartition, Result<u64, ClientError>> {
         if let Position::Offset(offset) = position {
-            return of.iter().map(|at| (at.clone(), Ok(offset))).collect();
+            return partitions.iter().map(|tp| (tp.clone(), Ok(offset))).collect();
         }
         let linearizable = position == Position::Latest;
-        offsets::list(&self.core, of, position, linearizable, deadline_after(patience)).await
+        offsets::list(&self.core, partitions, position, linearizable, deadline_after(timeout)).await
     }
 
     /// Stops reading. Dropping the consumer does the same.
@@ -256,58 +261,62 @@ impl Consumer {
         self.tasks.stop();
     }
 
-    async fn count(&self, topic: &str) -> Result<u32, ClientError> {
-        self.core.metadata.topic(topic, Instant::now() + self.patience()).await
+    async fn partition_count(&self, topic: &str) -> Result<u32, ClientError> {
+        self.core.metadata.topic(topic, Instant::now() + self.request_timeout()).await
     }
 
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         ms(self.core.config.request_timeout_ms)
     }
 
-    fn initial(&self) -> Position {
-        self.config.offset_reset.start().unwrap_or(Position::Earliest)
+    fn initial_position(&self) -> Position {
+        self.config.offset_reset.start_position().unwrap_or(Position::Earliest)
     }
 
     /// Returns up to `limit` records, waiting until `deadline` for at least one.
-    async fn wait(&mut self, most: usize, deadline: Instant) -> Result<Vec<ConsumedRecord>, ClientError> {
+    async fn wait_for_records(
+        &mut self,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<Vec<ConsumedRecord>, ClientError> {
         loop {
-            let records = self.take(most)?;
+            let records = self.take_buffered(limit)?;
             if !records.is_empty() {
                 return Ok(records);
             }
             let shared = Arc::clone(&self.shared);
-            if tokio::time::timeout_at(deadline, shared.arrived()).await.is_err() {
-                return self.take(most);
+            if tokio::time::timeout_at(deadline, shared.wait_for_event()).await.is_err() {
+                return self.take_buffered(limit);
             }
         }
     }
 
     /// Returns up to `limit` already fetched records without waiting.
-    pub(crate) fn take(&mut self, most: usize) -> Result<Vec<ConsumedRecord>, ClientError> {
+    pub(crate) fn take_buffered(&mut self, limit: usize) -> Result<Vec<ConsumedRecord>, ClientError> {
         let mut out = Vec::new();
-        while out.len() < most {
-            if self.open.is_none() {
-                match self.shared.next_arrival(out.is_empty()) {
-                    Some(Arrival::Chunk(chunk)) => self.open = Some(OpenChunk::new(chunk)),
-                    Some(Arrival::Jump(resume)) => {
-                        resume.notice.into_iter().for_each(|notice| self.listener.tell(notice));
+        while out.len() < limit {
+            if self.open_chunk.is_none() {
+                match self.shared.next_event(out.is_empty()) {
+                    Some(FetchEvent::Chunk(chunk)) => self.open_chunk = Some(OpenChunk::new(chunk)),
+                    Some(FetchEvent::PositionReset(resume)) => {
+                        resume.notice.into_iter().for_each(|notice| self.listener.notify(notice));
                     }
-                    Some(Arrival::Error(_, error)) => return Err(error),
+                    Some(FetchEvent::Error(_, error)) => return Err(error),
                     None => break,
                 }
             }
-            let Some(open) = &mut self.open else { continue };
-            match open.read(&self.config, &self.shared, most, &mut out) {
+            let Some(open_chunk) = &mut self.open_chunk else { continue };
+            match open_chunk.read(&self.config, &self.shared, limit, &mut out) {
                 Ok(true) => {}
                 Ok(false) => {
-                    if let Some(done) = self.open.take() {
-                        self.shared.chunk_done(&done.chunk);
+                    if let Some(finished) = self.open_chunk.take() {
+                        self.shared.release_chunk(&finished.chunk);
                     }
                 }
                 Err(error) => {
-                    if let Some(done) = self.open.take() {
-                        self.shared.chunk_done(&done.chunk);
-                        self.shared.halt(&done.chunk, error);
+                    if let Some(finished) = self.open_chunk.take() {
+                        self.shared.release_chunk(&finished.chunk);
+                        self.shared.handle_decode_error(&finished.chunk, error);
                     }
                 }
             }
@@ -317,16 +326,16 @@ impl Consumer {
 }
 
 /// Timeout of each internal poll in [`Consumer::stream`]. It only affects how often an idle stream wakes up.
-const STREAM_PATIENCE: Duration = Duration::from_secs(10);
+const STREAM_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns all offsets, or the first per-partition error.
-fn all(offsets: Offsets) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
-    offsets.into_iter().map(|(at, offset)| Ok((at, offset?))).collect()
+fn collect_offsets(offsets: OffsetResults) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
+    offsets.into_iter().map(|(tp, offset)| Ok((tp, offset?))).collect()
 }
 
-fn not_assigned(at: &TopicPartition) -> ClientError {
+fn not_assigned(tp: &TopicPartition) -> ClientError {
     ClientError::Failed(ApiError::new(
         ErrorCode::InvalidRequest,
-        format!("{at} is not assigned to this consumer"),
+        format!("{tp} is not assigned to this consumer"),
     ))
 }

@@ -43,27 +43,27 @@ impl fmt::Display for Notice {
     }
 }
 
-type Listen = Box<dyn FnMut(Notice) + Send>;
+type NoticeCallback = Box<dyn FnMut(Notice) + Send>;
 
 /// The application's listener, if there is one; otherwise notices are logged.
 // The mutex is never locked. It only makes the consumer `Sync` even if the callback is not.
 #[derive(Default)]
-pub(super) struct Listener(Mutex<Option<Listen>>);
+pub(super) struct NoticeListener(Mutex<Option<NoticeCallback>>);
 
-impl Listener {
-    pub(super) fn set(&mut self, listen: Listen) {
-        *self.0.get_mut() = Some(listen);
+impl NoticeListener {
+    pub(super) fn set(&mut self, callback: NoticeCallback) {
+        *self.0.get_mut() = Some(callback);
     }
 
-    pub(super) fn tell(&mut self, notice: Notice) {
+    pub(super) fn notify(&mut self, notice: Notice) {
         match self.0.get_mut() {
-            Some(listen) => listen(notice),
+            Some(callback) => callback(notice),
             None => tracing::warn!("{notice}"),
         }
     }
 }
 
-impl fmt::Debug for Listener {
+impl fmt::Debug for NoticeListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("NoticeListener")
     }

@@ -12,126 +12,127 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::record::{Position, place};
+use super::record::{Position, topic_partition};
 use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metadata::Route;
-use crate::retry::{Backoff, unanswered};
+use crate::retry::{Backoff, read_only_error};
 
 /// Maximum number of partitions in one call; a broker accepts 10,000.
 pub(super) const PARTITIONS_MAX: usize = 5_000;
 
 /// Timeout of the first attempt. It is short so that an unresponsive leader does not delay discovering its
 /// successor.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Upper bound of the attempt timeout, which grows after each failure to accommodate a slow broker.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An offset lookup for one partition.
-pub(super) type Query = (TopicPartition, Position);
+pub(super) type OffsetQuery = (TopicPartition, Position);
 
 /// The per-partition results from one leader.
-pub(super) type Answers = Vec<(TopicPartition, Result<pb::PartitionOffset, ApiError>)>;
+pub(super) type LeaderOffsets = Vec<(TopicPartition, Result<pb::PartitionOffset, ApiError>)>;
 
 /// The offset or error for each partition.
-pub(super) type Offsets = BTreeMap<TopicPartition, Result<u64, ClientError>>;
+pub(super) type OffsetResults = BTreeMap<TopicPartition, Result<u64, ClientError>>;
 
 /// Looks up offsets of many partitions. Failures are retried until `deadline`.
 pub(super) async fn list(
     core: &ClientCore,
-    of: &[TopicPartition],
+    partitions: &[TopicPartition],
     position: Position,
     linearizable: bool,
     deadline: Instant,
-) -> Offsets {
-    let (mut found, mut open) = known(core, of, deadline).await;
+) -> OffsetResults {
+    let (mut results, mut pending) = check_topics_exist(core, partitions, deadline).await;
     let mut backoff = Backoff::default();
-    while !open.is_empty() {
-        let attempt = ATTEMPT.saturating_mul(backoff.attempts() + 1).min(ATTEMPT_MAX);
+    while !pending.is_empty() {
+        let attempt_timeout =
+            INITIAL_ATTEMPT_TIMEOUT.saturating_mul(backoff.attempts() + 1).min(MAX_ATTEMPT_TIMEOUT);
         let mut failed = Vec::new();
-        for (at, answer) in ask_leaders(core, open, position, linearizable, attempt).await {
-            match answer {
-                Err(error) if error.retriable() => failed.push((at, error)),
-                answer => drop(found.insert(at, answer.map_err(ClientError::Failed))),
+        for (tp, result) in query_leaders(core, pending, position, linearizable, attempt_timeout).await {
+            match result {
+                Err(error) if error.retriable() => failed.push((tp, error)),
+                result => drop(results.insert(tp, result.map_err(ClientError::Failed))),
             }
         }
-        let advised = failed.iter().map(|(_, error)| error.retry_after_ms).min().unwrap_or(0);
+        let retry_after_ms = failed.iter().map(|(_, error)| error.retry_after_ms).min().unwrap_or(0);
         let is_last = failed.is_empty() || backoff.attempts() >= core.config.retry.retries;
-        let wait = backoff.next(&core.config.retry, &core.random, advised);
-        if is_last || Instant::now() + wait >= deadline {
-            found.extend(failed.into_iter().map(|(at, error)| (at, Err(ClientError::Failed(error)))));
+        let delay = backoff.next_delay(&core.config.retry, &core.random, retry_after_ms);
+        if is_last || Instant::now() + delay >= deadline {
+            results.extend(failed.into_iter().map(|(tp, error)| (tp, Err(ClientError::Failed(error)))));
             break;
         }
-        tokio::time::sleep(wait).await;
-        open = failed.into_iter().map(|(at, _)| at).collect();
+        tokio::time::sleep(delay).await;
+        pending = failed.into_iter().map(|(tp, _)| tp).collect();
     }
-    found
+    results
 }
 
 /// Returns an error for each partition whose topic could not be looked up, and the set of remaining
 /// partitions.
-async fn known(
+async fn check_topics_exist(
     core: &ClientCore,
-    of: &[TopicPartition],
+    partitions: &[TopicPartition],
     deadline: Instant,
-) -> (Offsets, BTreeSet<TopicPartition>) {
-    let topics: BTreeSet<&str> = of.iter().map(|at| at.topic.as_str()).collect();
-    let looked =
+) -> (OffsetResults, BTreeSet<TopicPartition>) {
+    let topics: BTreeSet<&str> = partitions.iter().map(|tp| tp.topic.as_str()).collect();
+    let lookups =
         topics.into_iter().map(|topic| async move { (topic, core.metadata.topic(topic, deadline).await) });
-    let looked: BTreeMap<&str, Result<u32, ClientError>> = join_all(looked).await.into_iter().collect();
-    let (mut failed, mut open) = (Offsets::new(), BTreeSet::new());
-    for at in of {
-        match &looked[at.topic.as_str()] {
-            Err(error) => drop(failed.insert(at.clone(), Err(error.clone()))),
-            Ok(_) => drop(open.insert(at.clone())),
+    let lookups: BTreeMap<&str, Result<u32, ClientError>> = join_all(lookups).await.into_iter().collect();
+    let (mut failed, mut pending) = (OffsetResults::new(), BTreeSet::new());
+    for tp in partitions {
+        match &lookups[tp.topic.as_str()] {
+            Err(error) => drop(failed.insert(tp.clone(), Err(error.clone()))),
+            Ok(_) => drop(pending.insert(tp.clone())),
         }
     }
-    (failed, open)
+    (failed, pending)
 }
 
 /// Makes one attempt, querying all leaders concurrently.
-async fn ask_leaders(
+async fn query_leaders(
     core: &ClientCore,
-    of: BTreeSet<TopicPartition>,
+    partitions: BTreeSet<TopicPartition>,
     position: Position,
     linearizable: bool,
     timeout: Duration,
 ) -> Vec<(TopicPartition, Result<u64, ApiError>)> {
     let view = core.metadata.view();
-    let mut answers = Vec::new();
-    let mut by_leader: BTreeMap<String, Vec<Query>> = BTreeMap::new();
-    for at in of {
-        match view.route(&at.topic, at.partition.0) {
-            Route::Leader { address, .. } => by_leader.entry(address).or_default().push((at, position)),
+    let mut results = Vec::new();
+    let mut by_leader: BTreeMap<String, Vec<OffsetQuery>> = BTreeMap::new();
+    for tp in partitions {
+        match view.route(&tp.topic, tp.partition.0) {
+            Route::Leader { address, .. } => by_leader.entry(address).or_default().push((tp, position)),
             Route::NoLeader | Route::UnknownTopic | Route::UnknownPartition => {
-                let error = ApiError::new(ErrorCode::NoLeader, format!("{at} currently has no leader"));
-                answers.push((at, Err(error)));
+                let error = ApiError::new(ErrorCode::NoLeader, format!("{tp} currently has no leader"));
+                results.push((tp, Err(error)));
             }
         }
     }
-    if !answers.is_empty() {
+    if !results.is_empty() {
         core.metadata.request_refresh();
     }
     let calls = by_leader.iter().flat_map(|(address, queries)| {
-        let parts = queries.chunks(PARTITIONS_MAX);
-        parts.map(|part| ask(core, address.clone(), part.to_vec(), linearizable, timeout))
+        let chunks = queries.chunks(PARTITIONS_MAX);
+        chunks.map(|chunk| query_leader(core, address.clone(), chunk.to_vec(), linearizable, timeout))
     });
-    let found = join_all(calls).await.into_iter().flatten();
-    answers.extend(found.map(|(at, found)| (at, found.map(|found| found.offset))));
-    answers
+    let response = join_all(calls).await.into_iter().flatten();
+    results.extend(response.map(|(tp, response)| (tp, response.map(|response| response.offset))));
+    results
 }
 
 /// Queries one leader and returns a result for each partition. Leadership errors update the metadata cache.
-pub(super) async fn ask(
+pub(super) async fn query_leader(
     core: &ClientCore,
     address: String,
-    queries: Vec<Query>,
+    queries: Vec<OffsetQuery>,
     linearizable: bool,
     timeout: Duration,
-) -> Answers {
+) -> LeaderOffsets {
     let mut request = Request::new(pb::ListOffsetsRequest {
-        partitions: queries.iter().filter_map(|(at, position)| query(at, *position)).collect(),
+        partitions: queries.iter().filter_map(|(tp, position)| to_pb_query(tp, *position)).collect(),
         linearizable,
     });
     // With a deadline, the broker still responds for the other partitions if it cannot confirm one
@@ -140,42 +141,44 @@ pub(super) async fn ask(
     let call = core
         .connections
         .call(&address, timeout, |connection| async move { connection.broker().list_offsets(request).await });
-    let (mut answers, failure) = match call.await {
-        Ok(answer) => (answer.partitions.into_iter().map(found).collect(), None),
+    let (mut results, failure) = match call.await {
+        Ok(response) => (response.partitions.into_iter().map(parse_partition_offset).collect(), None),
         Err(failure) => {
             core.metadata.request_refresh();
-            (BTreeMap::new(), Some(unanswered(failure.error)))
+            (BTreeMap::new(), Some(read_only_error(failure.error)))
         }
     };
-    let answers = queries.into_iter().map(|(at, _)| {
-        let found = answers.remove(&at).unwrap_or_else(|| {
-            let lacking =
-                || ApiError::new(ErrorCode::Internal, format!("the response is missing partition {at}"));
-            Err(failure.clone().unwrap_or_else(lacking))
+    let results = queries.into_iter().map(|(tp, _)| {
+        let result = results.remove(&tp).unwrap_or_else(|| {
+            let missing_error =
+                || ApiError::new(ErrorCode::Internal, format!("the response is missing partition {tp}"));
+            Err(failure.clone().unwrap_or_else(missing_error))
         });
         if failure.is_none()
-            && let Err(error) = &found
+            && let Err(error) = &result
         {
-            core.metadata.not_leader(&at.topic, at.partition.0, error.leader.as_ref());
+            core.metadata.on_not_leader(&tp.topic, tp.partition.0, error.leader.as_ref());
         }
-        (at, found)
+        (tp, result)
     });
-    answers.collect()
+    results.collect()
 }
 
-fn found(mut part: pb::PartitionOffset) -> (TopicPartition, Result<pb::PartitionOffset, ApiError>) {
-    let at = place(&*part.topic, part.partition);
-    let error = part.error.take();
-    (at, error.map_or(Ok(part), |detail| Err(detail.into())))
+fn parse_partition_offset(
+    mut partition: pb::PartitionOffset,
+) -> (TopicPartition, Result<pb::PartitionOffset, ApiError>) {
+    let tp = topic_partition(&*partition.topic, partition.partition);
+    let error = partition.error.take();
+    (tp, error.map_or(Ok(partition), |detail| Err(detail.into())))
 }
 
 /// Builds the protocol query for a position. Returns `None` for an explicit offset, which needs no lookup.
-fn query(at: &TopicPartition, position: Position) -> Option<pb::PartitionOffsetQuery> {
-    let place = match position {
+fn to_pb_query(tp: &TopicPartition, position: Position) -> Option<pb::PartitionOffsetQuery> {
+    let target = match position {
         Position::Offset(_) => return None,
         Position::Earliest => pb::partition_offset_query::At::Earliest(true),
         Position::Latest => pb::partition_offset_query::At::Latest(true),
         Position::Timestamp(timestamp_ms) => pb::partition_offset_query::At::TimestampMs(timestamp_ms),
     };
-    Some(pb::PartitionOffsetQuery { topic: at.topic.clone(), partition: at.partition.0, at: Some(place) })
+    Some(pb::PartitionOffsetQuery { topic: tp.topic.clone(), partition: tp.partition.0, at: Some(target) })
 }

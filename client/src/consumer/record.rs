@@ -43,7 +43,7 @@ pub struct ConsumedRecord {
 
 impl OffsetReset {
     /// The start position for a partition that has none yet; `None` if the policy is to fail instead.
-    pub(crate) fn start(self) -> Option<Position> {
+    pub(crate) fn start_position(self) -> Option<Position> {
         match self {
             Self::Earliest => Some(Position::Earliest),
             Self::Latest => Some(Position::Latest),
@@ -52,6 +52,6 @@ impl OffsetReset {
     }
 }
 
-pub(crate) fn place(topic: impl Into<String>, partition: u32) -> TopicPartition {
+pub(crate) fn topic_partition(topic: impl Into<String>, partition: u32) -> TopicPartition {
     TopicPartition { topic: topic.into(), partition: PartitionIndex(partition) }
 }

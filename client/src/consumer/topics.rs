@@ -8,121 +8,130 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use super::fetcher::{Done, Fetcher, Looked};
+use super::fetcher::{CallResult, Fetcher, TopicLookup};
 use super::record::Position;
-use super::shared::State;
-use super::slot::{Jump, Next, Origin};
+use super::shared::ConsumerState;
+use super::slot::{AssignmentSource, NextAction, ResetCause};
 use crate::config::OffsetReset;
 use crate::error::ClientError;
-use crate::metadata::{TOPIC_GRACE, TopicView, unknown_partition};
+use crate::metadata::{MISSING_TOPIC_GRACE, TopicView, unknown_partition};
 
 /// Timeout of one topic lookup. A lookup that times out is retried.
-const LOOK_PATIENCE: Duration = Duration::from_secs(10);
+const TOPIC_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the group to reassign the partitions of a recreated topic with their start offsets.
 /// If no assignment arrives in this time, it had already arrived before a stale broker responded.
-const GROUP_PATIENCE: Duration = Duration::from_secs(3);
+const GROUP_REASSIGN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Fetcher {
     /// Starts a background lookup of a topic, which waits until the topic has `partition` or is known to have
     /// fewer partitions.
-    pub(super) fn look(&mut self, topic: String, partition: u32) {
-        if !self.looking.insert(topic.clone()) {
+    pub(super) fn start_topic_lookup(&mut self, topic: String, partition: u32) {
+        if !self.pending_lookups.insert(topic.clone()) {
             return;
         }
         let core = Arc::clone(&self.core);
         self.calls.spawn(async move {
-            let is_whole = |found: &TopicView| found.partition_count() > partition;
-            let deadline = Instant::now() + LOOK_PATIENCE;
-            let found = core.metadata.look(&topic, deadline, TOPIC_GRACE, is_whole).await;
-            Done::Looked(Looked { topic, found })
+            let has_partition = |result: &TopicView| result.partition_count() > partition;
+            let deadline = Instant::now() + TOPIC_LOOKUP_TIMEOUT;
+            let result =
+                core.metadata.wait_for_topic(&topic, deadline, MISSING_TOPIC_GRACE, has_partition).await;
+            CallResult::TopicLookup(TopicLookup { topic, result })
         });
     }
 
     /// Applies a topic lookup to the partitions that were waiting for it. Each partition resumes, restarts on
     /// the recreated topic, or stops.
-    pub(super) fn on_looked(&mut self, looked: Looked) {
-        let Looked { topic, found } = looked;
-        self.looking.remove(&topic);
+    pub(super) fn on_topic_lookup(&mut self, lookup: TopicLookup) {
+        let TopicLookup { topic, result: found } = lookup;
+        self.pending_lookups.remove(&topic);
         let mut state = self.shared.state.lock();
-        let doubtful = state.slots.iter().filter(|(at, slot)| slot.in_doubt && at.topic == topic);
-        let is_groups = doubtful.clone().any(|(_, slot)| slot.origin == Origin::Group);
-        let doubtful: Vec<TopicPartition> = doubtful.map(|(at, _)| at.clone()).collect();
+        let affected = state
+            .partitions
+            .iter()
+            .filter(|(tp, partition_state)| partition_state.needs_topic_lookup && tp.topic == topic);
+        let is_group_assigned =
+            affected.clone().any(|(_, partition_state)| partition_state.source == AssignmentSource::Group);
+        let affected: Vec<TopicPartition> = affected.map(|(tp, _)| tp.clone()).collect();
         match found {
             // No partition is waiting for this lookup any more.
-            _ if doubtful.is_empty() => return,
-            Ok(Some(found)) => doubtful.iter().for_each(|at| self.clear_up(&mut state, at, &found)),
-            Ok(None) if is_groups => {
-                // The group consumer reports the missing topic to the application, so only retry here.
-                self.try_later(&mut state, &doubtful);
+            _ if affected.is_empty() => return,
+            Ok(Some(found)) => {
+                affected.iter().for_each(|tp| self.apply_topic_metadata(&mut state, tp, &found))
             }
-            Ok(None) => match self.core.metadata.not_found(&topic) {
-                error if error.code() == ErrorCode::UnknownTopic => state.lose(&topic, error),
-                error => doubtful.iter().for_each(|at| state.report(at, error.clone())),
+            Ok(None) if is_group_assigned => {
+                // The group consumer reports the missing topic to the application, so only retry here.
+                self.back_off_all(&mut state, &affected);
+            }
+            Ok(None) => match self.core.metadata.topic_not_found_error(&topic) {
+                error if error.code() == ErrorCode::UnknownTopic => state.mark_topic_deleted(&topic, error),
+                error => affected.iter().for_each(|tp| state.report_and_retry(tp, error.clone())),
             },
             // No broker responded, so it is unknown whether the topic exists.
-            Err(_) => self.try_later(&mut state, &doubtful),
+            Err(_) => self.back_off_all(&mut state, &affected),
         }
         drop(state);
-        self.shared.announce_starts();
+        self.shared.notify_start_offsets();
     }
 
-    fn try_later(&self, state: &mut State, partitions: &[TopicPartition]) {
-        for at in partitions {
-            if let Some(slot) = state.slots.get_mut(at) {
-                self.wait(slot, 0);
+    fn back_off_all(&self, state: &mut ConsumerState, partitions: &[TopicPartition]) {
+        for tp in partitions {
+            if let Some(partition_state) = state.partitions.get_mut(tp) {
+                self.back_off(partition_state, 0);
             }
         }
     }
 
     /// Updates a partition after a lookup has confirmed that its topic exists.
-    fn clear_up(&self, state: &mut State, at: &TopicPartition, found: &TopicView) {
-        let Some(slot) = state.slots.get_mut(at) else { return };
-        if at.partition.0 >= found.partition_count() {
-            match slot.origin {
-                Origin::Group => drop(self.wait(slot, 0)),
-                Origin::Chosen => {
-                    (slot.is_gone, slot.in_doubt) = (true, false);
-                    let error = unknown_partition(at, found.partition_count());
-                    state.fail(at, ClientError::Failed(error));
+    fn apply_topic_metadata(&self, state: &mut ConsumerState, tp: &TopicPartition, topic_view: &TopicView) {
+        let Some(partition_state) = state.partitions.get_mut(tp) else { return };
+        if tp.partition.0 >= topic_view.partition_count() {
+            match partition_state.source {
+                AssignmentSource::Group => drop(self.back_off(partition_state, 0)),
+                AssignmentSource::Manual => {
+                    (partition_state.is_deleted, partition_state.needs_topic_lookup) = (true, false);
+                    let error = unknown_partition(tp, topic_view.partition_count());
+                    state.report_and_halt(tp, ClientError::Failed(error));
                 }
                 // The recreated topic has fewer partitions. Stop reading this one without an error.
-                Origin::Topic => {
-                    (slot.is_gone, slot.in_doubt, slot.next) = (true, false, Next::Halted);
-                    state.shrink(found.partition_count());
+                AssignmentSource::Topic => {
+                    (partition_state.is_deleted, partition_state.needs_topic_lookup, partition_state.next) =
+                        (true, false, NextAction::Halted);
+                    state.shrink(topic_view.partition_count());
                 }
             }
             return;
         }
-        (slot.in_doubt, slot.is_gone) = (false, false);
-        let out_of_range = slot.out_of_range.take();
-        if self.is_about_this(state, at, &found.id, None)
+        (partition_state.needs_topic_lookup, partition_state.is_deleted) = (false, false);
+        let out_of_range = partition_state.out_of_range.take();
+        if self.check_topic_id(state, tp, &topic_view.id, None)
             && let Some(error) = out_of_range
         {
-            self.failed(state, at, error);
+            self.handle_error(state, tp, error);
         }
     }
 
     /// Switches a partition to a different topic with the same name. That topic is read from the start,
     /// unless it was read before and has been restored.
-    pub(super) fn begin_another(&self, state: &mut State, at: &TopicPartition, id: &str) {
-        let Some(slot) = state.slots.get_mut(at) else { return };
-        let reached = slot.reached();
-        let back = slot.identity.replace(id, reached);
-        if let Some(offset) = back.filter(|_| slot.origin != Origin::Group) {
-            slot.look_up(Position::Earliest, Jump::Missed(offset));
-            return state.resolved(at, offset);
+    pub(super) fn switch_topic(&self, state: &mut ConsumerState, tp: &TopicPartition, id: &str) {
+        let Some(partition_state) = state.partitions.get_mut(tp) else { return };
+        let old_offset = partition_state.fetch_offset();
+        let saved_offset = partition_state.identity.replace(id, old_offset);
+        if let Some(offset) = saved_offset.filter(|_| partition_state.source != AssignmentSource::Group) {
+            partition_state.begin_reset(Position::Earliest, ResetCause::Missed(offset));
+            return state.set_resolved_offset(tp, offset);
         }
-        if slot.origin != Origin::Group && self.config.offset_reset == OffsetReset::Error {
-            let message = format!("topic \"{}\" was deleted and recreated", at.topic);
+        if partition_state.source != AssignmentSource::Group && self.config.offset_reset == OffsetReset::Error
+        {
+            let message = format!("topic \"{}\" was deleted and recreated", tp.topic);
             let error = ApiError::new(ErrorCode::OffsetOutOfRange, message)
-                .reason(format!("offset {reached} of {at} belongs to the deleted topic"))
+                .reason(format!("offset {old_offset} of {tp} belongs to the deleted topic"))
                 .hint("seek to a position in the new topic");
-            return state.fail(at, ClientError::Failed(error));
+            return state.report_and_halt(tp, ClientError::Failed(error));
         }
-        slot.look_up(Position::Earliest, Jump::Recreated(reached));
-        if slot.origin == Origin::Group {
-            slot.not_before = Some(Instant::now() + GROUP_PATIENCE);
+        partition_state.begin_reset(Position::Earliest, ResetCause::Recreated(old_offset));
+        if partition_state.source == AssignmentSource::Group {
+            partition_state.not_before = Some(Instant::now() + GROUP_REASSIGN_TIMEOUT);
         }
     }
 }

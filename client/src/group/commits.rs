@@ -20,84 +20,84 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::ledger::{Departure, Fence, Fenced, Ledger, OffsetCommit};
+use super::ledger::{CommitFence, FencedOffsets, OffsetCommit, OffsetTracker, PendingRelease};
 use super::membership::Membership;
-use crate::any_broker::{First, Patience};
+use crate::any_broker::{CallTimeouts, PreferredBroker};
 use crate::connection::Connection;
-use crate::consumer::Shared;
+use crate::consumer::SharedConsumerState;
 use crate::core::ClientCore;
 use crate::error::ClientError;
-use crate::retry::Repeat;
+use crate::retry::RetryPolicy;
 use crate::time::{ms, sleep_until};
 
 /// Maximum number of queued commits; further commits are rejected. Each commit is bounded by the partitions
 /// of one consumer.
-const QUEUE: usize = 1_024;
+const MAX_QUEUED_COMMITS: usize = 1_024;
 /// Maximum number of partitions in one call; a broker accepts 10,000.
 const PARTITIONS_MAX: usize = 5_000;
 /// Time limit for one attempt, after which another broker is tried.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a commit waits for seek targets to be resolved. Longer than a leader election, but short enough
 /// that a closing consumer can wait twice.
-const FOUND_WITHIN: Duration = Duration::from_secs(2);
+const SEEK_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A queued offset commit.
 pub(super) struct CommitRequest {
     /// The offsets to commit. `None` if the request only carries an action that must run after all earlier
     /// commits.
-    fenced: Option<Fenced>,
+    fenced: Option<FencedOffsets>,
     /// Partitions whose seek target is committed too, as soon as it is known.
-    sought: Vec<TopicPartition>,
-    after: After,
+    pending_seeks: Vec<TopicPartition>,
+    action: PostCommitAction,
 }
 
 impl CommitRequest {
     /// Returns true if this request can be merged into one RPC with `others`.
-    fn fits(&self, others: Option<&Fenced>) -> bool {
-        let (Some(mine), Some(others)) = (&self.fenced, others) else { return true };
-        mine.fence == others.fence && mine.offsets.len() + others.offsets.len() <= PARTITIONS_MAX
+    fn can_merge_with(&self, others: Option<&FencedOffsets>) -> bool {
+        let (Some(own), Some(others)) = (&self.fenced, others) else { return true };
+        own.fence == others.fence && own.offsets.len() + others.offsets.len() <= PARTITIONS_MAX
     }
 }
 
 /// A commit error and the offsets that it affected.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct CommitFailure {
     error: Box<ClientError>,
     offsets: Vec<(TopicPartition, u64)>,
 }
 
 /// The action to run when a commit has finished.
-enum After {
+enum PostCommitAction {
     /// Send the result to the caller.
-    Tell(Reply),
+    Respond(CommitReplySender),
     /// Send the result to the closing consumer, including any failure of an earlier commit that was not
     /// awaited.
-    Close(Reply),
+    Close(CommitReplySender),
     /// Release the partitions to the group.
-    Release(Departure),
+    Release(PendingRelease),
 }
 
-type Reply = oneshot::Sender<Result<(), ClientError>>;
+type CommitReplySender = oneshot::Sender<Result<(), ClientError>>;
 
 /// Commits offsets of one [`GroupConsumer`](crate::GroupConsumer), from any task. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Committer {
-    ledger: Arc<Ledger>,
+    offset_tracker: Arc<OffsetTracker>,
     queue: mpsc::Sender<CommitRequest>,
 }
 
 /// A commit in progress. Await it for the result; dropping it does not cancel the commit.
 #[derive(Debug)]
 pub struct PendingCommit {
-    answer: oneshot::Receiver<Result<(), ClientError>>,
+    receiver: oneshot::Receiver<Result<(), ClientError>>,
     /// The error for offsets that failed local validation and were not sent.
-    refused: Option<ClientError>,
+    rejected: Option<ClientError>,
 }
 
 impl Committer {
-    pub(super) fn new(ledger: Arc<Ledger>) -> (Self, mpsc::Receiver<CommitRequest>) {
-        let (queue, requests) = mpsc::channel(QUEUE);
-        (Self { ledger, queue }, requests)
+    pub(super) fn new(offset_tracker: Arc<OffsetTracker>) -> (Self, mpsc::Receiver<CommitRequest>) {
+        let (queue, requests) = mpsc::channel(MAX_QUEUED_COMMITS);
+        (Self { offset_tracker, queue }, requests)
     }
 
     /// Commits explicit offsets, each being the offset of the next record to read. The commit is already
@@ -108,24 +108,37 @@ impl Committer {
     /// has not been read since the assignment, or `CommitGoesBack` for an offset below the committed offset.
     /// The other partitions are still committed.
     pub fn commit(&self, offsets: impl IntoIterator<Item = OffsetCommit>) -> PendingCommit {
-        let (taken, refused) = self.ledger.check(offsets.into_iter().collect());
-        PendingCommit { refused: refused.map(ClientError::Failed), ..self.commit_due(taken, Vec::new()) }
+        let (accepted, rejected) = self.offset_tracker.validate_commits(offsets.into_iter().collect());
+        PendingCommit {
+            rejected: rejected.map(ClientError::Failed),
+            ..self.enqueue_commit(accepted, Vec::new())
+        }
     }
 
     /// Queues a commit of `uncommitted`, if any, and of the seek targets of `pending_seeks`.
-    pub(super) fn commit_due(&self, due: Option<Fenced>, sought: Vec<TopicPartition>) -> PendingCommit {
-        let Some(fenced) = self.fenced(due, &sought) else { return PendingCommit::known(Ok(())) };
-        let (reply, answer) = oneshot::channel();
-        match self.queue.try_send(CommitRequest { fenced: Some(fenced), sought, after: After::Tell(reply) }) {
-            Ok(()) => PendingCommit { answer, refused: None },
-            Err(mpsc::error::TrySendError::Closed(_)) => PendingCommit::known(Err(ClientError::Closed)),
+    pub(super) fn enqueue_commit(
+        &self,
+        uncommitted: Option<FencedOffsets>,
+        pending_seeks: Vec<TopicPartition>,
+    ) -> PendingCommit {
+        let Some(fenced) = self.offsets_to_commit(uncommitted, &pending_seeks) else {
+            return PendingCommit::from_result(Ok(()));
+        };
+        let (reply, receiver) = oneshot::channel();
+        match self.queue.try_send(CommitRequest {
+            fenced: Some(fenced),
+            pending_seeks,
+            action: PostCommitAction::Respond(reply),
+        }) {
+            Ok(()) => PendingCommit { receiver, rejected: None },
+            Err(mpsc::error::TrySendError::Closed(_)) => PendingCommit::from_result(Err(ClientError::Closed)),
             Err(mpsc::error::TrySendError::Full(_)) => {
                 let error = ApiError::new(
                     ErrorCode::BufferFull,
-                    format!("too many pending commits: the limit is {QUEUE}"),
+                    format!("too many pending commits: the limit is {MAX_QUEUED_COMMITS}"),
                 )
                 .hint("await commits, or commit less often");
-                PendingCommit::known(Err(ClientError::Failed(error)))
+                PendingCommit::from_result(Err(ClientError::Failed(error)))
             }
         }
     }
@@ -137,37 +150,49 @@ impl Committer {
     /// returned).
     pub(super) async fn finish(
         &self,
-        due: Option<Fenced>,
-        sought: Vec<TopicPartition>,
+        uncommitted: Option<FencedOffsets>,
+        pending_seeks: Vec<TopicPartition>,
     ) -> Result<(), ClientError> {
-        let (reply, answer) = oneshot::channel();
-        let request = CommitRequest { fenced: self.fenced(due, &sought), sought, after: After::Close(reply) };
+        let (reply, receiver) = oneshot::channel();
+        let request = CommitRequest {
+            fenced: self.offsets_to_commit(uncommitted, &pending_seeks),
+            pending_seeks,
+            action: PostCommitAction::Close(reply),
+        };
         self.queue.send(request).await.map_err(|_| ClientError::Closed)?;
-        answer.await.unwrap_or(Err(ClientError::Closed))
+        receiver.await.unwrap_or(Err(ClientError::Closed))
     }
 
     /// Queues the release of partitions to the group, without waiting for it. The release follows all earlier
     /// commits and, with `auto_commit`, an attempt to commit the processed records. If the queue is full, the
     /// partitions are kept and released later.
-    pub(super) fn give_back(&self, going: Vec<TopicPartition>, is_auto: bool) {
-        let Ok(room) = self.queue.try_reserve() else { return };
-        let (departure, due) = self.ledger.depart(going);
-        let fenced = due.filter(|_| is_auto);
-        room.send(CommitRequest { fenced, sought: Vec::new(), after: After::Release(departure) });
+    pub(super) fn release_partitions(&self, partitions: Vec<TopicPartition>, auto_commit: bool) {
+        let Ok(permit) = self.queue.try_reserve() else { return };
+        let (release, uncommitted) = self.offset_tracker.begin_release(partitions);
+        let fenced = uncommitted.filter(|_| auto_commit);
+        permit.send(CommitRequest {
+            fenced,
+            pending_seeks: Vec::new(),
+            action: PostCommitAction::Release(release),
+        });
     }
 
-    fn fenced(&self, due: Option<Fenced>, sought: &[TopicPartition]) -> Option<Fenced> {
-        let fence = || self.ledger.fence().filter(|_| !sought.is_empty());
-        due.or_else(|| fence().map(|fence| Fenced { fence, offsets: Vec::new() }))
+    fn offsets_to_commit(
+        &self,
+        uncommitted: Option<FencedOffsets>,
+        pending_seeks: &[TopicPartition],
+    ) -> Option<FencedOffsets> {
+        let fence = || self.offset_tracker.fence().filter(|_| !pending_seeks.is_empty());
+        uncommitted.or_else(|| fence().map(|fence| FencedOffsets { fence, offsets: Vec::new() }))
     }
 }
 
 impl PendingCommit {
-    fn known(result: Result<(), ClientError>) -> Self {
-        let (reply, answer) = oneshot::channel();
+    fn from_result(result: Result<(), ClientError>) -> Self {
+        let (reply, receiver) = oneshot::channel();
         // This cannot fail because the receiver is still in scope.
         let _ = reply.send(result);
-        Self { answer, refused: None }
+        Self { receiver, rejected: None }
     }
 }
 
@@ -175,8 +200,8 @@ impl Future for PendingCommit {
     type Output = Result<(), ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let outcome = ready!(self.answer.poll_unpin(cx)).unwrap_or(Err(ClientError::Closed));
-        Poll::Ready(outcome.and(self.refused.take().map_or(Ok(()), Err)))
+        let outcome = ready!(self.receiver.poll_unpin(cx)).unwrap_or(Err(ClientError::Closed));
+        Poll::Ready(outcome.and(self.rejected.take().map_or(Ok(()), Err)))
     }
 }
 
@@ -184,33 +209,33 @@ impl Future for PendingCommit {
 pub(super) struct CommitTask {
     pub(super) core: Arc<ClientCore>,
     pub(super) group_id: String,
-    pub(super) ledger: Arc<Ledger>,
+    pub(super) offset_tracker: Arc<OffsetTracker>,
     pub(super) membership: Arc<Membership>,
-    pub(super) reader: Arc<Shared>,
+    pub(super) reader: Arc<SharedConsumerState>,
     /// The latest failure that no caller received, with the offsets of all such failures that no later commit
     /// has superseded.
-    pub(super) unheard: Option<Failure>,
+    pub(super) unreported_failure: Option<CommitFailure>,
     /// The auto-commit interval; `None` if auto-commit is disabled.
-    pub(super) every: Option<Duration>,
+    pub(super) auto_commit_interval: Option<Duration>,
 }
 
 impl CommitTask {
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CommitRequest>, stop: CancellationToken) {
-        let mut next = self.every.map(|every| Instant::now() + every);
+        let mut next_auto_commit = self.auto_commit_interval.map(|interval| Instant::now() + interval);
         loop {
             let mut batch = Vec::new();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                taken = requests.recv_many(&mut batch, QUEUE) => {
-                    if taken == 0 {
+                received = requests.recv_many(&mut batch, MAX_QUEUED_COMMITS) => {
+                    if received == 0 {
                         return;
                     }
                     self.commit_batch(batch).await;
                 }
-                () = sleep_until(next) => {
-                    self.commit_done().await;
-                    next = self.every.map(|every| Instant::now() + every);
+                () = sleep_until(next_auto_commit) => {
+                    self.commit_processed().await;
+                    next_auto_commit = self.auto_commit_interval.map(|interval| Instant::now() + interval);
                 }
             }
         }
@@ -218,10 +243,10 @@ impl CommitTask {
 
     /// Auto-commits the processed records. A failure is only logged: either the next commit covers these
     /// records or another member has taken over the partition.
-    async fn commit_done(&mut self) {
-        let Some(due) = self.ledger.due() else { return };
-        let count = due.offsets.len();
-        if let Err(Failure { error, .. }) = self.commit(due).await {
+    async fn commit_processed(&mut self) {
+        let Some(uncommitted) = self.offset_tracker.uncommitted_processed() else { return };
+        let count = uncommitted.offsets.len();
+        if let Err(CommitFailure { error, .. }) = self.commit(uncommitted).await {
             tracing::warn!(group = %self.group_id, count, %error, "failed to auto-commit offsets");
         }
     }
@@ -230,106 +255,118 @@ impl CommitTask {
     /// committed first, without waiting for seek targets to be resolved.
     async fn commit_batch(&mut self, batch: Vec<CommitRequest>) {
         let mut batch = VecDeque::from(batch);
-        while let Some(CommitRequest { mut fenced, sought, after }) = batch.pop_front() {
-            let mut followers = vec![(after, sought)];
-            while batch.front().is_some_and(|next| next.fits(fenced.as_ref()))
+        while let Some(CommitRequest { mut fenced, pending_seeks, action }) = batch.pop_front() {
+            let mut actions = vec![(action, pending_seeks)];
+            while batch.front().is_some_and(|next| next.can_merge_with(fenced.as_ref()))
                 && let Some(next) = batch.pop_front()
             {
                 match (&mut fenced, next.fenced) {
-                    (Some(all), Some(more)) => all.offsets.extend(more.offsets),
-                    (all, more) => *all = all.take().or(more),
+                    (Some(merged), Some(additional)) => merged.offsets.extend(additional.offsets),
+                    (merged, additional) => *merged = merged.take().or(additional),
                 }
-                followers.push((next.after, next.sought));
+                actions.push((next.action, next.pending_seeks));
             }
             let fence = fenced.as_ref().map(|fenced| fenced.fence.clone());
             let mut outcome = match fenced {
                 Some(fenced) => self.commit(fenced).await,
                 None => Ok(()),
             };
-            let found = self.find(followers.iter().flat_map(|(_, sought)| sought)).await;
+            let seek_offsets =
+                self.resolve_seek_offsets(actions.iter().flat_map(|(_, pending_seeks)| pending_seeks)).await;
             if let Some(fence) = fence {
-                let ahead = self.ahead(fence, &found);
-                outcome = both(outcome, self.commit(ahead).await);
+                let forward_offsets = self.forward_seek_commits(fence, &seek_offsets);
+                outcome = merge_results(outcome, self.commit(forward_offsets).await);
             }
-            self.follow(followers, outcome, &found);
+            self.run_post_commit_actions(actions, outcome, &seek_offsets);
         }
     }
 
     /// Waits up to `SEEK_RESOLVE_TIMEOUT` for the seek targets to be resolved to offsets.
-    async fn find(
+    async fn resolve_seek_offsets(
         &self,
-        sought: impl Iterator<Item = &TopicPartition>,
+        pending_seeks: impl Iterator<Item = &TopicPartition>,
     ) -> BTreeMap<TopicPartition, Option<u64>> {
-        let until = Instant::now() + FOUND_WITHIN;
-        let sought: BTreeSet<&TopicPartition> = sought.collect();
-        let looked = sought.into_iter().map(|at| async move {
-            (at.clone(), timeout_at(until, self.reader.started(at)).await.ok().flatten())
+        let deadline = Instant::now() + SEEK_RESOLVE_TIMEOUT;
+        let pending_seeks: BTreeSet<&TopicPartition> = pending_seeks.collect();
+        let lookups = pending_seeks.into_iter().map(|tp| async move {
+            (tp.clone(), timeout_at(deadline, self.reader.wait_for_start_offset(tp)).await.ok().flatten())
         });
-        join_all(looked).await.into_iter().collect()
+        join_all(lookups).await.into_iter().collect()
     }
 
     /// Builds commits for the resolved seek offsets. Offsets below the committed offset are omitted, because
     /// a commit must not move it backwards.
-    fn ahead(&self, fence: Fence, found: &BTreeMap<TopicPartition, Option<u64>>) -> Fenced {
-        let found = found.iter().filter_map(|(at, offset)| Some((at, (*offset)?)));
-        let ahead = found.filter(|(at, offset)| self.ledger.committed_of(at) <= Some(*offset));
-        let commit = |(at, offset): (&TopicPartition, u64)| OffsetCommit {
-            at: at.clone(),
+    fn forward_seek_commits(
+        &self,
+        fence: CommitFence,
+        seek_offsets: &BTreeMap<TopicPartition, Option<u64>>,
+    ) -> FencedOffsets {
+        let seek_offsets = seek_offsets.iter().filter_map(|(tp, offset)| Some((tp, (*offset)?)));
+        let forward_offsets =
+            seek_offsets.filter(|(tp, offset)| self.offset_tracker.committed_offset(tp) <= Some(*offset));
+        let commit = |(tp, offset): (&TopicPartition, u64)| OffsetCommit {
+            at: tp.clone(),
             offset,
             metadata: String::new(),
         };
-        Fenced { fence, offsets: ahead.map(commit).collect() }
+        FencedOffsets { fence, offsets: forward_offsets.map(commit).collect() }
     }
 
     /// Runs the post-commit action of each merged request with the result of the commit.
-    fn follow(
+    fn run_post_commit_actions(
         &mut self,
-        followers: Vec<(After, Vec<TopicPartition>)>,
-        outcome: Result<(), Failure>,
-        found: &BTreeMap<TopicPartition, Option<u64>>,
+        actions: Vec<(PostCommitAction, Vec<TopicPartition>)>,
+        outcome: Result<(), CommitFailure>,
+        seek_offsets: &BTreeMap<TopicPartition, Option<u64>>,
     ) {
-        let (told, mut failed) = match outcome {
+        let (commit_result, mut failed) = match outcome {
             Ok(()) => (Ok(()), Vec::new()),
-            Err(Failure { error, offsets }) => (Err(*error), offsets),
+            Err(CommitFailure { error, offsets }) => (Err(*error), offsets),
         };
-        for (after, sought) in followers {
-            let lacking = sought.into_iter().find(|at| found.get(at).is_none_or(Option::is_none));
-            let outcome = lacking.as_ref().map_or(Ok(()), |at| Err(unfound(at))).and(told.clone());
-            match after {
-                After::Tell(reply) => {
+        for (action, pending_seeks) in actions {
+            let unresolved =
+                pending_seeks.into_iter().find(|tp| seek_offsets.get(tp).is_none_or(Option::is_none));
+            let outcome = unresolved
+                .as_ref()
+                .map_or(Ok(()), |tp| Err(unresolved_seek_error(tp)))
+                .and(commit_result.clone());
+            match action {
+                PostCommitAction::Respond(reply) => {
                     if let Err(Err(error)) = reply.send(outcome) {
-                        let mut offsets = self.unheard.take().map_or_else(Vec::new, |before| before.offsets);
+                        let mut offsets =
+                            self.unreported_failure.take().map_or_else(Vec::new, |previous| previous.offsets);
                         offsets.append(&mut failed);
                         // Use offset 0 so that any later commit of the partition supersedes this failure.
-                        offsets.extend(lacking.map(|at| (at, 0)));
-                        self.unheard = Some(Failure { error: Box::new(error), offsets });
+                        offsets.extend(unresolved.map(|tp| (tp, 0)));
+                        self.unreported_failure = Some(CommitFailure { error: Box::new(error), offsets });
                     }
                 }
-                After::Close(reply) => {
-                    let unheard = self.unheard.take().map_or(Ok(()), |failure| Err(*failure.error));
+                PostCommitAction::Close(reply) => {
+                    let unreported_failure =
+                        self.unreported_failure.take().map_or(Ok(()), |failure| Err(*failure.error));
                     // The receiver is gone if the consumer was dropped while closing.
-                    drop(reply.send(outcome.and(unheard)));
+                    drop(reply.send(outcome.and(unreported_failure)));
                 }
-                After::Release(departure) => {
+                PostCommitAction::Release(release) => {
                     // Release the partitions even if the commit failed. The next owner then reads the records
                     // again.
                     if let Err(error) = outcome {
                         tracing::warn!(group = %self.group_id, %error, "failed to commit offsets before releasing partitions");
                     }
-                    self.membership.release(self.ledger.departed(departure));
+                    self.membership.release(self.offset_tracker.finish_release(release));
                 }
             }
         }
     }
 
-    async fn commit(&mut self, fenced: Fenced) -> Result<(), Failure> {
-        let Fenced { fence, offsets } = fenced;
+    async fn commit(&mut self, fenced: FencedOffsets) -> Result<(), CommitFailure> {
+        let FencedOffsets { fence, offsets } = fenced;
         // Commit the highest offset per partition, because workers can finish in any order.
         let mut highest: BTreeMap<TopicPartition, OffsetCommit> = BTreeMap::new();
         for commit in offsets {
-            let known = highest.entry(commit.at.clone()).or_insert_with(|| commit.clone());
-            if known.offset <= commit.offset {
-                *known = commit;
+            let entry = highest.entry(commit.at.clone()).or_insert_with(|| commit.clone());
+            if entry.offset <= commit.offset {
+                *entry = commit;
             }
         }
         let mut outcome = Ok(());
@@ -337,68 +374,81 @@ impl CommitTask {
         for chunk in all.chunks(PARTITIONS_MAX) {
             let committed = self.commit_chunk(&fence, chunk).await;
             let offsets = || chunk.iter().map(|commit| (commit.at.clone(), commit.offset)).collect();
-            outcome = both(
+            outcome = merge_results(
                 outcome,
-                committed.map_err(|error| Failure { error: Box::new(error), offsets: offsets() }),
+                committed.map_err(|error| CommitFailure { error: Box::new(error), offsets: offsets() }),
             );
         }
-        if let Some(unheard) = &mut self.unheard
+        if let Some(unreported_failure) = &mut self.unreported_failure
             && outcome.is_ok()
         {
-            let ledger = &self.ledger;
-            unheard.offsets.retain(|(at, offset)| ledger.has(at) && ledger.committed_of(at) < Some(*offset));
-            self.unheard.take_if(|unheard| unheard.offsets.is_empty());
+            let offset_tracker = &self.offset_tracker;
+            unreported_failure.offsets.retain(|(tp, offset)| {
+                offset_tracker.contains(tp) && offset_tracker.committed_offset(tp) < Some(*offset)
+            });
+            self.unreported_failure.take_if(|unreported_failure| unreported_failure.offsets.is_empty());
         }
         outcome
     }
 
-    async fn commit_chunk(&self, fence: &Fence, chunk: &[OffsetCommit]) -> Result<(), ClientError> {
+    async fn commit_chunk(&self, fence: &CommitFence, chunk: &[OffsetCommit]) -> Result<(), ClientError> {
         let request = pb::CommitOffsetsRequest {
             group_id: self.group_id.clone(),
-            member_id: fence.member.clone(),
+            member_id: fence.member_id.clone(),
             member_epoch: fence.epoch,
             partitions: chunk.iter().map(partition_commit).collect(),
         };
-        let whole = ms(self.core.config.request_timeout_ms);
-        let patience = Patience { attempt: ATTEMPT.min(whole), whole };
+        let request_timeout = ms(self.core.config.request_timeout_ms);
+        let timeouts = CallTimeouts { attempt: ATTEMPT_TIMEOUT.min(request_timeout), total: request_timeout };
         // Retrying is safe because committed offsets only move forward.
         let call = |connection: Connection| {
             let request = request.clone();
             async move { connection.groups().commit_offsets(request).await }
         };
-        let asked = self.core.any_broker_within(patience, Repeat::Idempotent, First::Coordinator, call);
-        let answer = asked.await?;
-        let mut refused: BTreeMap<(String, u32), ApiError> = BTreeMap::new();
-        for refusal in answer.refused {
-            let error = refusal.error.map_or_else(|| nameless(&refusal.topic), ApiError::from);
-            refused.insert((refusal.topic, refusal.partition), error);
+        let pending = self.core.call_any_broker_with_timeouts(
+            timeouts,
+            RetryPolicy::Idempotent,
+            PreferredBroker::Coordinator,
+            call,
+        );
+        let response = pending.await?;
+        let mut rejected: BTreeMap<(String, u32), ApiError> = BTreeMap::new();
+        for rejection in response.refused {
+            let error =
+                rejection.error.map_or_else(|| unspecified_rejection_error(&rejection.topic), ApiError::from);
+            rejected.insert((rejection.topic, rejection.partition), error);
         }
-        let mut worst = None;
+        let mut first_error = None;
         for commit in chunk {
-            match refused.remove(&(commit.at.topic.clone(), commit.at.partition.0)) {
-                None => self.ledger.committed(fence, &commit.at, commit.offset),
-                Some(error) => worst = worst.or(Some(error.reason(format!("committing {}", commit.at)))),
+            match rejected.remove(&(commit.at.topic.clone(), commit.at.partition.0)) {
+                None => self.offset_tracker.mark_committed(fence, &commit.at, commit.offset),
+                Some(error) => {
+                    first_error = first_error.or(Some(error.reason(format!("committing {}", commit.at))))
+                }
             }
         }
         // A rejection may have no topic name if the topic was deleted, so it matches no commit above.
-        let worst = worst.or_else(|| refused.into_values().next());
-        worst.map_or(Ok(()), |error| Err(ClientError::Failed(error)))
+        let first_error = first_error.or_else(|| rejected.into_values().next());
+        first_error.map_or(Ok(()), |error| Err(ClientError::Failed(error)))
     }
 }
 
 /// Combines two commit results, keeping the first error and the failed offsets of both.
-fn both(first: Result<(), Failure>, then: Result<(), Failure>) -> Result<(), Failure> {
-    match (first, then) {
-        (Err(mut first), Err(then)) => {
-            first.offsets.extend(then.offsets);
+fn merge_results(
+    first: Result<(), CommitFailure>,
+    second: Result<(), CommitFailure>,
+) -> Result<(), CommitFailure> {
+    match (first, second) {
+        (Err(mut first), Err(second)) => {
+            first.offsets.extend(second.offsets);
             Err(first)
         }
-        (first, then) => first.and(then),
+        (first, second) => first.and(second),
     }
 }
 
-fn unfound(at: &TopicPartition) -> ClientError {
-    let message = format!("the seek target of {at} has not been resolved to an offset yet");
+fn unresolved_seek_error(tp: &TopicPartition) -> ClientError {
+    let message = format!("the seek target of {tp} has not been resolved to an offset yet");
     ClientError::Failed(ApiError::new(ErrorCode::NotReady, message))
 }
 
@@ -412,7 +462,7 @@ pub(super) fn partition_commit(commit: &OffsetCommit) -> pb::PartitionCommit {
     }
 }
 
-fn nameless(topic: &str) -> ApiError {
+fn unspecified_rejection_error(topic: &str) -> ApiError {
     ApiError::new(
         ErrorCode::Internal,
         format!("the broker rejected a commit for topic {topic:?} without giving a reason"),

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::config::{Check, ConsumerConfig, settings};
+use crate::config::{ConfigValidator, ConsumerConfig, settings};
 use crate::error::ConfigProblems;
 
 /// Maximum length in bytes of a group ID or a static member's instance ID.
@@ -56,8 +56,8 @@ impl FromStr for Assignor {
 
     fn from_str(text: &str) -> Result<Self, ApiError> {
         let all = [Self::Sticky, Self::Range, Self::RoundRobin];
-        let plain = |text: &str| text.to_ascii_lowercase().replace(['_', '-'], "");
-        all.into_iter().find(|assignor| plain(assignor.name()) == plain(text)).ok_or_else(|| {
+        let normalize = |text: &str| text.to_ascii_lowercase().replace(['_', '-'], "");
+        all.into_iter().find(|assignor| normalize(assignor.name()) == normalize(text)).ok_or_else(|| {
             ApiError::new(
                 ErrorCode::UnknownAssignor,
                 format!("unknown assignor {text:?}: must be one of sticky, range, round_robin"),
@@ -111,20 +111,20 @@ impl GroupConfig {
     /// # Errors
     /// Returns every problem found, not just the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
-        let mut check = Check::default();
-        check.that(!self.group_id.is_empty(), "group_id", "a group consumer requires a group ID");
+        let mut check = ConfigValidator::default();
+        check.require(!self.group_id.is_empty(), "group_id", "a group consumer requires a group ID");
         let names = [("group_id", Some(&self.group_id)), ("instance_id", self.instance_id.as_ref())];
         for (key, name) in names {
             let bytes = name.map_or(0, String::len);
             let message = format!("the ID is {bytes} bytes long, but the maximum is {NAME_BYTES_MAX}");
-            check.that(bytes <= NAME_BYTES_MAX, key, &message);
+            check.require(bytes <= NAME_BYTES_MAX, key, &message);
         }
         if self.session_timeout_ms != 0 {
             check.range("session_timeout_ms", self.session_timeout_ms, 1_000..=1_800_000);
         }
         self.check_ranges(&mut check);
-        check.and(self.consumer.validate());
-        check.done()
+        check.merge(self.consumer.validate());
+        check.finish()
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_no_broker_takes_are_refused() {
+    fn overlong_group_and_instance_ids_are_rejected() {
         assert!(GroupConfig::new("g".repeat(249)).validate().is_ok());
         let long = GroupConfig { instance_id: Some("i".repeat(250)), ..GroupConfig::new("g".repeat(300)) };
         let keys: Vec<String> =

@@ -6,10 +6,10 @@ use std::time::Duration;
 use wire::ids::TopicPartition;
 
 use super::config::Guarantee;
-use super::ledger::Ledger;
-use super::part::is_of;
-use super::{GroupConsumer, PATIENCE};
-use crate::consumer::{ConsumedRecord, place};
+use super::ledger::OffsetTracker;
+use super::part::is_from_partition;
+use super::{GroupConsumer, POLL_TIMEOUT};
+use crate::consumer::{ConsumedRecord, topic_partition};
 use crate::error::ClientError;
 use crate::time::deadline_after;
 
@@ -78,47 +78,47 @@ impl GroupConsumer {
     {
         let mut until = std::pin::pin!(until);
         loop {
-            let waited = tokio::select! {
+            let poll_result = tokio::select! {
                 biased;
                 () = &mut until => return Ok(()),
-                waited = self.wait(deadline_after(PATIENCE)) => waited,
+                poll_result = self.wait_for_records(deadline_after(POLL_TIMEOUT)) => poll_result,
             };
-            match waited {
+            match poll_result {
                 Ok(true) => {}
                 Ok(false) => continue,
                 Err(error) => match on_error(Problem::Consumer(&error)) {
                     AfterError::Stop => return Err(HandlerError::Consumer(error)),
                     AfterError::Skip => continue,
-                    AfterError::Retry(pause) => {
-                        tokio::time::sleep(pause).await;
+                    AfterError::Retry(delay) => {
+                        tokio::time::sleep(delay).await;
                         continue;
                     }
                 },
             }
             let mut attempts = 0;
             loop {
-                let Some(mut taken) = self.take_in_hand() else { break };
-                let Err(error) = handler(taken.record.clone()).await else {
-                    taken.done();
+                let Some(mut in_flight) = self.take_next_record() else { break };
+                let Err(error) = handler(in_flight.record.clone()).await else {
+                    in_flight.mark_processed();
                     break;
                 };
                 attempts += 1;
-                taken.comes_again = true;
-                match on_error(Problem::Record { record: &taken.record, error: &error, attempts }) {
+                in_flight.redeliver = true;
+                match on_error(Problem::Record { record: &in_flight.record, error: &error, attempts }) {
                     AfterError::Skip => {
-                        taken.done();
+                        in_flight.mark_processed();
                         break;
                     }
                     AfterError::Stop => return Err(HandlerError::Record(error)),
-                    AfterError::Retry(pause) => {
-                        let place = (taken.at.clone(), taken.record.offset);
-                        drop(taken);
+                    AfterError::Retry(delay) => {
+                        let position = (in_flight.tp.clone(), in_flight.record.offset);
+                        drop(in_flight);
                         tokio::select! {
                             biased;
                             () = &mut until => return Ok(()),
-                            () = tokio::time::sleep(pause) => {}
+                            () = tokio::time::sleep(delay) => {}
                         }
-                        if !self.is_still_next(&place).await {
+                        if !self.is_still_next(&position).await {
                             break;
                         }
                     }
@@ -129,45 +129,51 @@ impl GroupConsumer {
 
     /// Applies group changes between two attempts. Returns false if the record's partition was revoked, lost
     /// or paused.
-    async fn is_still_next(&mut self, (at, offset): &(TopicPartition, u64)) -> bool {
+    async fn is_still_next(&mut self, (tp, offset): &(TopicPartition, u64)) -> bool {
         // Restart the `max_poll_interval_ms` timer, so that retries do not cost the consumer its membership.
         self.membership.set_busy(true);
         // If the membership was lost, the next poll reports the error.
-        let _ = self.tend().await;
-        self.ready.front().is_some_and(|record| record.offset == *offset && is_of(record, at))
+        let _ = self.process_membership_events().await;
+        self.ready.front().is_some_and(|record| record.offset == *offset && is_from_partition(record, tp))
     }
 
-    fn take_in_hand(&mut self) -> Option<RecordInWork<'_>> {
+    fn take_next_record(&mut self) -> Option<InFlightRecord<'_>> {
         let record = self.ready.pop_front()?;
-        let at = place(&*record.topic, record.partition);
+        let tp = topic_partition(&*record.topic, record.partition);
         // The handler may commit the record itself.
-        self.ledger.returned(&at, Some(record.offset + 1));
-        let comes_again = self.config.guarantee != Guarantee::AtMostOnce;
-        Some(RecordInWork { ready: &mut self.ready, ledger: &self.ledger, at, record, comes_again })
+        self.offset_tracker.set_returned(&tp, Some(record.offset + 1));
+        let redeliver = self.config.guarantee != Guarantee::AtMostOnce;
+        Some(InFlightRecord {
+            ready: &mut self.ready,
+            offset_tracker: &self.offset_tracker,
+            tp,
+            record,
+            redeliver,
+        })
     }
 }
 
 /// A record that a handler is processing. If this guard is dropped before the record is marked as processed
 /// (the handler failed or was cancelled) and `redeliver` is set, the record is requeued.
-struct RecordInWork<'c> {
+struct InFlightRecord<'c> {
     ready: &'c mut VecDeque<ConsumedRecord>,
-    ledger: &'c Ledger,
-    at: TopicPartition,
+    offset_tracker: &'c OffsetTracker,
+    tp: TopicPartition,
     record: ConsumedRecord,
-    comes_again: bool,
+    redeliver: bool,
 }
 
-impl RecordInWork<'_> {
-    fn done(mut self) {
-        self.comes_again = false;
-        self.ledger.done([self.at.clone()]);
+impl InFlightRecord<'_> {
+    fn mark_processed(mut self) {
+        self.redeliver = false;
+        self.offset_tracker.mark_processed([self.tp.clone()]);
     }
 }
 
-impl Drop for RecordInWork<'_> {
+impl Drop for InFlightRecord<'_> {
     fn drop(&mut self) {
-        if self.comes_again {
-            self.ledger.returned(&self.at, Some(self.record.offset));
+        if self.redeliver {
+            self.offset_tracker.set_returned(&self.tp, Some(self.record.offset));
             self.ready.push_front(self.record.clone());
         }
     }

@@ -12,8 +12,8 @@ use crate::sync::Mutex;
 /// The member ID and epoch that fence a commit. They are the values under which the application received the
 /// records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fence {
-    pub(super) member: String,
+pub(super) struct CommitFence {
+    pub(super) member_id: String,
     pub(super) epoch: u64,
 }
 
@@ -30,159 +30,164 @@ pub struct OffsetCommit {
 
 /// The tracked offsets of one partition that the member owns.
 #[derive(Debug, Clone, Default)]
-struct Place {
+struct PartitionOffsets {
     /// Offset after the last record that `poll` returned. Nothing beyond it may be committed.
     returned: Option<u64>,
     /// Offset after the last processed record.
-    done: Option<u64>,
+    processed: Option<u64>,
     committed: Option<u64>,
     /// The ID of the pending release, if any. Such a partition is no longer read, and its final commit is in
     /// progress.
-    departing: Option<u64>,
+    release_id: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    fence: Option<Fence>,
-    places: BTreeMap<TopicPartition, Place>,
-    departures: u64,
+struct OffsetTrackerState {
+    fence: Option<CommitFence>,
+    partitions: BTreeMap<TopicPartition, PartitionOffsets>,
+    last_release_id: u64,
 }
 
 /// Partitions that are released to the group once their processed records have been committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Departure {
-    number: u64,
+pub(super) struct PendingRelease {
+    id: u64,
     partitions: Vec<TopicPartition>,
 }
 
 /// Offsets to commit under one member ID and epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fenced {
-    pub(super) fence: Fence,
+pub(super) struct FencedOffsets {
+    pub(super) fence: CommitFence,
     pub(super) offsets: Vec<OffsetCommit>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger(Mutex<State>);
+pub(super) struct OffsetTracker(Mutex<OffsetTrackerState>);
 
-impl Ledger {
+impl OffsetTracker {
     /// Starts tracking a partition at its committed offset.
-    pub(super) fn begin(&self, at: &TopicPartition, committed: Option<u64>) {
-        let place = Place { returned: committed, committed, ..Place::default() };
-        self.0.lock().places.insert(at.clone(), place);
+    pub(super) fn add_partition(&self, tp: &TopicPartition, committed: Option<u64>) {
+        let entry = PartitionOffsets { returned: committed, committed, ..PartitionOffsets::default() };
+        self.0.lock().partitions.insert(tp.clone(), entry);
     }
 
     /// Stops tracking a partition that the member no longer owns.
-    pub(super) fn end(&self, at: &TopicPartition) {
-        self.0.lock().places.remove(at);
+    pub(super) fn remove_partition(&self, tp: &TopicPartition) {
+        self.0.lock().partitions.remove(tp);
     }
 
     /// Marks partitions for release and returns their processed but uncommitted offsets. Call
     /// [`finish_release`](Self::finish_release) after the final commit.
-    pub(super) fn depart(&self, mut partitions: Vec<TopicPartition>) -> (Departure, Option<Fenced>) {
+    pub(super) fn begin_release(
+        &self,
+        mut partitions: Vec<TopicPartition>,
+    ) -> (PendingRelease, Option<FencedOffsets>) {
         partitions.sort_unstable();
         let mut state = self.0.lock();
-        let due = state.collect(|at, place| place.done.filter(|_| partitions.binary_search(at).is_ok()));
-        state.departures += 1;
-        let number = state.departures;
-        for at in &partitions {
-            if let Some(place) = state.places.get_mut(at) {
-                place.departing = Some(number);
+        let uncommitted = state.collect_uncommitted(|tp, entry| {
+            entry.processed.filter(|_| partitions.binary_search(tp).is_ok())
+        });
+        state.last_release_id += 1;
+        let id = state.last_release_id;
+        for tp in &partitions {
+            if let Some(entry) = state.partitions.get_mut(tp) {
+                entry.release_id = Some(id);
             }
         }
-        (Departure { number, partitions }, due)
+        (PendingRelease { id, partitions }, uncommitted)
     }
 
     /// Completes a release after its final commit, whether or not the commit succeeded. Returns the released
     /// partitions, excluding any that were reassigned to this member or lost in the meantime.
-    pub(super) fn departed(&self, departure: Departure) -> Vec<TopicPartition> {
-        let Departure { number, mut partitions } = departure;
+    pub(super) fn finish_release(&self, release: PendingRelease) -> Vec<TopicPartition> {
+        let PendingRelease { id, mut partitions } = release;
         let mut state = self.0.lock();
-        partitions.retain(|at| state.places.get(at).is_some_and(|place| place.departing == Some(number)));
-        for at in &partitions {
-            state.places.remove(at);
+        partitions.retain(|tp| state.partitions.get(tp).is_some_and(|entry| entry.release_id == Some(id)));
+        for tp in &partitions {
+            state.partitions.remove(tp);
         }
         partitions
     }
 
     /// Cancels the pending release of a partition. Returns false if the partition is no longer tracked.
-    pub(super) fn stay(&self, at: &TopicPartition) -> bool {
-        self.0.lock().places.get_mut(at).is_some_and(|place| {
-            place.departing = None;
+    pub(super) fn cancel_release(&self, tp: &TopicPartition) -> bool {
+        self.0.lock().partitions.get_mut(tp).is_some_and(|entry| {
+            entry.release_id = None;
             true
         })
     }
 
     /// Returns true if the partition is tracked.
-    pub(super) fn has(&self, at: &TopicPartition) -> bool {
-        self.0.lock().places.contains_key(at)
+    pub(super) fn contains(&self, tp: &TopicPartition) -> bool {
+        self.0.lock().partitions.contains_key(tp)
     }
 
     /// Returns true if the partition is tracked and has no pending release.
-    pub(super) fn stays(&self, at: &TopicPartition) -> bool {
-        self.0.lock().places.get(at).is_some_and(|place| place.departing.is_none())
+    pub(super) fn is_active(&self, tp: &TopicPartition) -> bool {
+        self.0.lock().partitions.get(tp).is_some_and(|entry| entry.release_id.is_none())
     }
 
     /// Sets the fence for later commits. `None` means that the consumer is not a member, and clears all
     /// partitions.
-    pub(super) fn set_fence(&self, fence: Option<Fence>) {
+    pub(super) fn set_fence(&self, fence: Option<CommitFence>) {
         let mut state = self.0.lock();
         if fence.is_none() {
-            state.places.clear();
+            state.partitions.clear();
         }
         state.fence = fence;
     }
 
     /// Records that the application has received all records before `offset`. After a seek, the offset can be
     /// lower than before, or `None` if it is not resolved yet.
-    pub(super) fn returned(&self, at: &TopicPartition, offset: Option<u64>) {
-        if let Some(place) = self.0.lock().places.get_mut(at) {
-            place.returned = offset;
+    pub(super) fn set_returned(&self, tp: &TopicPartition, offset: Option<u64>) {
+        if let Some(entry) = self.0.lock().partitions.get_mut(tp) {
+            entry.returned = offset;
         }
     }
 
     /// Advances a partition to `offset` across a range with no records for the application (aborted, deleted
     /// or filtered out). The range begins at the returned offset, or at `start` if there is none. It counts
     /// as processed only if everything before it is processed.
-    pub(super) fn pass(&self, at: &TopicPartition, (start, offset): (Option<u64>, u64)) {
-        if let Some(place) = self.0.lock().places.get_mut(at)
-            && place.returned.or(start).is_some_and(|returned| returned < offset)
+    pub(super) fn skip_to(&self, tp: &TopicPartition, (start, offset): (Option<u64>, u64)) {
+        if let Some(entry) = self.0.lock().partitions.get_mut(tp)
+            && entry.returned.or(start).is_some_and(|returned| returned < offset)
         {
-            if place.done.or(place.committed) == place.returned {
-                place.done = Some(offset);
+            if entry.processed.or(entry.committed) == entry.returned {
+                entry.processed = Some(offset);
             }
-            place.returned = Some(offset);
+            entry.returned = Some(offset);
         }
     }
 
     /// Marks the returned records of these partitions as processed.
-    pub(super) fn done(&self, partitions: impl IntoIterator<Item = TopicPartition>) {
+    pub(super) fn mark_processed(&self, partitions: impl IntoIterator<Item = TopicPartition>) {
         let mut state = self.0.lock();
-        for at in partitions {
-            if let Some(place) = state.places.get_mut(&at) {
+        for tp in partitions {
+            if let Some(entry) = state.partitions.get_mut(&tp) {
                 // After a seek to an unresolved position, keep the previous processed offset.
-                place.done = place.returned.or(place.done);
+                entry.processed = entry.returned.or(entry.processed);
             }
         }
     }
 
     /// The offset of the next record that the application will receive from a partition, if known.
-    pub(super) fn reached(&self, at: &TopicPartition) -> Option<u64> {
-        self.0.lock().places.get(at)?.returned
+    pub(super) fn next_offset(&self, tp: &TopicPartition) -> Option<u64> {
+        self.0.lock().partitions.get(tp)?.returned
     }
 
     /// Offsets that are processed but not committed.
-    pub(super) fn due(&self) -> Option<Fenced> {
-        self.0.lock().collect(|_, place| place.done)
+    pub(super) fn uncommitted_processed(&self) -> Option<FencedOffsets> {
+        self.0.lock().collect_uncommitted(|_, entry| entry.processed)
     }
 
     /// Offsets that were returned but not committed.
-    pub(super) fn due_returned(&self) -> Option<Fenced> {
-        self.0.lock().collect(|_, place| place.returned)
+    pub(super) fn uncommitted_returned(&self) -> Option<FencedOffsets> {
+        self.0.lock().collect_uncommitted(|_, entry| entry.returned)
     }
 
     /// The fence for new commits; `None` if the consumer is not a member.
-    pub(super) fn fence(&self) -> Option<Fence> {
+    pub(super) fn fence(&self) -> Option<CommitFence> {
         self.0.lock().fence.clone()
     }
 
@@ -192,45 +197,48 @@ impl Ledger {
     /// The error is `NotOwner` if the partition is not assigned. It is `StaleGeneration` if `poll` has not
     /// reached the offset since the partition was assigned, which means that the offset predates an offset
     /// reset or another member's ownership.
-    pub(super) fn check(&self, offsets: Vec<OffsetCommit>) -> (Option<Fenced>, Option<ApiError>) {
+    pub(super) fn validate_commits(
+        &self,
+        offsets: Vec<OffsetCommit>,
+    ) -> (Option<FencedOffsets>, Option<ApiError>) {
         let state = self.0.lock();
-        let mut refused = None;
-        let mut taken = Vec::new();
+        let mut rejected = None;
+        let mut accepted = Vec::new();
         for commit in offsets {
-            match state.refusal(&commit) {
-                None => taken.push(commit),
-                Some(error) => refused = refused.or(Some(error)),
+            match state.validation_error(&commit) {
+                None => accepted.push(commit),
+                Some(error) => rejected = rejected.or(Some(error)),
             }
         }
-        let fence = state.fence.clone().filter(|_| !taken.is_empty());
-        (fence.map(|fence| Fenced { fence, offsets: taken }), refused)
+        let fence = state.fence.clone().filter(|_| !accepted.is_empty());
+        (fence.map(|fence| FencedOffsets { fence, offsets: accepted }), rejected)
     }
 
     /// The committed offset of a partition that the member owns.
-    pub(super) fn committed_of(&self, at: &TopicPartition) -> Option<u64> {
-        self.0.lock().places.get(at)?.committed
+    pub(super) fn committed_offset(&self, tp: &TopicPartition) -> Option<u64> {
+        self.0.lock().partitions.get(tp)?.committed
     }
 
     /// Records that an offset was committed.
-    pub(super) fn committed(&self, fence: &Fence, at: &TopicPartition, offset: u64) {
+    pub(super) fn mark_committed(&self, fence: &CommitFence, tp: &TopicPartition, offset: u64) {
         let mut state = self.0.lock();
-        if state.fence.as_ref().is_none_or(|now| now.member != fence.member) {
+        if state.fence.as_ref().is_none_or(|current| current.member_id != fence.member_id) {
             return;
         }
-        if let Some(place) = state.places.get_mut(at) {
-            place.committed = place.committed.max(Some(offset));
+        if let Some(entry) = state.partitions.get_mut(tp) {
+            entry.committed = entry.committed.max(Some(offset));
         }
     }
 }
 
-impl State {
-    fn refusal(&self, commit: &OffsetCommit) -> Option<ApiError> {
-        let owned = self.places.get(&commit.at).filter(|place| place.departing.is_none());
-        let Some(place) = owned.filter(|_| self.fence.is_some()) else {
+impl OffsetTrackerState {
+    fn validation_error(&self, commit: &OffsetCommit) -> Option<ApiError> {
+        let owned = self.partitions.get(&commit.at).filter(|entry| entry.release_id.is_none());
+        let Some(entry) = owned.filter(|_| self.fence.is_some()) else {
             let message = format!("{} is not assigned to this consumer", commit.at);
             return Some(ApiError::new(ErrorCode::NotOwner, message));
         };
-        place.returned.is_none_or(|returned| commit.offset > returned).then(|| {
+        entry.returned.is_none_or(|returned| commit.offset > returned).then(|| {
             let message = format!(
                 "offset {} of {} has not been read since the partition was assigned",
                 commit.offset, commit.at
@@ -239,16 +247,19 @@ impl State {
         })
     }
 
-    fn collect(&self, reached: impl Fn(&TopicPartition, &Place) -> Option<u64>) -> Option<Fenced> {
-        let places = self.places.iter().filter(|(_, place)| place.departing.is_none());
-        let due = places.filter_map(|(at, place)| {
-            let offset =
-                reached(at, place).filter(|offset| place.committed.is_none_or(|known| known < *offset))?;
-            Some(OffsetCommit { at: at.clone(), offset, metadata: String::new() })
+    fn collect_uncommitted(
+        &self,
+        select_offset: impl Fn(&TopicPartition, &PartitionOffsets) -> Option<u64>,
+    ) -> Option<FencedOffsets> {
+        let active = self.partitions.iter().filter(|(_, entry)| entry.release_id.is_none());
+        let uncommitted = active.filter_map(|(tp, entry)| {
+            let offset = select_offset(tp, entry)
+                .filter(|offset| entry.committed.is_none_or(|committed| committed < *offset))?;
+            Some(OffsetCommit { at: tp.clone(), offset, metadata: String::new() })
         });
-        let offsets: Vec<OffsetCommit> = due.collect();
+        let offsets: Vec<OffsetCommit> = uncommitted.collect();
         let fence = self.fence.clone().filter(|_| !offsets.is_empty())?;
-        Some(Fenced { fence, offsets })
+        Some(FencedOffsets { fence, offsets })
     }
 }
 
@@ -258,128 +269,136 @@ mod tests {
 
     use super::*;
 
-    fn at(n: u32) -> TopicPartition {
+    fn tp(n: u32) -> TopicPartition {
         TopicPartition { topic: "t".into(), partition: PartitionIndex(n) }
     }
 
-    fn fence(epoch: u64) -> Fence {
-        Fence { member: "m".into(), epoch }
+    fn fence(epoch: u64) -> CommitFence {
+        CommitFence { member_id: "m".into(), epoch }
     }
 
-    fn offsets(fenced: Option<Fenced>) -> Vec<(u32, u64)> {
+    fn offsets(fenced: Option<FencedOffsets>) -> Vec<(u32, u64)> {
         let offsets = fenced.map(|fenced| fenced.offsets).unwrap_or_default();
         offsets.into_iter().map(|commit| (commit.at.partition.0, commit.offset)).collect()
     }
 
     #[test]
-    fn only_what_is_done_and_new_is_due() {
-        let ledger = Ledger::default();
-        ledger.set_fence(Some(fence(1)));
-        ledger.begin(&at(0), Some(5));
-        ledger.begin(&at(1), None);
-        ledger.done([at(0), at(1)]);
-        assert_eq!(ledger.due(), None, "nothing was read");
-        ledger.returned(&at(0), Some(9));
-        ledger.returned(&at(1), Some(2));
-        assert_eq!(ledger.due(), None, "the records were returned but not processed");
-        assert_eq!(offsets(ledger.due_returned()), [(0, 9), (1, 2)]);
-        ledger.done([at(0), at(1)]);
-        ledger.returned(&at(0), Some(12));
-        assert_eq!(offsets(ledger.due()), [(0, 9), (1, 2)]);
-        ledger.committed(&fence(1), &at(0), 9);
-        assert_eq!(offsets(ledger.due()), [(1, 2)]);
-        ledger.end(&at(1));
-        assert_eq!(ledger.due(), None);
+    fn only_processed_uncommitted_offsets_are_committed() {
+        let tracker = OffsetTracker::default();
+        tracker.set_fence(Some(fence(1)));
+        tracker.add_partition(&tp(0), Some(5));
+        tracker.add_partition(&tp(1), None);
+        tracker.mark_processed([tp(0), tp(1)]);
+        assert_eq!(tracker.uncommitted_processed(), None, "nothing was read");
+        tracker.set_returned(&tp(0), Some(9));
+        tracker.set_returned(&tp(1), Some(2));
+        assert_eq!(tracker.uncommitted_processed(), None, "the records were returned but not processed");
+        assert_eq!(offsets(tracker.uncommitted_returned()), [(0, 9), (1, 2)]);
+        tracker.mark_processed([tp(0), tp(1)]);
+        tracker.set_returned(&tp(0), Some(12));
+        assert_eq!(offsets(tracker.uncommitted_processed()), [(0, 9), (1, 2)]);
+        tracker.mark_committed(&fence(1), &tp(0), 9);
+        assert_eq!(offsets(tracker.uncommitted_processed()), [(1, 2)]);
+        tracker.remove_partition(&tp(1));
+        assert_eq!(tracker.uncommitted_processed(), None);
         // Re-reading records after a backward seek must not commit a lower offset.
-        ledger.returned(&at(0), Some(3));
-        ledger.done([at(0)]);
-        assert_eq!(ledger.due(), None);
+        tracker.set_returned(&tp(0), Some(3));
+        tracker.mark_processed([tp(0)]);
+        assert_eq!(tracker.uncommitted_processed(), None);
     }
 
     #[test]
-    fn what_is_passed_over_is_done_once_all_before_it_is() {
-        let ledger = Ledger::default();
-        ledger.set_fence(Some(fence(1)));
-        ledger.begin(&at(0), None);
-        ledger.begin(&at(1), Some(5));
-        ledger.pass(&at(0), (Some(3), 3));
-        assert_eq!(ledger.due(), None, "the position has not advanced");
-        ledger.pass(&at(0), (Some(3), 8));
-        ledger.returned(&at(1), Some(6));
-        ledger.pass(&at(1), (Some(5), 9));
-        assert_eq!(offsets(ledger.due()), [(0, 8)], "partition 1 still has an unprocessed record");
-        ledger.done([at(1)]);
-        assert_eq!(offsets(ledger.due()), [(0, 8), (1, 9)]);
+    fn skipped_offsets_count_as_processed_after_preceding_records() {
+        let tracker = OffsetTracker::default();
+        tracker.set_fence(Some(fence(1)));
+        tracker.add_partition(&tp(0), None);
+        tracker.add_partition(&tp(1), Some(5));
+        tracker.skip_to(&tp(0), (Some(3), 3));
+        assert_eq!(tracker.uncommitted_processed(), None, "the position has not advanced");
+        tracker.skip_to(&tp(0), (Some(3), 8));
+        tracker.set_returned(&tp(1), Some(6));
+        tracker.skip_to(&tp(1), (Some(5), 9));
+        assert_eq!(
+            offsets(tracker.uncommitted_processed()),
+            [(0, 8)],
+            "partition 1 still has an unprocessed record"
+        );
+        tracker.mark_processed([tp(1)]);
+        assert_eq!(offsets(tracker.uncommitted_processed()), [(0, 8), (1, 9)]);
     }
 
     #[test]
-    fn a_partition_that_departs_ends_with_its_own_departure_only() {
-        let ledger = Ledger::default();
-        ledger.set_fence(Some(fence(1)));
+    fn partition_is_removed_only_by_its_latest_release() {
+        let tracker = OffsetTracker::default();
+        tracker.set_fence(Some(fence(1)));
         for n in 0..3 {
-            ledger.begin(&at(n), Some(1));
-            ledger.returned(&at(n), Some(5));
-            ledger.done([at(n)]);
+            tracker.add_partition(&tp(n), Some(1));
+            tracker.set_returned(&tp(n), Some(5));
+            tracker.mark_processed([tp(n)]);
         }
-        let (first, due) = ledger.depart(vec![at(0), at(1)]);
-        assert_eq!(offsets(due), [(0, 5), (1, 5)]);
-        assert_eq!(offsets(ledger.due()), [(2, 5)], "partitions being released are committed by the release");
-        let commit = OffsetCommit { at: at(0), offset: 2, metadata: String::new() };
-        let mine = OffsetCommit { at: at(2), offset: 3, metadata: String::new() };
-        let (taken, refused) = ledger.check(vec![commit, mine]);
-        assert_eq!(refused.map(|error| error.code), Some(ErrorCode::NotOwner));
-        assert_eq!(offsets(taken), [(2, 3)], "the other partitions are still committed");
+        let (first, uncommitted) = tracker.begin_release(vec![tp(0), tp(1)]);
+        assert_eq!(offsets(uncommitted), [(0, 5), (1, 5)]);
+        assert_eq!(
+            offsets(tracker.uncommitted_processed()),
+            [(2, 5)],
+            "partitions being released are committed by the release"
+        );
+        let commit = OffsetCommit { at: tp(0), offset: 2, metadata: String::new() };
+        let owned_commit = OffsetCommit { at: tp(2), offset: 3, metadata: String::new() };
+        let (accepted, rejected) = tracker.validate_commits(vec![commit, owned_commit]);
+        assert_eq!(rejected.map(|error| error.code), Some(ErrorCode::NotOwner));
+        assert_eq!(offsets(accepted), [(2, 3)], "the other partitions are still committed");
         // The group reassigns partition 1 to this member and then revokes it again.
-        assert!(ledger.stay(&at(1)));
-        ledger.returned(&at(1), Some(7));
-        ledger.done([at(1)]);
-        let (second, due) = ledger.depart(vec![at(1)]);
-        assert_eq!(offsets(due), [(1, 7)]);
-        assert_eq!(ledger.departed(first), [at(0)], "partition 1 waits for the second release");
-        assert!(!ledger.has(&at(0)) && ledger.has(&at(1)));
-        assert!(!ledger.stay(&at(0)));
-        assert_eq!(ledger.departed(second), [at(1)]);
+        assert!(tracker.cancel_release(&tp(1)));
+        tracker.set_returned(&tp(1), Some(7));
+        tracker.mark_processed([tp(1)]);
+        let (second, uncommitted) = tracker.begin_release(vec![tp(1)]);
+        assert_eq!(offsets(uncommitted), [(1, 7)]);
+        assert_eq!(tracker.finish_release(first), [tp(0)], "partition 1 waits for the second release");
+        assert!(!tracker.contains(&tp(0)) && tracker.contains(&tp(1)));
+        assert!(!tracker.cancel_release(&tp(0)));
+        assert_eq!(tracker.finish_release(second), [tp(1)]);
     }
 
     #[test]
-    fn a_departure_releases_nothing_of_a_later_life() {
-        let ledger = Ledger::default();
-        ledger.set_fence(Some(fence(1)));
-        ledger.begin(&at(0), Some(1));
-        let (departure, _) = ledger.depart(vec![at(0)]);
-        ledger.set_fence(None);
-        ledger.set_fence(Some(Fence { member: "another".into(), epoch: 1 }));
-        ledger.begin(&at(0), Some(3));
-        assert_eq!(ledger.departed(departure), []);
-        assert!(ledger.has(&at(0)));
+    fn stale_release_does_not_affect_new_membership() {
+        let tracker = OffsetTracker::default();
+        tracker.set_fence(Some(fence(1)));
+        tracker.add_partition(&tp(0), Some(1));
+        let (release, _) = tracker.begin_release(vec![tp(0)]);
+        tracker.set_fence(None);
+        tracker.set_fence(Some(CommitFence { member_id: "another".into(), epoch: 1 }));
+        tracker.add_partition(&tp(0), Some(3));
+        assert_eq!(tracker.finish_release(release), []);
+        assert!(tracker.contains(&tp(0)));
     }
 
     #[test]
-    fn what_was_not_read_under_this_assignment_is_refused() {
-        let ledger = Ledger::default();
-        let commit = |offset| OffsetCommit { at: at(0), offset, metadata: String::new() };
-        let code = |offset| match ledger.check(vec![commit(offset)]) {
-            (taken, None) => Ok(taken.unwrap()),
+    fn offsets_not_read_under_current_assignment_are_rejected() {
+        let tracker = OffsetTracker::default();
+        let commit = |offset| OffsetCommit { at: tp(0), offset, metadata: String::new() };
+        let code = |offset| match tracker.validate_commits(vec![commit(offset)]) {
+            (accepted, None) => Ok(accepted.unwrap()),
             (_, Some(error)) => Err(error.code),
         };
         assert_eq!(code(1), Err(ErrorCode::NotOwner));
-        ledger.set_fence(Some(fence(1)));
-        ledger.begin(&at(0), Some(5));
-        ledger.returned(&at(0), Some(9));
+        tracker.set_fence(Some(fence(1)));
+        tracker.add_partition(&tp(0), Some(5));
+        tracker.set_returned(&tp(0), Some(9));
         assert_eq!(code(9).unwrap().fence, fence(1));
         // The group was reset to 3: records read before must not be committed under the new epoch.
-        ledger.set_fence(Some(fence(2)));
-        ledger.begin(&at(0), Some(3));
+        tracker.set_fence(Some(fence(2)));
+        tracker.add_partition(&tp(0), Some(3));
         assert_eq!(code(9), Err(ErrorCode::StaleGeneration));
         assert_eq!(code(3).unwrap().fence, fence(2));
-        ledger.committed(&Fence { member: "another".into(), epoch: 1 }, &at(0), 9);
-        ledger.returned(&at(0), Some(4));
+        tracker.mark_committed(&CommitFence { member_id: "another".into(), epoch: 1 }, &tp(0), 9);
+        tracker.set_returned(&tp(0), Some(4));
         assert_eq!(
-            offsets(ledger.due_returned()),
+            offsets(tracker.uncommitted_returned()),
             [(0, 4)],
             "a commit under a different member ID is ignored"
         );
-        ledger.set_fence(None);
+        tracker.set_fence(None);
         assert_eq!(code(3), Err(ErrorCode::NotOwner));
     }
 }

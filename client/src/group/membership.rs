@@ -25,17 +25,17 @@ pub(super) struct Subscription {
 pub(super) struct Member {
     pub(super) id: String,
     /// The latest member epoch received from the coordinator.
-    pub(super) told: u64,
+    pub(super) epoch: u64,
     pub(super) generation: u64,
     /// The end of the membership lease. The coordinator does not evict the member before this time.
     pub(super) valid_until: Instant,
-    pub(super) session: Duration,
-    pub(super) heartbeat: Duration,
+    pub(super) session_timeout: Duration,
+    pub(super) heartbeat_interval: Duration,
 }
 
 /// A membership change that `poll` must apply.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum News {
+pub(super) enum MembershipEvent {
     /// A new assignment, with its epoch and member id.
     Assignment { member: String, epoch: u64, assignment: pb::Assignment },
     /// The membership was lost, and other members own all partitions.
@@ -44,81 +44,86 @@ pub(super) enum News {
 
 /// The next action of the session task.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(super) enum SessionAction {
     /// Wait until the consumer requests something.
     Wait,
     Join {
         id: Option<String>,
-        number: u64,
+        subscription_version: u64,
         subscription: Subscription,
     },
-    Beat {
+    Heartbeat {
         member: Member,
         released: Vec<TopicPartition>,
         /// The subscription, if it has patterns. It is resent because the patterns may match topics created
         /// later.
-        patterned: Option<Subscription>,
+        pattern_subscription: Option<Subscription>,
     },
     /// Leave the group because the application exceeded the maximum poll interval.
-    GiveUp {
+    PollIntervalExceeded {
         member: Member,
     },
     Leave {
         id: Option<String>,
-        for_good: bool,
+        permanent: bool,
     },
 }
 
 #[derive(Debug, Default)]
-struct State {
-    wanted: Option<Subscription>,
+struct MembershipState {
+    subscription: Option<Subscription>,
     /// The version of the latest subscription. `joined_version` is the version that the coordinator knows.
-    wanted_number: u64,
-    joined_number: u64,
+    subscription_version: u64,
+    joined_version: u64,
     member: Option<Member>,
-    news: Option<News>,
+    pending_event: Option<MembershipEvent>,
     /// The error that prevents joining the group. It is reported once.
-    trouble: Option<ApiError>,
+    join_error: Option<ApiError>,
     /// Subscribed topics that do not exist. Each is reported once.
-    missing: BTreeMap<String, ApiError>,
+    missing_topics: BTreeMap<String, ApiError>,
     released: BTreeSet<TopicPartition>,
     /// When the application started processing records; `None` while it waits in `poll`.
     busy_since: Option<Instant>,
     /// Set when the consumer closes. True if it leaves permanently, so that a static member also releases its
     /// partitions.
     leaving: Option<bool>,
-    left: Option<Result<(), ApiError>>,
+    leave_result: Option<Result<(), ApiError>>,
 }
 
 /// The membership state behind a lock, with the notifications that signal changes to it.
 #[derive(Debug)]
 pub(super) struct Membership {
-    state: Mutex<State>,
-    busy_max: Duration,
+    state: Mutex<MembershipState>,
+    max_poll_interval: Duration,
     /// Wakes `poll`.
-    news: Notify,
+    consumer_wakeup: Notify,
     /// Wakes the session task.
-    wishes: Notify,
+    session_wakeup: Notify,
 }
 
 impl Membership {
-    pub(super) fn new(busy_max: Duration) -> Self {
-        Self { state: Mutex::default(), busy_max, news: Notify::new(), wishes: Notify::new() }
+    pub(super) fn new(max_poll_interval: Duration) -> Self {
+        Self {
+            state: Mutex::default(),
+            max_poll_interval,
+            consumer_wakeup: Notify::new(),
+            session_wakeup: Notify::new(),
+        }
     }
 
     // --- Called by the consumer
 
     pub(super) fn subscribe(&self, subscription: Subscription) {
         let mut state = self.state.lock();
-        if state.wanted.as_ref() != Some(&subscription) {
-            state.wanted = Some(subscription);
-            state.wanted_number += 1;
-            self.wishes.notify_one();
+        if state.subscription.as_ref() != Some(&subscription) {
+            state.subscription = Some(subscription);
+            state.subscription_version += 1;
+            self.session_wakeup.notify_one();
         }
     }
 
     pub(super) fn subscription(&self) -> Subscription {
-        self.state.lock().wanted.clone().unwrap_or_default()
+        self.state.lock().subscription.clone().unwrap_or_default()
     }
 
     pub(super) fn member(&self) -> Option<Member> {
@@ -126,53 +131,54 @@ impl Membership {
     }
 
     /// The membership change to apply. It remains pending until [`clear_event`](Self::clear_event).
-    pub(super) fn news(&self) -> Option<News> {
-        self.state.lock().news.clone()
+    pub(super) fn pending_event(&self) -> Option<MembershipEvent> {
+        self.state.lock().pending_event.clone()
     }
 
     /// Clears `event` after the consumer has applied it. A newer event remains pending.
-    pub(super) fn done_with(&self, news: &News) {
+    pub(super) fn clear_event(&self, event: &MembershipEvent) {
         let mut state = self.state.lock();
-        if state.news.as_ref() == Some(news) {
-            state.news = None;
-            self.wishes.notify_one();
+        if state.pending_event.as_ref() == Some(event) {
+            state.pending_event = None;
+            self.session_wakeup.notify_one();
         }
     }
 
     /// Takes the error that prevented joining, which allows the session task to try again.
-    pub(super) fn take_trouble(&self) -> Option<ApiError> {
-        let trouble = self.state.lock().trouble.take();
-        if trouble.is_some() {
-            self.wishes.notify_one();
+    pub(super) fn take_join_error(&self) -> Option<ApiError> {
+        let join_error = self.state.lock().join_error.take();
+        if join_error.is_some() {
+            self.session_wakeup.notify_one();
         }
-        trouble
+        join_error
     }
 
     /// Records that a subscribed topic does not exist. The topic is read once it is created, but the error is
     /// reported because the name may be misspelled.
-    pub(super) fn lacks(&self, topic: &str, error: ApiError) {
-        self.state.lock().missing.insert(topic.to_owned(), error);
-        self.news.notify_one();
+    pub(super) fn report_missing_topic(&self, topic: &str, error: ApiError) {
+        self.state.lock().missing_topics.insert(topic.to_owned(), error);
+        self.consumer_wakeup.notify_one();
     }
 
     /// Takes the next missing-topic error. Returns `None` if that topic is no longer subscribed.
-    pub(super) fn take_missing(&self) -> Option<ApiError> {
+    pub(super) fn take_missing_topic_error(&self) -> Option<ApiError> {
         let mut state = self.state.lock();
-        let (topic, error) = state.missing.pop_first()?;
-        let is_wanted = state.wanted.as_ref().is_some_and(|wanted| wanted.topics.contains(&topic));
-        is_wanted.then_some(error)
+        let (topic, error) = state.missing_topics.pop_first()?;
+        let is_subscribed =
+            state.subscription.as_ref().is_some_and(|current| current.topics.contains(&topic));
+        is_subscribed.then_some(error)
     }
 
     /// Queues partitions to be reported as released in the next heartbeat.
     pub(super) fn release(&self, partitions: impl IntoIterator<Item = TopicPartition>) {
         self.state.lock().released.extend(partitions);
-        self.wishes.notify_one();
+        self.session_wakeup.notify_one();
     }
 
     /// Cancels the release of a partition that the consumer reads again, if the release has not been sent
     /// yet.
-    pub(super) fn keep(&self, at: &TopicPartition) {
-        self.state.lock().released.remove(at);
+    pub(super) fn cancel_release(&self, tp: &TopicPartition) {
+        self.state.lock().released.remove(tp);
     }
 
     /// The end of the membership lease; `None` if the consumer is not a member.
@@ -188,115 +194,131 @@ impl Membership {
 
     /// Waits until there may be a change.
     pub(super) async fn changed(&self) {
-        self.news.notified().await;
+        self.consumer_wakeup.notified().await;
     }
 
     /// Asks the session task to leave the group and exit.
-    pub(super) fn leave(&self, for_good: bool) {
-        self.state.lock().leaving = Some(for_good);
-        self.wishes.notify_one();
+    pub(super) fn leave(&self, permanent: bool) {
+        self.state.lock().leaving = Some(permanent);
+        self.session_wakeup.notify_one();
     }
 
     /// The result of leaving the group, once it is known.
-    pub(super) fn left(&self) -> Option<Result<(), ApiError>> {
-        self.state.lock().left.clone()
+    pub(super) fn leave_result(&self) -> Option<Result<(), ApiError>> {
+        self.state.lock().leave_result.clone()
     }
 
     // --- Called by the session task
 
-    pub(super) async fn wished(&self) {
-        self.wishes.notified().await;
+    pub(super) async fn wait_for_request(&self) {
+        self.session_wakeup.notified().await;
     }
 
-    pub(super) fn step(&self, now: Instant) -> Step {
+    pub(super) fn next_action(&self, now: Instant) -> SessionAction {
         let state = self.state.lock();
         let id = state.member.as_ref().map(|member| member.id.clone());
-        if let Some(for_good) = state.leaving {
-            return Step::Leave { id, for_good };
+        if let Some(permanent) = state.leaving {
+            return SessionAction::Leave { id, permanent };
         }
-        let is_lost = matches!(state.news, Some(News::Lost(_)));
-        let Some(subscription) = state.wanted.as_ref().filter(|_| !is_lost && state.trouble.is_none()) else {
-            return Step::Wait;
+        let is_lost = matches!(state.pending_event, Some(MembershipEvent::Lost(_)));
+        let Some(subscription) =
+            state.subscription.as_ref().filter(|_| !is_lost && state.join_error.is_none())
+        else {
+            return SessionAction::Wait;
         };
         if let Some(member) = &state.member
-            && state.busy_since.is_some_and(|since| now.saturating_duration_since(since) >= self.busy_max)
+            && state
+                .busy_since
+                .is_some_and(|since| now.saturating_duration_since(since) >= self.max_poll_interval)
         {
-            return Step::GiveUp { member: member.clone() };
+            return SessionAction::PollIntervalExceeded { member: member.clone() };
         }
         match &state.member {
-            Some(member) if state.joined_number == state.wanted_number => {
+            Some(member) if state.joined_version == state.subscription_version => {
                 let released = state.released.iter().cloned().collect();
-                let patterned = Some(subscription).filter(|wanted| !wanted.patterns.is_empty()).cloned();
-                Step::Beat { member: member.clone(), released, patterned }
+                let pattern_subscription =
+                    Some(subscription).filter(|current| !current.patterns.is_empty()).cloned();
+                SessionAction::Heartbeat { member: member.clone(), released, pattern_subscription }
             }
-            _ => Step::Join { id, number: state.wanted_number, subscription: subscription.clone() },
+            _ => SessionAction::Join {
+                id,
+                subscription_version: state.subscription_version,
+                subscription: subscription.clone(),
+            },
         }
     }
 
     /// Returns true if the long-polling heartbeat should be replaced immediately: the consumer is leaving,
     /// changed its subscription, or released more partitions.
-    pub(super) fn is_urgent(&self, under_way: &[TopicPartition]) -> bool {
+    pub(super) fn needs_immediate_heartbeat(&self, in_flight_releases: &[TopicPartition]) -> bool {
         let state = self.state.lock();
         state.leaving.is_some()
-            || state.joined_number != state.wanted_number
-            || state.released.iter().any(|at| !under_way.contains(at))
+            || state.joined_version != state.subscription_version
+            || state.released.iter().any(|tp| !in_flight_releases.contains(tp))
     }
 
-    pub(super) fn joined(&self, number: u64, member: Member, assignment: pb::Assignment) {
+    pub(super) fn on_joined(&self, subscription_version: u64, member: Member, assignment: pb::Assignment) {
         let mut state = self.state.lock();
-        state.joined_number = number;
-        state.news = Some(News::Assignment { member: member.id.clone(), epoch: member.told, assignment });
+        state.joined_version = subscription_version;
+        state.pending_event =
+            Some(MembershipEvent::Assignment { member: member.id.clone(), epoch: member.epoch, assignment });
         state.member = Some(member);
-        self.news.notify_one();
+        self.consumer_wakeup.notify_one();
     }
 
     /// Handles the response to a heartbeat that was sent at `sent_at`.
-    pub(super) fn heard(&self, sent: Instant, released: &[TopicPartition], answer: pb::HeartbeatResponse) {
+    pub(super) fn on_heartbeat_response(
+        &self,
+        sent_at: Instant,
+        released: &[TopicPartition],
+        response: pb::HeartbeatResponse,
+    ) {
         let mut state = self.state.lock();
-        for at in released {
-            state.released.remove(at);
+        for tp in released {
+            state.released.remove(tp);
         }
         let Some(member) = &mut state.member else { return };
         let was_valid = member.valid_until > Instant::now();
-        let valid = sent + ms(answer.valid_ms);
-        member.valid_until = member.valid_until.max(valid);
-        member.told = answer.member_epoch;
-        member.generation = answer.generation;
+        let lease_end = sent_at + ms(response.valid_ms);
+        member.valid_until = member.valid_until.max(lease_end);
+        member.epoch = response.member_epoch;
+        member.generation = response.generation;
         let member = member.id.clone();
-        if let Some(assignment) = answer.assignment {
-            state.news = Some(News::Assignment { member, epoch: answer.member_epoch, assignment });
-            self.news.notify_one();
+        if let Some(assignment) = response.assignment {
+            state.pending_event =
+                Some(MembershipEvent::Assignment { member, epoch: response.member_epoch, assignment });
+            self.consumer_wakeup.notify_one();
         } else if !was_valid {
-            self.news.notify_one();
+            self.consumer_wakeup.notify_one();
         }
     }
 
     /// Records that the membership was lost. The session task rejoins only after the consumer has handled the
     /// event.
-    pub(super) fn lost(&self, error: ApiError) {
+    pub(super) fn on_membership_lost(&self, error: ApiError) {
         let mut state = self.state.lock();
         state.member = None;
         state.released.clear();
-        state.joined_number = 0;
-        state.news = Some(News::Lost(error));
-        self.news.notify_one();
+        state.joined_version = 0;
+        state.pending_event = Some(MembershipEvent::Lost(error));
+        self.consumer_wakeup.notify_one();
     }
 
     /// Records an error that prevents joining, for `poll` to report.
-    pub(super) fn troubled(&self, error: ApiError) {
-        self.state.lock().trouble = Some(error);
-        self.news.notify_one();
+    pub(super) fn on_join_failed(&self, error: ApiError) {
+        self.state.lock().join_error = Some(error);
+        self.consumer_wakeup.notify_one();
     }
 
     /// Records the result of leaving the group.
-    pub(super) fn gone(&self, how: Result<(), ApiError>) {
-        self.state.lock().left = Some(how);
-        self.news.notify_one();
+    pub(super) fn on_left(&self, result: Result<(), ApiError>) {
+        self.state.lock().leave_result = Some(result);
+        self.consumer_wakeup.notify_one();
     }
 }
 
 /// Builds the error for an application that exceeded the maximum poll interval.
-pub(super) fn stuck(max: Duration) -> ApiError {
+pub(super) fn poll_interval_exceeded_error(max: Duration) -> ApiError {
     let message = format!("poll was not called for {} ms, so the consumer left its group", max.as_millis());
     ApiError::new(ErrorCode::Timeout, message)
         .hint("lower max_poll_records to process fewer records per poll, or raise max_poll_interval_ms")

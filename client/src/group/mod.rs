@@ -40,11 +40,11 @@ use wire::topic_pattern::TopicPattern;
 
 use self::commits::{CommitTask, partition_commit};
 use self::config::{GroupConfig, Guarantee};
-use self::ledger::{Fenced, Ledger};
+use self::ledger::{FencedOffsets, OffsetTracker};
 use self::membership::{Membership, Subscription};
-use self::part::{Listener, Part, is_of};
-use self::session::Session;
-use crate::consumer::{ConsumedRecord, Consumer, Notice, place};
+use self::part::{OwnedPartitionState, RebalanceListener, is_from_partition};
+use self::session::GroupSession;
+use crate::consumer::{ConsumedRecord, Consumer, Notice, topic_partition};
 use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
@@ -57,11 +57,11 @@ pub use self::part::Rebalance;
 
 /// Timeout of each internal poll of a stream or handler loop. It only affects how often an idle consumer
 /// wakes up.
-const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Total time that a closing consumer spends committing and leaving the group.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(8);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The part of `CLOSE_TIMEOUT` that is reserved for leaving the group.
-const GOODBYE: Duration = Duration::from_secs(3);
+const LEAVE_TIME_RESERVE: Duration = Duration::from_secs(3);
 
 /// A partition that a consumer owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,23 +85,23 @@ pub struct GroupConsumer {
     config: GroupConfig,
     reader: Consumer,
     membership: Arc<Membership>,
-    ledger: Arc<Ledger>,
+    offset_tracker: Arc<OffsetTracker>,
     committer: Committer,
-    parts: BTreeMap<TopicPartition, Part>,
+    owned_partitions: BTreeMap<TopicPartition, OwnedPartitionState>,
     /// Records that are about to be returned.
     ready: VecDeque<ConsumedRecord>,
     /// With `AtMostOnce`: true if the records in `ready` have already been committed.
-    is_secured: bool,
+    is_ready_committed: bool,
     /// Partitions of the records that the last call returned.
-    handed: BTreeSet<TopicPartition>,
+    last_returned: BTreeSet<TopicPartition>,
     /// Partitions whose start offset (the log end or a seek target) is not resolved yet. The offset is
     /// committed once it is known.
-    unanchored: BTreeSet<TopicPartition>,
+    unresolved_starts: BTreeSet<TopicPartition>,
     /// Partitions that the application paused.
-    held: BTreeSet<TopicPartition>,
+    paused_partitions: BTreeSet<TopicPartition>,
     group_paused: bool,
-    untold: VecDeque<Rebalance>,
-    listener: Option<Listener>,
+    pending_rebalances: VecDeque<Rebalance>,
+    listener: Option<RebalanceListener>,
     tasks: Tasks,
 }
 
@@ -109,7 +109,7 @@ impl fmt::Debug for GroupConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GroupConsumer")
             .field("config", &self.config)
-            .field("parts", &self.parts)
+            .field("parts", &self.owned_partitions)
             .finish_non_exhaustive()
     }
 }
@@ -119,20 +119,20 @@ impl GroupConsumer {
         config.validate()?;
         let reader = Consumer::start(Arc::clone(&core), config.consumer.clone())?;
         let membership = Arc::new(Membership::new(ms(config.max_poll_interval_ms)));
-        let ledger = Arc::new(Ledger::default());
-        let (committer, requests) = Committer::new(Arc::clone(&ledger));
+        let offset_tracker = Arc::new(OffsetTracker::default());
+        let (committer, requests) = Committer::new(Arc::clone(&offset_tracker));
         let tasks = Tasks::new(&core.runtime);
-        let session = Session::new(Arc::clone(&core), config.clone(), Arc::clone(&membership));
+        let session = GroupSession::new(Arc::clone(&core), config.clone(), Arc::clone(&membership));
         tasks.spawn(session.run(tasks.token()));
-        let is_auto = config.guarantee == Guarantee::AtLeastOnce;
+        let auto_commit = config.guarantee == Guarantee::AtLeastOnce;
         let commits = CommitTask {
             core: Arc::clone(&core),
             group_id: config.group_id.clone(),
-            ledger: Arc::clone(&ledger),
+            offset_tracker: Arc::clone(&offset_tracker),
             membership: Arc::clone(&membership),
             reader: Arc::clone(&reader.shared),
-            unheard: None,
-            every: is_auto.then(|| ms(config.auto_commit_interval_ms)),
+            unreported_failure: None,
+            auto_commit_interval: auto_commit.then(|| ms(config.auto_commit_interval_ms)),
         };
         tasks.spawn(commits.run(requests, tasks.token()));
         Ok(Self {
@@ -140,16 +140,16 @@ impl GroupConsumer {
             config,
             reader,
             membership,
-            ledger,
+            offset_tracker,
             committer,
-            parts: BTreeMap::new(),
+            owned_partitions: BTreeMap::new(),
             ready: VecDeque::new(),
-            is_secured: false,
-            handed: BTreeSet::new(),
-            unanchored: BTreeSet::new(),
-            held: BTreeSet::new(),
+            is_ready_committed: false,
+            last_returned: BTreeSet::new(),
+            unresolved_starts: BTreeSet::new(),
+            paused_partitions: BTreeSet::new(),
             group_paused: false,
-            untold: VecDeque::new(),
+            pending_rebalances: VecDeque::new(),
             listener: None,
             tasks,
         })
@@ -184,10 +184,11 @@ impl GroupConsumer {
             );
             return Err(ClientError::Failed(error.hint("to stop reading, close the consumer")));
         }
-        let known = self.membership.subscription().topics;
-        for topic in subscription.topics.difference(&known) {
-            let look = look_for(Arc::clone(&self.core), Arc::clone(&self.membership), topic.clone());
-            self.tasks.spawn(look);
+        let previous_topics = self.membership.subscription().topics;
+        for topic in subscription.topics.difference(&previous_topics) {
+            let check =
+                check_topic_exists(Arc::clone(&self.core), Arc::clone(&self.membership), topic.clone());
+            self.tasks.spawn(check);
         }
         self.membership.set_busy(true);
         self.membership.subscribe(subscription);
@@ -236,11 +237,11 @@ impl GroupConsumer {
     /// # Cancel safety
     /// Cancel safe: records that were not returned are returned by the next call.
     pub async fn poll(&mut self, timeout: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
-        if !self.wait(deadline_after(timeout)).await? {
+        if !self.wait_for_records(deadline_after(timeout)).await? {
             return Ok(Vec::new());
         }
         let records: Vec<ConsumedRecord> = self.ready.drain(..).collect();
-        self.hand_out(&records);
+        self.track_returned(&records);
         Ok(records)
     }
 
@@ -253,9 +254,9 @@ impl GroupConsumer {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn next(&mut self, timeout: Duration) -> Result<Option<ConsumedRecord>, ClientError> {
-        let is_ready = self.wait(deadline_after(timeout)).await?;
+        let is_ready = self.wait_for_records(deadline_after(timeout)).await?;
         let record = if is_ready { self.ready.pop_front() } else { None };
-        self.hand_out(record.as_slice());
+        self.track_returned(record.as_slice());
         Ok(record)
     }
 
@@ -264,7 +265,7 @@ impl GroupConsumer {
     pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumedRecord, ClientError>> + '_ {
         futures::stream::unfold(self, async |consumer| {
             loop {
-                match consumer.next(PATIENCE).await {
+                match consumer.next(POLL_TIMEOUT).await {
                     Ok(Some(record)) => return Some((Ok(record), consumer)),
                     Ok(None) => {}
                     Err(error) => return Some((Err(error), consumer)),
@@ -281,19 +282,19 @@ impl GroupConsumer {
     /// The result is `NotOwner`, `UnknownMember` or `StaleGeneration` if a partition has been reassigned to
     /// another member. The other partitions are still committed.
     pub fn commit(&mut self) -> PendingCommit {
-        self.anchor();
-        let sought = self.unanchored.iter().cloned().collect();
-        self.committer.commit_due(self.ledger.due_returned(), sought)
+        self.track_resolved_starts();
+        let pending_seeks = self.unresolved_starts.iter().cloned().collect();
+        self.committer.enqueue_commit(self.offset_tracker.uncommitted_returned(), pending_seeks)
     }
 
     /// Builds the commit request for records that have been returned but not committed, if there are any.
-    pub(crate) fn returned(&self) -> Option<pb::CommitOffsetsRequest> {
-        let due = self.ledger.due_returned()?;
+    pub(crate) fn uncommitted_offsets_request(&self) -> Option<pb::CommitOffsetsRequest> {
+        let uncommitted = self.offset_tracker.uncommitted_returned()?;
         Some(pb::CommitOffsetsRequest {
             group_id: self.config.group_id.clone(),
-            member_id: due.fence.member,
-            member_epoch: due.fence.epoch,
-            partitions: due.offsets.iter().map(partition_commit).collect(),
+            member_id: uncommitted.fence.member_id,
+            member_epoch: uncommitted.fence.epoch,
+            partitions: uncommitted.offsets.iter().map(partition_commit).collect(),
         })
     }
 
@@ -304,24 +305,33 @@ impl GroupConsumer {
 
     /// The partitions that this consumer currently reads.
     pub fn assignment(&self) -> Vec<TopicPartition> {
-        self.parts.iter().filter(|(_, part)| !part.is_revoked).map(|(at, _)| at.clone()).collect()
+        self.owned_partitions
+            .iter()
+            .filter(|(_, owned_partition)| !owned_partition.is_revoked)
+            .map(|(tp, _)| tp.clone())
+            .collect()
     }
 
     /// The assigned partitions with their assignment epochs, for applications that keep per-partition state.
     pub fn owned(&self) -> Vec<OwnedPartition> {
-        let owned = |(at, part): (&TopicPartition, &Part)| OwnedPartition {
-            at: at.clone(),
-            since: part.since,
-            from: part.from,
+        let owned = |(tp, owned_partition): (&TopicPartition, &OwnedPartitionState)| OwnedPartition {
+            at: tp.clone(),
+            since: owned_partition.assigned_epoch,
+            from: owned_partition.start_offset,
         };
-        self.parts.iter().filter(|(_, part)| !part.is_revoked).map(owned).collect()
+        self.owned_partitions
+            .iter()
+            .filter(|(_, owned_partition)| !owned_partition.is_revoked)
+            .map(owned)
+            .collect()
     }
 
     /// The offset of the next record that `poll` will return from a partition, if known.
     pub fn position(&self, topic: &str, partition: u32) -> Option<u64> {
-        let at = place(topic, partition);
-        let waiting = self.ready.iter().find(|record| is_of(record, &at)).map(|record| record.offset);
-        waiting.or_else(|| self.reader.shared.position(&at))
+        let tp = topic_partition(topic, partition);
+        let buffered_offset =
+            self.ready.iter().find(|record| is_from_partition(record, &tp)).map(|record| record.offset);
+        buffered_offset.or_else(|| self.reader.shared.position(&tp))
     }
 
     /// Counters of this consumer, and the lag of its partitions. Cheap enough to call every second.
@@ -355,7 +365,7 @@ impl GroupConsumer {
     /// # Cancel safety
     /// Dropping the future early has the same effect as dropping the consumer.
     pub async fn close(self) -> Result<(), ClientError> {
-        self.end(false).await
+        self.shut_down(false).await
     }
 
     /// Like [`close`](Self::close), but a static member also releases its partitions.
@@ -363,7 +373,7 @@ impl GroupConsumer {
     /// # Errors
     /// Same as [`close`](Self::close).
     pub async fn leave(self) -> Result<(), ClientError> {
-        self.end(true).await
+        self.shut_down(true).await
     }
 
     /// Leaves the group without a final commit. Use this if the last records may not have been processed: the
@@ -373,68 +383,71 @@ impl GroupConsumer {
     /// An earlier commit that was not awaited failed, or the leave request failed. The consumer is closed in
     /// all cases.
     pub async fn abandon(self) -> Result<(), ClientError> {
-        self.depart(None, Vec::new(), false).await
+        self.commit_and_leave(None, Vec::new(), false).await
     }
 
-    async fn end(mut self, for_good: bool) -> Result<(), ClientError> {
-        self.mark_done();
-        self.note(Rebalance::Revoked, self.assignment());
-        self.tell().await;
-        self.anchor();
-        self.pass_over();
-        let (due, sought) = match self.config.guarantee {
+    async fn shut_down(mut self, permanent: bool) -> Result<(), ClientError> {
+        self.mark_processed();
+        self.queue_rebalance_event(Rebalance::Revoked, self.assignment());
+        self.notify_rebalance_listener().await;
+        self.track_resolved_starts();
+        self.skip_empty_offsets();
+        let (uncommitted, pending_seeks) = match self.config.guarantee {
             Guarantee::Manual => (None, Vec::new()),
-            Guarantee::AtLeastOnce | Guarantee::AtMostOnce => {
-                (self.ledger.due(), self.unanchored.iter().cloned().collect())
-            }
+            Guarantee::AtLeastOnce | Guarantee::AtMostOnce => (
+                self.offset_tracker.uncommitted_processed(),
+                self.unresolved_starts.iter().cloned().collect(),
+            ),
         };
-        self.depart(due, sought, for_good).await
+        self.commit_and_leave(uncommitted, pending_seeks, permanent).await
     }
 
     /// Waits for the final commit and all earlier commits, leaves the group, and stops all tasks.
-    async fn depart(
+    async fn commit_and_leave(
         self,
-        due: Option<Fenced>,
-        sought: Vec<TopicPartition>,
-        for_good: bool,
+        uncommitted: Option<FencedOffsets>,
+        pending_seeks: Vec<TopicPartition>,
+        permanent: bool,
     ) -> Result<(), ClientError> {
-        let until = Instant::now() + CLOSE_PATIENCE;
-        let last = timeout_at(until - GOODBYE, self.committer.finish(due, sought)).await;
-        let last = last.unwrap_or_else(|_| {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        let commit_result =
+            timeout_at(deadline - LEAVE_TIME_RESERVE, self.committer.finish(uncommitted, pending_seeks))
+                .await;
+        let commit_result = commit_result.unwrap_or_else(|_| {
             let message = format!("the final offset commit of group {:?} timed out", self.config.group_id);
             Err(ClientError::Unknown(ApiError::new(ErrorCode::Timeout, message)))
         });
-        self.membership.leave(for_good);
-        let left = loop {
-            if let Some(left) = self.membership.left() {
-                break left;
+        self.membership.leave(permanent);
+        let leave_result = loop {
+            if let Some(leave_result) = self.membership.leave_result() {
+                break leave_result;
             }
-            if timeout_at(until, self.membership.changed()).await.is_err() {
+            if timeout_at(deadline, self.membership.changed()).await.is_err() {
                 let message = format!("the request to leave group {:?} timed out", self.config.group_id);
                 break Err(ApiError::new(ErrorCode::Timeout, message));
             }
         };
         self.tasks.stop();
-        last.and(left.map_err(ClientError::Failed))
+        commit_result.and(leave_result.map_err(ClientError::Failed))
     }
 
     /// Waits until there are records to return. Returns false if `deadline` passes first.
-    async fn wait(&mut self, deadline: Instant) -> Result<bool, ClientError> {
-        self.mark_done();
-        let _waiting = Waiting::begin(&self.membership);
+    async fn wait_for_records(&mut self, deadline: Instant) -> Result<bool, ClientError> {
+        self.mark_processed();
+        let _poll_guard = PollGuard::new(&self.membership);
         loop {
-            self.tend().await?;
+            self.process_membership_events().await?;
             let valid_until = self.membership.valid_until().filter(|until| *until > Instant::now());
             // If the membership lease has expired, other members may own the partitions. Return nothing until
             // the coordinator confirms the membership again.
-            if valid_until.is_some() && self.fill()? {
-                self.secure().await?;
+            if valid_until.is_some() && self.fill_ready()? {
+                self.commit_before_delivery().await?;
                 return Ok(true);
             }
             tokio::select! {
                 biased;
                 () = self.membership.changed() => {}
-                () = self.reader.shared.arrived(), if valid_until.is_some() => {}
+                () = self.reader.shared.wait_for_event(), if valid_until.is_some() => {}
                 () = sleep_until(valid_until) => {}
                 () = tokio::time::sleep_until(deadline) => return Ok(false),
             }
@@ -442,64 +455,65 @@ impl GroupConsumer {
     }
 
     /// Refills `ready` from the fetched records if it is empty. Returns false if there are no records.
-    fn fill(&mut self) -> Result<bool, ClientError> {
+    fn fill_ready(&mut self) -> Result<bool, ClientError> {
         if self.ready.is_empty() {
-            self.anchor();
-            self.ready = self.reader.take(self.config.consumer.max_poll_records as usize)?.into();
-            self.is_secured = false;
-            if !self.unanchored.is_empty() {
+            self.track_resolved_starts();
+            self.ready = self.reader.take_buffered(self.config.consumer.max_poll_records as usize)?.into();
+            self.is_ready_committed = false;
+            if !self.unresolved_starts.is_empty() {
                 let ready = &self.ready;
-                self.unanchored.retain(|at| !ready.iter().any(|record| is_of(record, at)));
+                self.unresolved_starts.retain(|tp| !ready.iter().any(|record| is_from_partition(record, tp)));
             }
-            self.pass_over();
+            self.skip_empty_offsets();
         }
         Ok(!self.ready.is_empty())
     }
 
     /// Advances the tracked offsets past trailing offsets that yield no records. Does nothing while `ready`
     /// holds records.
-    fn pass_over(&self) {
+    fn skip_empty_offsets(&self) {
         let positions = if self.ready.is_empty() { self.reader.positions() } else { BTreeMap::new() };
-        for (at, position) in positions {
-            if let Some(position) = position.filter(|_| !self.unanchored.contains(&at)) {
-                self.ledger.pass(&at, (self.reader.shared.start(&at), position));
+        for (tp, position) in positions {
+            if let Some(position) = position.filter(|_| !self.unresolved_starts.contains(&tp)) {
+                self.offset_tracker.skip_to(&tp, (self.reader.shared.start_offset(&tp), position));
             }
         }
     }
 
     /// With `AtMostOnce`: commits the records that are about to be returned.
-    async fn secure(&mut self) -> Result<(), ClientError> {
-        if self.config.guarantee != Guarantee::AtMostOnce || self.is_secured {
+    async fn commit_before_delivery(&mut self) -> Result<(), ClientError> {
+        if self.config.guarantee != Guarantee::AtMostOnce || self.is_ready_committed {
             return Ok(());
         }
-        let ledger = &self.ledger;
-        runs(self.ready.iter()).for_each(|(at, next)| ledger.returned(&at, Some(next)));
-        self.committer.commit_due(self.ledger.due_returned(), Vec::new()).await?;
-        self.is_secured = true;
+        let offset_tracker = &self.offset_tracker;
+        next_offsets_by_partition(self.ready.iter())
+            .for_each(|(tp, next)| offset_tracker.set_returned(&tp, Some(next)));
+        self.committer.enqueue_commit(self.offset_tracker.uncommitted_returned(), Vec::new()).await?;
+        self.is_ready_committed = true;
         Ok(())
     }
 
     /// Records the offsets of the records being returned to the application.
-    fn hand_out(&mut self, records: &[ConsumedRecord]) {
-        for (at, next) in runs(records.iter()) {
-            self.ledger.returned(&at, Some(next));
-            self.handed.insert(at);
+    fn track_returned(&mut self, records: &[ConsumedRecord]) {
+        for (tp, next) in next_offsets_by_partition(records.iter()) {
+            self.offset_tracker.set_returned(&tp, Some(next));
+            self.last_returned.insert(tp);
         }
     }
 
     /// Marks the previously returned records as processed. Called when the application polls again or closes
     /// the consumer.
-    fn mark_done(&mut self) {
-        self.ledger.done(std::mem::take(&mut self.handed));
+    fn mark_processed(&mut self) {
+        self.offset_tracker.mark_processed(std::mem::take(&mut self.last_returned));
     }
 }
 
 /// Checks that a subscribed topic exists, and has `poll` report it if it does not.
-async fn look_for(core: Arc<ClientCore>, membership: Arc<Membership>, topic: String) {
+async fn check_topic_exists(core: Arc<ClientCore>, membership: Arc<Membership>, topic: String) {
     loop {
-        match core.metadata.topic(&topic, Instant::now() + PATIENCE).await {
+        match core.metadata.topic(&topic, Instant::now() + POLL_TIMEOUT).await {
             Err(ClientError::Failed(error)) if error.code == ErrorCode::UnknownTopic => {
-                return membership.lacks(&topic, error);
+                return membership.report_missing_topic(&topic, error);
             }
             // No broker could serve the lookup, so retry.
             Err(error) if error.retriable() => {}
@@ -509,32 +523,32 @@ async fn look_for(core: Arc<ClientCore>, membership: Arc<Membership>, topic: Str
 }
 
 /// Groups consecutive records by partition, and yields each partition with the offset after its last record.
-fn runs<'r>(
+fn next_offsets_by_partition<'r>(
     records: impl Iterator<Item = &'r ConsumedRecord>,
 ) -> impl Iterator<Item = (TopicPartition, u64)> {
     let mut records = records.peekable();
     std::iter::from_fn(move || {
         let first = records.next()?;
-        let at = place(&*first.topic, first.partition);
+        let tp = topic_partition(&*first.topic, first.partition);
         let mut next = first.offset + 1;
-        while let Some(record) = records.next_if(|record| is_of(record, &at)) {
+        while let Some(record) = records.next_if(|record| is_from_partition(record, &tp)) {
             next = record.offset + 1;
         }
-        Some((at, next))
+        Some((tp, next))
     })
 }
 
 /// Marks the application as waiting in `poll`. Dropping the guard marks it as processing records.
-struct Waiting(Arc<Membership>);
+struct PollGuard(Arc<Membership>);
 
-impl Waiting {
-    fn begin(membership: &Arc<Membership>) -> Self {
+impl PollGuard {
+    fn new(membership: &Arc<Membership>) -> Self {
         membership.set_busy(false);
         Self(Arc::clone(membership))
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PollGuard {
     fn drop(&mut self) {
         self.0.set_busy(true);
     }

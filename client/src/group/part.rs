@@ -19,20 +19,20 @@ pub enum Rebalance {
     Lost(Vec<TopicPartition>),
 }
 
-pub(super) type Listener = Box<dyn FnMut(Rebalance) -> BoxFuture<'static, ()> + Send>;
+pub(super) type RebalanceListener = Box<dyn FnMut(Rebalance) -> BoxFuture<'static, ()> + Send>;
 
 /// A partition that the consumer owns.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct OwnedPartitionState {
     /// The epoch at which the partition was assigned. A new epoch restarts reading from the committed offset.
-    pub(super) since: u64,
+    pub(super) assigned_epoch: u64,
     /// The offset at which reading started; `None` if `offset_reset` applied.
-    pub(super) from: Option<u64>,
+    pub(super) start_offset: Option<u64>,
     /// True if the partition is no longer read. It is released to the group once the application has been
     /// notified.
     pub(super) is_revoked: bool,
 }
 
-pub(super) fn is_of(record: &ConsumedRecord, at: &TopicPartition) -> bool {
-    record.partition == at.partition.0 && *record.topic == *at.topic
+pub(super) fn is_from_partition(record: &ConsumedRecord, tp: &TopicPartition) -> bool {
+    record.partition == tp.partition.0 && *record.topic == *tp.topic
 }

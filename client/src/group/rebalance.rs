@@ -11,176 +11,187 @@ use wire::pb;
 
 use super::GroupConsumer;
 use super::config::Guarantee;
-use super::ledger::Fence;
-use super::membership::News;
-use super::part::{Part, Rebalance, is_of};
+use super::ledger::CommitFence;
+use super::membership::MembershipEvent;
+use super::part::{OwnedPartitionState, Rebalance, is_from_partition};
 use crate::config::OffsetReset;
-use crate::consumer::{Position, place};
+use crate::consumer::{Position, topic_partition};
 use crate::error::ClientError;
 
 impl GroupConsumer {
     /// Applies pending membership changes, calls the rebalance listener, and releases revoked partitions.
-    pub(super) async fn tend(&mut self) -> Result<(), ClientError> {
-        while let Some(news) = self.membership.news() {
-            match &news {
-                News::Lost(error) => self.lose(error),
-                News::Assignment { member, epoch, assignment } => {
-                    self.ledger.set_fence(Some(Fence { member: member.clone(), epoch: *epoch }));
-                    self.forget_departed();
-                    self.take_over(assignment);
+    pub(super) async fn process_membership_events(&mut self) -> Result<(), ClientError> {
+        while let Some(event) = self.membership.pending_event() {
+            match &event {
+                MembershipEvent::Lost(error) => self.handle_membership_lost(error),
+                MembershipEvent::Assignment { member, epoch, assignment } => {
+                    self.offset_tracker
+                        .set_fence(Some(CommitFence { member_id: member.clone(), epoch: *epoch }));
+                    self.remove_released();
+                    self.apply_assignment(assignment);
                 }
             }
-            self.membership.done_with(&news);
+            self.membership.clear_event(&event);
         }
         // If the future is cancelled after this point, the next call completes the remaining steps.
-        self.tell().await;
-        self.give_back();
-        let trouble = self.membership.take_trouble().or_else(|| self.membership.take_missing());
-        trouble.map_or(Ok(()), |error| Err(ClientError::Failed(error)))
+        self.notify_rebalance_listener().await;
+        self.release_revoked();
+        let pending_error =
+            self.membership.take_join_error().or_else(|| self.membership.take_missing_topic_error());
+        pending_error.map_or(Ok(()), |error| Err(ClientError::Failed(error)))
     }
 
-    fn lose(&mut self, error: &ApiError) {
-        let parts = std::mem::take(&mut self.parts).into_keys();
+    fn handle_membership_lost(&mut self, error: &ApiError) {
+        let partitions = std::mem::take(&mut self.owned_partitions).into_keys();
         // Partitions with a pending release were already reported as revoked.
-        let lost: Vec<TopicPartition> = parts.filter(|at| self.ledger.stays(at)).collect();
+        let lost: Vec<TopicPartition> = partitions.filter(|tp| self.offset_tracker.is_active(tp)).collect();
         tracing::warn!(group = %self.config.group_id, count = lost.len(), %error, "lost assigned partitions");
-        lost.iter().for_each(|at| self.stop_reading(at));
-        self.ledger.set_fence(None);
-        self.note(Rebalance::Lost, lost);
+        lost.iter().for_each(|tp| self.stop_reading(tp));
+        self.offset_tracker.set_fence(None);
+        self.queue_rebalance_event(Rebalance::Lost, lost);
     }
 
-    fn take_over(&mut self, assignment: &pb::Assignment) {
-        let mut begun = Vec::new();
-        let mut kept = BTreeSet::new();
+    fn apply_assignment(&mut self, assignment: &pb::Assignment) {
+        let mut newly_assigned = Vec::new();
+        let mut listed = BTreeSet::new();
         for assigned in &assignment.partitions {
-            let at = place(&assigned.topic, assigned.partition);
-            let known = self.parts.get(&at);
-            if known.is_none_or(|part| part.since != assigned.since || part.is_revoked) {
-                self.begin(&at, assigned);
-                begun.push(at.clone());
+            let tp = topic_partition(&assigned.topic, assigned.partition);
+            let existing = self.owned_partitions.get(&tp);
+            if existing.is_none_or(|owned_partition| {
+                owned_partition.assigned_epoch != assigned.since || owned_partition.is_revoked
+            }) {
+                self.start_reading(&tp, assigned);
+                newly_assigned.push(tp.clone());
             }
-            kept.insert(at);
+            listed.insert(tp);
         }
         let mut revoked = Vec::new();
-        for asked in &assignment.revoked {
-            let at = place(&asked.topic, asked.partition);
-            match self.parts.get_mut(&at) {
-                Some(part) if part.is_revoked => {}
-                Some(part) => {
-                    part.is_revoked = true;
-                    self.stop_reading(&at);
-                    revoked.push(at.clone());
+        for revocation in &assignment.revoked {
+            let tp = topic_partition(&revocation.topic, revocation.partition);
+            match self.owned_partitions.get_mut(&tp) {
+                Some(owned_partition) if owned_partition.is_revoked => {}
+                Some(owned_partition) => {
+                    owned_partition.is_revoked = true;
+                    self.stop_reading(&tp);
+                    revoked.push(tp.clone());
                 }
                 // A previous process with this static member id owned it.
-                None => self.membership.release([at.clone()]),
+                None => self.membership.release([tp.clone()]),
             }
-            kept.insert(at);
+            listed.insert(tp);
         }
         let mut lost: Vec<TopicPartition> =
-            self.parts.keys().filter(|at| !kept.contains(at)).cloned().collect();
-        lost.retain(|at| {
-            let is_news = self.ledger.stays(at);
-            self.stop_reading(at);
-            self.ledger.end(at);
-            self.parts.remove(at);
-            is_news
+            self.owned_partitions.keys().filter(|tp| !listed.contains(tp)).cloned().collect();
+        lost.retain(|tp| {
+            let needs_report = self.offset_tracker.is_active(tp);
+            self.stop_reading(tp);
+            self.offset_tracker.remove_partition(tp);
+            self.owned_partitions.remove(tp);
+            needs_report
         });
         self.set_group_paused(assignment.paused);
-        self.note(Rebalance::Revoked, revoked);
-        self.note(Rebalance::Lost, lost);
-        self.note(Rebalance::Assigned, begun);
+        self.queue_rebalance_event(Rebalance::Revoked, revoked);
+        self.queue_rebalance_event(Rebalance::Lost, lost);
+        self.queue_rebalance_event(Rebalance::Assigned, newly_assigned);
     }
 
     /// Starts reading a partition from its committed offset, or according to `offset_reset` if there is none.
-    fn begin(&mut self, at: &TopicPartition, assigned: &pb::AssignedPartition) {
-        self.stop_reading(at);
+    fn start_reading(&mut self, tp: &TopicPartition, assigned: &pb::AssignedPartition) {
+        self.stop_reading(tp);
         // If the partition was reassigned to this member before its release completed, continue at the same
         // position.
-        let goes_on = self.parts.get(at).is_some_and(|part| part.since == assigned.since);
-        if !goes_on || !self.ledger.stay(at) {
-            self.ledger.begin(at, assigned.committed_offset);
+        let is_same_assignment = self
+            .owned_partitions
+            .get(tp)
+            .is_some_and(|owned_partition| owned_partition.assigned_epoch == assigned.since);
+        if !is_same_assignment || !self.offset_tracker.cancel_release(tp) {
+            self.offset_tracker.add_partition(tp, assigned.committed_offset);
         }
-        self.membership.keep(at);
+        self.membership.cancel_release(tp);
         // After an unresolved seek the next offset is unknown, so fall back to the committed offset.
-        let offset = self.ledger.reached(at).or(assigned.committed_offset);
-        let part = Part { since: assigned.since, from: offset, is_revoked: false };
-        self.parts.insert(at.clone(), part);
+        let offset = self.offset_tracker.next_offset(tp).or(assigned.committed_offset);
+        let owned_partition =
+            OwnedPartitionState { assigned_epoch: assigned.since, start_offset: offset, is_revoked: false };
+        self.owned_partitions.insert(tp.clone(), owned_partition);
         let reset = match self.config.consumer.offset_reset {
             // The partition was added after the group started, so none of its records may be skipped.
             OffsetReset::Latest if assigned.later => OffsetReset::Earliest,
             reset => reset,
         };
-        let from = offset.map(Position::Offset).or(reset.start());
-        let paused = self.group_paused || self.held.contains(at);
-        self.core.metadata.follow(&at.topic);
+        let from = offset.map(Position::Offset).or(reset.start_position());
+        let paused = self.group_paused || self.paused_partitions.contains(tp);
+        self.core.metadata.track_topic(&tp.topic);
         match from {
-            Some(from) => self.reader.shared.add(at.clone(), from, paused),
+            Some(from) => self.reader.shared.add(tp.clone(), from, paused),
             None => {
-                let message = format!("group {:?} has no committed offset for {at}", self.config.group_id);
+                let message = format!("group {:?} has no committed offset for {tp}", self.config.group_id);
                 let error = ApiError::new(ErrorCode::NoCommittedOffset, message);
-                self.reader.shared.add_unread(at, paused, ClientError::Failed(error));
+                self.reader.shared.add_halted(tp, paused, ClientError::Failed(error));
             }
         }
         if offset.is_none() && reset == OffsetReset::Latest && self.config.guarantee == Guarantee::AtLeastOnce
         {
-            self.unanchored.insert(at.clone());
+            self.unresolved_starts.insert(tp.clone());
         }
     }
 
     /// Makes newly resolved start offsets (the log end or a seek target) eligible for commit, so that the
     /// next owner starts neither at a later log end nor before the seek target.
-    pub(super) fn anchor(&mut self) {
-        let (reader, ledger) = (&self.reader.shared, &self.ledger);
+    pub(super) fn track_resolved_starts(&mut self) {
+        let (reader, offset_tracker) = (&self.reader.shared, &self.offset_tracker);
         let is_manual = self.config.guarantee == Guarantee::Manual;
-        self.unanchored.retain(|at| {
-            let Some(start) = reader.start(at) else { return true };
-            ledger.returned(at, Some(start));
+        self.unresolved_starts.retain(|tp| {
+            let Some(start) = reader.start_offset(tp) else { return true };
+            offset_tracker.set_returned(tp, Some(start));
             if !is_manual {
-                ledger.done([at.clone()]);
+                offset_tracker.mark_processed([tp.clone()]);
             }
             false
         });
     }
 
-    fn stop_reading(&mut self, at: &TopicPartition) {
-        self.reader.shared.remove(at);
-        self.ready.retain(|record| !is_of(record, at));
-        self.handed.remove(at);
-        self.unanchored.remove(at);
+    fn stop_reading(&mut self, tp: &TopicPartition) {
+        self.reader.shared.remove(tp);
+        self.ready.retain(|record| !is_from_partition(record, tp));
+        self.last_returned.remove(tp);
+        self.unresolved_starts.remove(tp);
     }
 
-    pub(super) fn note(
+    pub(super) fn queue_rebalance_event(
         &mut self,
         change: impl Fn(Vec<TopicPartition>) -> Rebalance,
         partitions: Vec<TopicPartition>,
     ) {
         if !partitions.is_empty() {
-            self.untold.push_back(change(partitions));
+            self.pending_rebalances.push_back(change(partitions));
         }
     }
 
-    pub(super) async fn tell(&mut self) {
-        while let Some(change) = self.untold.front() {
+    pub(super) async fn notify_rebalance_listener(&mut self) {
+        while let Some(change) = self.pending_rebalances.front() {
             if let Some(listener) = &mut self.listener {
                 listener(change.clone()).await;
             }
-            self.untold.pop_front();
+            self.pending_rebalances.pop_front();
         }
     }
 
     /// Queues revoked partitions for release after their processed records are committed. Does not wait, so
     /// records of other partitions are returned in the meantime.
-    fn give_back(&mut self) {
-        let revoked = self.parts.iter().filter(|(at, part)| part.is_revoked && self.ledger.stays(at));
-        let going: Vec<TopicPartition> = revoked.map(|(at, _)| at.clone()).collect();
-        if !going.is_empty() {
-            self.committer.give_back(going, self.config.guarantee != Guarantee::Manual);
+    fn release_revoked(&mut self) {
+        let revoked = self
+            .owned_partitions
+            .iter()
+            .filter(|(tp, owned_partition)| owned_partition.is_revoked && self.offset_tracker.is_active(tp));
+        let to_release: Vec<TopicPartition> = revoked.map(|(tp, _)| tp.clone()).collect();
+        if !to_release.is_empty() {
+            self.committer.release_partitions(to_release, self.config.guarantee != Guarantee::Manual);
         }
     }
 
     /// Removes partitions whose release has completed.
-    fn forget_departed(&mut self) {
-        let ledger = &self.ledger;
-        self.parts.retain(|at, _| ledger.has(at));
+    fn remove_released(&mut self) {
+        let offset_tracker = &self.offset_tracker;
+        self.owned_partitions.retain(|tp, _| offset_tracker.contains(tp));
     }
 }

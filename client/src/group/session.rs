@@ -17,64 +17,75 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use super::config::GroupConfig;
-use super::membership::{Member, Membership, Step, Subscription, stuck};
+use super::membership::{Member, Membership, SessionAction, Subscription, poll_interval_exceeded_error};
 use crate::connection::Connection;
 use crate::core::ClientCore;
-use crate::race::no_address;
+use crate::race::no_address_error;
 use crate::retry::Backoff;
 use crate::time::{ms, to_ms};
 
 /// Timeout of one attempt of an RPC that does not long-poll. It is short so that an unresponsive broker does
 /// not cause the session to expire.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long joining is retried before the error is reported to the application.
-const JOIN_PATIENCE: Duration = Duration::from_secs(15);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing consumer keeps trying to leave the group.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Session {
+pub(super) struct GroupSession {
     core: Arc<ClientCore>,
     config: GroupConfig,
-    shared: Arc<Membership>,
+    membership: Arc<Membership>,
     backoff: Backoff,
     /// The member ID of a failed join attempt, which the next attempt reuses.
-    joining: Option<String>,
+    pending_member_id: Option<String>,
     /// The time of the first of the current run of join failures.
     failing_since: Option<Instant>,
 }
 
-impl Session {
-    pub(super) fn new(core: Arc<ClientCore>, config: GroupConfig, shared: Arc<Membership>) -> Self {
-        Self { core, config, shared, backoff: Backoff::default(), joining: None, failing_since: None }
+impl GroupSession {
+    pub(super) fn new(core: Arc<ClientCore>, config: GroupConfig, membership: Arc<Membership>) -> Self {
+        Self {
+            core,
+            config,
+            membership,
+            backoff: Backoff::default(),
+            pending_member_id: None,
+            failing_since: None,
+        }
     }
 
     /// Runs until the consumer has left the group or is dropped.
     pub(super) async fn run(mut self, stop: CancellationToken) {
-        let shared = Arc::clone(&self.shared);
+        let membership = Arc::clone(&self.membership);
         let work = async {
             loop {
-                match shared.step(Instant::now()) {
-                    Step::Wait => shared.wished().await,
-                    Step::Join { id, number, subscription } => self.join(id, number, subscription).await,
-                    Step::Beat { member, released, patterned } => {
-                        self.beat(member, released, patterned.unwrap_or_default()).await;
+                match membership.next_action(Instant::now()) {
+                    SessionAction::Wait => membership.wait_for_request().await,
+                    SessionAction::Join { id, subscription_version, subscription } => {
+                        self.join(id, subscription_version, subscription).await
                     }
-                    Step::GiveUp { member } => {
-                        let _ = self.leave(&member.id, true, member.session).await;
-                        shared.lost(stuck(ms(self.config.max_poll_interval_ms)));
+                    SessionAction::Heartbeat { member, released, pattern_subscription } => {
+                        self.send_heartbeat(member, released, pattern_subscription.unwrap_or_default()).await;
                     }
-                    Step::Leave { id, for_good } => {
-                        let left = match (id, self.joining.take()) {
-                            (Some(id), _) => self.leave(&id, for_good, LEAVE_PATIENCE).await,
+                    SessionAction::PollIntervalExceeded { member } => {
+                        let _ = self.leave(&member.id, true, member.session_timeout).await;
+                        membership.on_membership_lost(poll_interval_exceeded_error(ms(self
+                            .config
+                            .max_poll_interval_ms)));
+                    }
+                    SessionAction::Leave { id, permanent } => {
+                        let leave_result = match (id, self.pending_member_id.take()) {
+                            (Some(id), _) => self.leave(&id, permanent, LEAVE_TIMEOUT).await,
                             (None, Some(id)) => {
                                 // The outcome of the join is unknown, so leave on a best-effort basis. If
                                 // that fails, the session times out.
-                                let _ = self.leave(&id, for_good, ATTEMPT).await;
+                                let _ = self.leave(&id, permanent, ATTEMPT_TIMEOUT).await;
                                 Ok(())
                             }
                             (None, None) => Ok(()),
                         };
-                        return shared.gone(left);
+                        return membership.on_left(leave_result);
                     }
                 }
             }
@@ -86,9 +97,9 @@ impl Session {
         }
     }
 
-    async fn join(&mut self, id: Option<String>, number: u64, subscription: Subscription) {
+    async fn join(&mut self, id: Option<String>, subscription_version: u64, subscription: Subscription) {
         let random = &self.core.random;
-        let id = id.or(self.joining.take()).unwrap_or_else(|| {
+        let id = id.or(self.pending_member_id.take()).unwrap_or_else(|| {
             uuid::Builder::from_random_bytes(Uuid::from_u64_pair(random.next(), random.next()).into_bytes())
                 .into_uuid()
                 .to_string()
@@ -103,120 +114,130 @@ impl Session {
             assignor: self.config.assignor.map(|assignor| assignor.name().to_owned()).unwrap_or_default(),
             session_timeout_ms: self.config.session_timeout_ms,
         };
-        let sent = Instant::now();
-        let answer = self
-            .call(ATTEMPT, |connection| async move { connection.groups().join_group(request).await })
+        let sent_at = Instant::now();
+        let response = self
+            .call(ATTEMPT_TIMEOUT, |connection| async move { connection.groups().join_group(request).await })
             .await;
-        match answer {
+        match response {
             Ok(joined) => {
                 self.failing_since = None;
-                self.core.coordinator.learn(joined.coordinator_id);
+                self.core.coordinator.update(joined.coordinator_id);
                 let member = Member {
                     id: joined.member_id,
-                    told: joined.member_epoch,
+                    epoch: joined.member_epoch,
                     generation: joined.generation,
-                    valid_until: sent + ms(joined.valid_ms),
-                    session: ms(joined.session_timeout_ms),
-                    heartbeat: ms(joined.heartbeat_interval_ms),
+                    valid_until: sent_at + ms(joined.valid_ms),
+                    session_timeout: ms(joined.session_timeout_ms),
+                    heartbeat_interval: ms(joined.heartbeat_interval_ms),
                 };
-                self.shared.joined(number, member, joined.assignment.unwrap_or_default());
+                self.membership.on_joined(
+                    subscription_version,
+                    member,
+                    joined.assignment.unwrap_or_default(),
+                );
             }
             Err(error) => {
-                self.joining = Some(id);
-                self.join_failed(error).await;
+                self.pending_member_id = Some(id);
+                self.handle_join_error(error).await;
             }
         }
     }
 
     /// Backs off before the next join attempt, or reports the error to the application if it is permanent or
     /// `JOIN_TIMEOUT` has passed.
-    async fn join_failed(&mut self, error: ApiError) {
+    async fn handle_join_error(&mut self, error: ApiError) {
         let since = *self.failing_since.get_or_insert_with(Instant::now);
-        if !error.retriable() || since.elapsed() >= JOIN_PATIENCE {
+        if !error.retriable() || since.elapsed() >= JOIN_TIMEOUT {
             self.failing_since = None;
-            self.shared.troubled(error);
+            self.membership.on_join_failed(error);
             return;
         }
         tracing::debug!(group = %self.config.group_id, %error, "failed to join group, retrying");
-        self.pause(error.retry_after_ms).await;
+        self.back_off(error.retry_after_ms).await;
     }
 
     /// Sends one long-polling heartbeat, to which the broker responds early if the assignment changes. The
     /// RPC is cancelled if the consumer has something new to send.
-    async fn beat(&mut self, member: Member, released: Vec<TopicPartition>, patterned: Subscription) {
+    async fn send_heartbeat(
+        &mut self,
+        member: Member,
+        released: Vec<TopicPartition>,
+        pattern_subscription: Subscription,
+    ) {
         // Do not long-poll when releasing partitions, because their next owners are waiting. Also wait at
         // most half of the remaining lease, because the consumer stops reading when the lease expires.
         let lease = member.valid_until.saturating_duration_since(Instant::now());
-        let wait = if released.is_empty() { member.heartbeat.min(lease / 2) } else { Duration::ZERO };
+        let wait =
+            if released.is_empty() { member.heartbeat_interval.min(lease / 2) } else { Duration::ZERO };
         let partition =
-            |at: &TopicPartition| pb::PartitionRef { topic: at.topic.clone(), partition: at.partition.0 };
+            |tp: &TopicPartition| pb::PartitionRef { topic: tp.topic.clone(), partition: tp.partition.0 };
         let request = pb::HeartbeatRequest {
             group_id: self.config.group_id.clone(),
             member_id: member.id.clone(),
-            member_epoch: member.told,
+            member_epoch: member.epoch,
             wait_ms: to_ms(wait),
             released: released.iter().map(partition).collect(),
-            topics: patterned.topics.into_iter().collect(),
-            patterns: patterned.patterns.into_iter().collect(),
+            topics: pattern_subscription.topics.into_iter().collect(),
+            patterns: pattern_subscription.patterns.into_iter().collect(),
         };
-        let sent = Instant::now();
-        let grace = (member.session / 3).min(ATTEMPT);
-        let shared = Arc::clone(&self.shared);
-        let answer = {
+        let sent_at = Instant::now();
+        let grace = (member.session_timeout / 3).min(ATTEMPT_TIMEOUT);
+        let membership = Arc::clone(&self.membership);
+        let response = {
             let call = self
                 .call(wait + grace, |connection| async move { connection.groups().heartbeat(request).await });
             tokio::select! {
                 biased;
-                answer = call => answer,
+                response = call => response,
                 // Cancelling is safe: the next heartbeat repeats the content of this one.
-                () = urgent(&shared, &released) => return,
+                () = wait_for_immediate_heartbeat(&membership, &released) => return,
             }
         };
-        match answer {
-            Ok(answer) => {
+        match response {
+            Ok(response) => {
                 self.backoff.reset();
-                self.core.coordinator.learn(answer.coordinator_id);
-                let is_news = answer.assignment.is_some();
-                self.shared.heard(sent, &released, answer);
-                if !is_news && sent.elapsed() < wait / 2 {
+                self.core.coordinator.update(response.coordinator_id);
+                let has_assignment = response.assignment.is_some();
+                self.membership.on_heartbeat_response(sent_at, &released, response);
+                if !has_assignment && sent_at.elapsed() < wait / 2 {
                     // The broker responded without long-polling because this connection has too many
                     // requests. The connection to another broker may have capacity.
                     if let Some((id, _)) = self.core.coordinator() {
-                        self.core.coordinator.shun(id, Instant::now());
+                        self.core.coordinator.avoid(id, Instant::now());
                     }
                     tokio::select! {
-                        () = urgent(&self.shared, &[]) => {}
-                        () = tokio::time::sleep_until(sent + wait) => {}
+                        () = wait_for_immediate_heartbeat(&self.membership, &[]) => {}
+                        () = tokio::time::sleep_until(sent_at + wait) => {}
                     }
                 }
             }
             Err(error) if ends_membership(error.code) => {
                 tracing::info!(group = %self.config.group_id, %error, "lost group membership");
-                self.shared.lost(error);
+                self.membership.on_membership_lost(error);
             }
             Err(error) => {
                 tracing::debug!(group = %self.config.group_id, %error, "failed to send heartbeat");
-                self.pause(error.retry_after_ms).await;
+                self.back_off(error.retry_after_ms).await;
             }
         }
     }
 
     /// Sends a leave request, with retries. Also succeeds if the member has already been removed.
-    async fn leave(&mut self, id: &str, for_good: bool, patience: Duration) -> Result<(), ApiError> {
+    async fn leave(&mut self, id: &str, permanent: bool, timeout: Duration) -> Result<(), ApiError> {
         let request = pb::LeaveGroupRequest {
             group_id: self.config.group_id.clone(),
             member_id: id.to_owned(),
-            keep_place: !for_good && self.config.instance_id.is_some(),
+            keep_place: !permanent && self.config.instance_id.is_some(),
         };
-        let until = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             let request = request.clone();
             let call = |connection: Connection| async move { connection.groups().leave_group(request).await };
-            match self.call(ATTEMPT, call).await {
+            match self.call(ATTEMPT_TIMEOUT, call).await {
                 Ok(_) => return Ok(()),
                 Err(error) if ends_membership(error.code) => return Ok(()),
-                Err(error) if !error.retriable() || Instant::now() >= until => return Err(error),
-                Err(error) => self.pause(error.retry_after_ms).await,
+                Err(error) if !error.retriable() || Instant::now() >= deadline => return Err(error),
+                Err(error) => self.back_off(error.retry_after_ms).await,
             }
         }
     }
@@ -231,34 +252,34 @@ impl Session {
         let address = match &coordinator {
             Some((_, address)) => address.clone(),
             None => {
-                let shunned = self.core.coordinator.shunned(Instant::now());
+                let avoided = self.core.coordinator.avoided_broker(Instant::now());
                 let view = self.core.metadata.view();
-                let shunned = shunned.and_then(|id| view.brokers.get(&id)).map(|broker| &broker.address);
+                let avoided = avoided.and_then(|id| view.brokers.get(&id)).map(|broker| &broker.address);
                 let mut addresses = self.core.metadata.addresses();
-                addresses.sort_by_key(|address| Some(address) == shunned);
-                addresses.into_iter().next().ok_or_else(no_address)?
+                addresses.sort_by_key(|address| Some(address) == avoided);
+                addresses.into_iter().next().ok_or_else(no_address_error)?
             }
         };
-        let answer =
+        let response =
             self.core.connections.call(&address, timeout, call).await.map_err(|failure| failure.error);
         if let Some((id, _)) = coordinator
-            && answer.as_ref().is_err_and(ApiError::retriable)
+            && response.as_ref().is_err_and(ApiError::retriable)
         {
-            self.core.coordinator.shun(id, Instant::now());
+            self.core.coordinator.avoid(id, Instant::now());
         }
-        answer
+        response
     }
 
-    async fn pause(&mut self, retry_after_ms: u32) {
-        let wait = self.backoff.next(&self.core.config.retry, &self.core.random, retry_after_ms);
+    async fn back_off(&mut self, retry_after_ms: u32) {
+        let wait = self.backoff.next_delay(&self.core.config.retry, &self.core.random, retry_after_ms);
         tokio::time::sleep(wait).await;
     }
 }
 
 /// Waits until the next heartbeat should be sent immediately.
-async fn urgent(shared: &Membership, under_way: &[TopicPartition]) {
-    while !shared.is_urgent(under_way) {
-        shared.wished().await;
+async fn wait_for_immediate_heartbeat(membership: &Membership, in_flight_releases: &[TopicPartition]) {
+    while !membership.needs_immediate_heartbeat(in_flight_releases) {
+        membership.wait_for_request().await;
     }
 }
 

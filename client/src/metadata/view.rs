@@ -12,7 +12,7 @@ use wire::pb;
 
 /// How long brokers must keep reporting a topic as missing before the client treats it as deleted. The
 /// responding broker may not know a new topic yet, and a deleted topic may be about to be recreated.
-pub(crate) const TOPIC_GRACE: Duration = Duration::from_secs(2);
+pub(crate) const MISSING_TOPIC_GRACE: Duration = Duration::from_secs(2);
 
 /// A broker and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub(crate) struct Leadership {
 
 /// A flag that is set whenever a topic is looked up, so that unused topics can be evicted.
 #[derive(Debug, Clone, Default)]
-struct Used(Arc<AtomicBool>);
+struct UsedFlag(Arc<AtomicBool>);
 
-impl Used {
+impl UsedFlag {
     fn set(&self) {
         // This runs for every batch but rarely changes the value. Reading first avoids invalidating the cache
         // line on other cores.
@@ -59,7 +59,7 @@ pub(crate) struct TopicView {
     pub(crate) partitions: Vec<Leadership>,
     /// The topic's maximum batch size in bytes, if the broker reports it.
     pub(crate) batch_bytes_max: Option<usize>,
-    used: Used,
+    used: UsedFlag,
 }
 
 impl TopicView {
@@ -71,24 +71,24 @@ impl TopicView {
 
 /// A topic that brokers reported as missing.
 #[derive(Debug, Clone)]
-struct Missing {
-    since: Instant,
+struct MissingTopic {
+    first_reported: Instant,
     /// When a broker most recently reported the topic as missing.
-    until: Instant,
-    used: Used,
+    last_reported: Instant,
+    used: UsedFlag,
 }
 
 /// An immutable snapshot of the cluster metadata: all brokers, and the topics that were requested.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     pub(crate) cluster_id: String,
     version: u64,
     pub(crate) brokers: BTreeMap<u32, Broker>,
     pub(crate) topics: BTreeMap<String, TopicView>,
-    missing: BTreeMap<String, Missing>,
+    missing: BTreeMap<String, MissingTopic>,
     /// Topics whose existence the last responding broker could not determine, with the error that it
     /// returned.
-    doubts: BTreeMap<String, ApiError>,
+    lookup_errors: BTreeMap<String, ApiError>,
 }
 
 /// The result of looking up a partition's leader.
@@ -106,7 +106,7 @@ pub(crate) enum Route {
     UnknownPartition,
 }
 
-impl View {
+impl ClusterView {
     /// Returns the total number of partitions of all known topics.
     pub(crate) fn partition_count(&self) -> usize {
         self.topics.values().map(|topic| topic.partitions.len()).sum()
@@ -124,13 +124,13 @@ impl View {
     pub(crate) fn is_gone(&self, topic: &str) -> bool {
         self.missing.get(topic).is_some_and(|missing| {
             missing.used.set();
-            missing.until - missing.since >= TOPIC_GRACE
+            missing.last_reported - missing.first_reported >= MISSING_TOPIC_GRACE
         })
     }
 
     /// Returns the error if the last broker could not determine whether the topic exists.
-    pub(super) fn doubt(&self, topic: &str) -> Option<ApiError> {
-        self.doubts.get(topic).cloned()
+    pub(super) fn lookup_error(&self, topic: &str) -> Option<ApiError> {
+        self.lookup_errors.get(topic).cloned()
     }
 
     /// Returns where to send requests for a partition.
@@ -150,17 +150,17 @@ impl View {
     /// Returns whether the topic was looked up since the last call, and clears that flag.
     pub(super) fn take_used(&self, topic: &str) -> bool {
         let found = self.topics.get(topic).map(|topic| &topic.used);
-        found.or_else(|| self.missing.get(topic).map(|missing| &missing.used)).is_some_and(Used::take)
+        found.or_else(|| self.missing.get(topic).map(|missing| &missing.used)).is_some_and(UsedFlag::take)
     }
 
     /// Returns a new view with a metadata response merged in. The response may be stale.
-    pub(super) fn merge(&self, answer: pb::GetMetadataResponse, now: Instant) -> Self {
-        let newer = answer.version >= self.version || answer.cluster_id != self.cluster_id;
+    pub(super) fn merge(&self, response: pb::GetMetadataResponse, now: Instant) -> Self {
+        let is_newer = response.version >= self.version || response.cluster_id != self.cluster_id;
         let mut view = self.clone();
-        view.cluster_id = answer.cluster_id;
-        if newer {
-            view.version = answer.version;
-            view.brokers = answer
+        view.cluster_id = response.cluster_id;
+        if is_newer {
+            view.version = response.version;
+            view.brokers = response
                 .brokers
                 .into_iter()
                 .filter(|broker| !broker.grpc_address.is_empty())
@@ -168,20 +168,24 @@ impl View {
                 .collect();
         }
         // Drop topics that were not requested. They are fetched again when needed.
-        let told: BTreeSet<String> = answer.topics.iter().map(|topic| topic.name.clone()).collect();
-        view.topics.retain(|name, _| told.contains(name));
-        view.missing.retain(|name, _| told.contains(name));
-        view.doubts.clear();
-        for mut topic in answer.topics {
+        let topic_names: BTreeSet<String> = response.topics.iter().map(|topic| topic.name.clone()).collect();
+        view.topics.retain(|name, _| topic_names.contains(name));
+        view.missing.retain(|name, _| topic_names.contains(name));
+        view.lookup_errors.clear();
+        for mut topic in response.topics {
             match topic.error.take() {
-                None => view.take_topic(topic, newer),
+                None => view.merge_topic(topic, is_newer),
                 Some(error) if error.code != ErrorCode::UnknownTopic.code() => {
-                    view.doubts.insert(topic.name, error.into());
+                    view.lookup_errors.insert(topic.name, error.into());
                 }
-                Some(_) if newer => {
+                Some(_) if is_newer => {
                     view.topics.remove(&topic.name);
-                    let first = || Missing { since: now, until: now, used: Used::default() };
-                    view.missing.entry(topic.name).or_insert_with(first).until = now;
+                    let new_entry = || MissingTopic {
+                        first_reported: now,
+                        last_reported: now,
+                        used: UsedFlag::default(),
+                    };
+                    view.missing.entry(topic.name).or_insert_with(new_entry).last_reported = now;
                 }
                 Some(_) => {}
             }
@@ -190,33 +194,33 @@ impl View {
     }
 
     /// Merges one topic from a broker's response.
-    pub(super) fn take_topic(&mut self, topic: pb::TopicInfo, newer: bool) {
-        let fresh = topic_view(&topic);
+    pub(super) fn merge_topic(&mut self, topic: pb::TopicInfo, is_newer: bool) {
+        let incoming = topic_view(&topic);
         match self.topics.get_mut(&topic.name) {
-            Some(known) if known.id == fresh.id => known.update(fresh, newer),
+            Some(cached) if cached.id == incoming.id => cached.update(incoming, is_newer),
             // A different topic with the same name: the newer response wins.
-            Some(_) if !newer => {}
+            Some(_) if !is_newer => {}
             _ => {
                 self.missing.remove(&topic.name);
-                self.topics.insert(topic.name, fresh);
+                self.topics.insert(topic.name, incoming);
             }
         }
     }
 
     /// Applies a leader hint from a broker. Returns false if the hint is unusable or not newer than the known
     /// leader.
-    pub(super) fn take_hint(&mut self, topic: &str, partition: u32, hint: &LeaderHint) -> bool {
-        let Some(known) =
+    pub(super) fn apply_leader_hint(&mut self, topic: &str, partition: u32, hint: &LeaderHint) -> bool {
+        let Some(cached) =
             self.topics.get_mut(topic).and_then(|view| view.partitions.get_mut(partition as usize))
         else {
             return false;
         };
         let (broker, epoch) = (Some(hint.broker.0), hint.epoch.0);
-        let newer = epoch > known.epoch || (epoch == known.epoch && known.broker.is_none());
-        if !newer || hint.address.is_empty() {
+        let is_newer = epoch > cached.epoch || (epoch == cached.epoch && cached.broker.is_none());
+        if !is_newer || hint.address.is_empty() {
             return false;
         }
-        *known = Leadership { broker, epoch };
+        *cached = Leadership { broker, epoch };
         let address = hint.address.clone();
         self.brokers.insert(hint.broker.0, Broker { id: hint.broker.0, address });
         true
@@ -226,11 +230,11 @@ impl View {
 impl TopicView {
     /// Merges newly fetched metadata. For each partition the highest leader epoch wins, regardless of which
     /// broker reported it.
-    fn update(&mut self, fresh: Self, newer: bool) {
-        if newer {
-            self.batch_bytes_max = fresh.batch_bytes_max;
+    fn update(&mut self, incoming: Self, is_newer: bool) {
+        if is_newer {
+            self.batch_bytes_max = incoming.batch_bytes_max;
         }
-        for (index, leadership) in fresh.partitions.into_iter().enumerate() {
+        for (index, leadership) in incoming.partitions.into_iter().enumerate() {
             match self.partitions.get_mut(index) {
                 Some(old) if leadership.epoch >= old.epoch => *old = leadership,
                 Some(_) => {}
@@ -245,15 +249,15 @@ fn topic_view(topic: &pb::TopicInfo) -> TopicView {
     // partitions by their number.
     let partitions: BTreeMap<u32, &pb::PartitionInfo> =
         topic.partitions.iter().map(|partition| (partition.partition, partition)).collect();
-    let dense = (0..).zip(partitions).map_while(|(at, (number, partition))| {
+    let dense = (0..).zip(partitions).map_while(|(expected_number, (number, partition))| {
         let leadership = Leadership { broker: partition.leader, epoch: partition.leader_epoch };
-        (number == at).then_some(leadership)
+        (number == expected_number).then_some(leadership)
     });
     TopicView {
         id: topic.topic_id.as_str().into(),
         partitions: dense.collect(),
         batch_bytes_max: topic.config.get("max_batch_bytes").and_then(|bytes| bytes.parse().ok()),
-        used: Used::default(),
+        used: UsedFlag::default(),
     }
 }
 
@@ -263,7 +267,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(version: u64, leader: Option<u32>, epoch: u32) -> pb::GetMetadataResponse {
+    fn metadata_response(version: u64, leader: Option<u32>, epoch: u32) -> pb::GetMetadataResponse {
         let broker =
             |id: u32| pb::BrokerInfo { id, grpc_address: format!("host{id}:7400"), ..Default::default() };
         let partition = pb::PartitionInfo { partition: 0, leader, leader_epoch: epoch, ..Default::default() };
@@ -282,17 +286,17 @@ mod tests {
     }
 
     /// Returns a response that reports the topic as missing.
-    fn nothing(version: u64, topic: &str) -> pb::GetMetadataResponse {
+    fn missing_topic_response(version: u64, topic: &str) -> pb::GetMetadataResponse {
         let error = ApiError::new(ErrorCode::UnknownTopic, "none").into();
         let info = pb::TopicInfo { name: topic.into(), error: Some(error), ..Default::default() };
-        pb::GetMetadataResponse { topics: vec![info], ..answer(version, None, 0) }
+        pb::GetMetadataResponse { topics: vec![info], ..metadata_response(version, None, 0) }
     }
 
-    fn merged(view: &View, answer: pb::GetMetadataResponse) -> View {
-        view.merge(answer, Instant::now())
+    fn merged(view: &ClusterView, response: pb::GetMetadataResponse) -> ClusterView {
+        view.merge(response, Instant::now())
     }
 
-    fn leader(view: &View) -> Option<(u32, u32)> {
+    fn leader(view: &ClusterView) -> Option<(u32, u32)> {
         match view.route("t", 0) {
             Route::Leader { broker, epoch, .. } => Some((broker, epoch)),
             _ => None,
@@ -300,77 +304,84 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_with_an_older_leader_epoch_changes_nothing() {
-        let view = merged(&merged(&View::default(), answer(7, Some(2), 5)), answer(8, Some(1), 4));
+    fn response_with_older_leader_epoch_is_ignored() {
+        let view = merged(
+            &merged(&ClusterView::default(), metadata_response(7, Some(2), 5)),
+            metadata_response(8, Some(1), 4),
+        );
         assert_eq!(leader(&view), Some((2, 5)));
-        assert_eq!(leader(&merged(&view, answer(9, None, 6))), None);
+        assert_eq!(leader(&merged(&view, metadata_response(9, None, 6))), None);
     }
 
     #[test]
-    fn a_hint_counts_only_when_it_is_newer() {
-        let mut view = merged(&View::default(), answer(1, Some(1), 5));
+    fn leader_hint_is_applied_only_if_newer() {
+        let mut view = merged(&ClusterView::default(), metadata_response(1, Some(1), 5));
         let mut hint =
             LeaderHint { broker: BrokerId(3), address: "host3:7400".into(), epoch: LeaderEpoch(5) };
-        assert!(!view.take_hint("t", 0, &hint));
+        assert!(!view.apply_leader_hint("t", 0, &hint));
         hint.epoch = LeaderEpoch(6);
-        assert!(view.take_hint("t", 0, &hint));
+        assert!(view.apply_leader_hint("t", 0, &hint));
         assert_eq!(leader(&view), Some((3, 6)));
-        assert!(!view.take_hint("t", 9, &hint));
+        assert!(!view.apply_leader_hint("t", 9, &hint));
     }
 
     #[test]
-    fn an_unknown_partition_or_topic_is_named() {
-        let view = merged(&View::default(), answer(1, Some(1), 1));
+    fn route_reports_unknown_partition_and_unknown_topic() {
+        let view = merged(&ClusterView::default(), metadata_response(1, Some(1), 1));
         assert_eq!(view.route("t", 1), Route::UnknownPartition);
         assert_eq!(view.route("u", 0), Route::UnknownTopic);
     }
 
     #[test]
-    fn a_broker_that_cannot_tell_takes_no_topic_away() {
+    fn not_ready_response_does_not_remove_topics() {
         let start = Instant::now();
-        let view = merged(&View::default(), answer(5, Some(1), 1));
+        let view = merged(&ClusterView::default(), metadata_response(5, Some(1), 1));
         let error = ApiError::new(ErrorCode::NotReady, "metadata is not available yet");
         let topics = ["t", "u"].map(|name| pb::TopicInfo {
             name: name.into(),
             error: Some(error.clone().into()),
             ..Default::default()
         });
-        let unsure = pb::GetMetadataResponse { topics: topics.into(), ..answer(9, Some(1), 1) };
-        let view = view.merge(unsure, start + 2 * TOPIC_GRACE);
+        let not_ready = pb::GetMetadataResponse { topics: topics.into(), ..metadata_response(9, Some(1), 1) };
+        let view = view.merge(not_ready, start + 2 * MISSING_TOPIC_GRACE);
         assert!(view.topic("t").is_some() && !view.is_gone("t"));
-        assert!(view.topic("u").is_none() && view.doubt("u") == Some(error));
+        assert!(view.topic("u").is_none() && view.lookup_error("u") == Some(error));
     }
 
     #[test]
-    fn a_topic_is_gone_when_answers_go_on_to_say_so() {
+    fn topic_is_gone_after_being_reported_missing_for_grace_period() {
         let start = Instant::now();
-        let view = merged(&View::default(), answer(5, Some(1), 1)).merge(nothing(6, "t"), start);
+        let view = merged(&ClusterView::default(), metadata_response(5, Some(1), 1))
+            .merge(missing_topic_response(6, "t"), start);
         assert_eq!(view.route("t", 0), Route::UnknownTopic);
         assert!(
             !view.is_gone("t"),
             "a single response may fall between the deletion and recreation of a topic"
         );
         // A response from a broker with stale metadata is ignored, no matter how late it arrives.
-        let behind = view.merge(nothing(4, "t"), start + TOPIC_GRACE * 2);
-        assert!(!behind.is_gone("t"));
-        let gone = view.merge(nothing(6, "t"), start + TOPIC_GRACE);
+        let stale = view.merge(missing_topic_response(4, "t"), start + MISSING_TOPIC_GRACE * 2);
+        assert!(!stale.is_gone("t"));
+        let gone = view.merge(missing_topic_response(6, "t"), start + MISSING_TOPIC_GRACE);
         assert!(gone.is_gone("t"));
-        let again = merged(&gone, answer(7, Some(1), 1));
-        assert!(!again.is_gone("t") && leader(&again).is_some());
+        let recreated = merged(&gone, metadata_response(7, Some(1), 1));
+        assert!(!recreated.is_gone("t") && leader(&recreated).is_some());
     }
 
     #[test]
-    fn a_topic_that_was_not_asked_for_is_not_kept() {
-        let view = merged(&merged(&View::default(), answer(5, Some(1), 1)), nothing(6, "other"));
+    fn unrequested_topic_is_evicted() {
+        let view = merged(
+            &merged(&ClusterView::default(), metadata_response(5, Some(1), 1)),
+            missing_topic_response(6, "other"),
+        );
         assert!(view.topics.is_empty());
     }
 
     #[test]
-    fn another_topic_of_the_same_name_has_its_own_partitions() {
-        let mut made_again = answer(6, Some(1), 1);
-        made_again.topics[0].topic_id = "another".into();
-        made_again.topics[0].partitions.clear();
-        let view = merged(&merged(&View::default(), answer(5, Some(1), 9)), made_again);
+    fn recreated_topic_replaces_old_partitions() {
+        let mut recreated = metadata_response(6, Some(1), 1);
+        recreated.topics[0].topic_id = "another".into();
+        recreated.topics[0].partitions.clear();
+        let view = merged(&merged(&ClusterView::default(), metadata_response(5, Some(1), 9)), recreated);
         let topic = view.topic("t").unwrap();
         assert_eq!((topic.id.as_ref(), topic.partition_count()), ("another", 0));
     }

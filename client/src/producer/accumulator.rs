@@ -12,15 +12,17 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{RecordBatchBuilder, RecordError};
 
-use super::delivery::{BatchReceipt, Delivery, Outcome, Place};
-use super::losses::Losses;
-use super::queues::{Claim, OpenBatch, PartitionQueue, SealedBatch, Shape, TopicQueues, Waiting};
+use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordLocation};
+use super::losses::FailureTracker;
+use super::queues::{
+    BatchHandle, OpenBatch, PartitionQueue, QueueState, SealedBatch, TopicLimits, TopicQueues,
+};
 use super::record::ProducerRecord;
-use super::tickets::Tickets;
+use super::tickets::FlushTracker;
 use crate::config::ProducerConfig;
 use crate::error::{DeliveryError, SendError};
 use crate::metadata::TopicView;
-use crate::metrics::{Meter, ProducerMetrics};
+use crate::metrics::{ProducerMetrics, SharedMetrics};
 use crate::sync::{Mutex, RwLock};
 use crate::time::ms;
 
@@ -30,7 +32,7 @@ const HEADER_OVERHEAD: usize = 10;
 
 /// The reason a record could not be appended to its queue. Its reserved buffer space has been released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum AppendError {
     Closed,
     /// The topic was deleted or recreated, so the caller must look up the queue again.
     Retired,
@@ -41,15 +43,15 @@ pub(crate) enum NotTaken {
 pub(crate) struct Accumulator {
     pub(super) config: ProducerConfig,
     pub(super) topics: RwLock<BTreeMap<Arc<str>, TopicQueues>>,
-    pub(super) lanes: AtomicUsize,
+    pub(super) next_pipeline_id: AtomicUsize,
     /// Notified when the queues of a topic are replaced.
-    pub(super) reshaped: Notify,
-    pub(super) losses: Losses,
-    pub(crate) meter: Meter<ProducerMetrics>,
-    bytes: Semaphore,
-    records: Option<Semaphore>,
+    pub(super) queues_replaced: Notify,
+    pub(super) failures: FailureTracker,
+    pub(crate) meter: SharedMetrics<ProducerMetrics>,
+    byte_permits: Semaphore,
+    record_permits: Option<Semaphore>,
     /// Number of `send` calls waiting for buffer space. While it is nonzero, batches do not linger.
-    blocked: AtomicUsize,
+    blocked_sends: AtomicUsize,
     closed: AtomicBool,
     /// True if a record failed with `halt_on_failure` enabled, so no later record may be sent.
     halted: AtomicBool,
@@ -57,7 +59,7 @@ pub(crate) struct Accumulator {
     urgent: AtomicBool,
     dirty: Mutex<Vec<Arc<PartitionQueue>>>,
     wake: Notify,
-    pub(super) tickets: Tickets,
+    pub(super) flush_tracker: FlushTracker,
     /// Batches with a flush ticket below this value are sent without lingering.
     flush_below: AtomicU64,
 }
@@ -66,19 +68,20 @@ impl Accumulator {
     pub(crate) fn new(config: ProducerConfig) -> Self {
         Self {
             topics: RwLock::default(),
-            lanes: AtomicUsize::new(0),
-            reshaped: Notify::new(),
-            losses: Losses::default(),
-            meter: Meter::default(),
-            bytes: Semaphore::new(config.buffer_bytes as usize),
-            records: (config.buffer_records > 0).then(|| Semaphore::new(config.buffer_records as usize)),
-            blocked: AtomicUsize::new(0),
+            next_pipeline_id: AtomicUsize::new(0),
+            queues_replaced: Notify::new(),
+            failures: FailureTracker::default(),
+            meter: SharedMetrics::default(),
+            byte_permits: Semaphore::new(config.buffer_bytes as usize),
+            record_permits: (config.buffer_records > 0)
+                .then(|| Semaphore::new(config.buffer_records as usize)),
+            blocked_sends: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             halted: AtomicBool::new(false),
             urgent: AtomicBool::new(false),
             dirty: Mutex::default(),
             wake: Notify::new(),
-            tickets: Tickets::default(),
+            flush_tracker: FlushTracker::default(),
             flush_below: AtomicU64::new(0),
             config,
         }
@@ -86,20 +89,20 @@ impl Accumulator {
 
     /// Returns the queue of the partition that `choose` selects, if it exists. `choose` is called only if the
     /// topic is known.
-    pub(super) fn queue(
+    pub(super) fn select_queue(
         &self,
         topic: &str,
-        choose: impl FnOnce(&Shape) -> Option<u32>,
+        choose: impl FnOnce(&TopicLimits) -> Option<u32>,
     ) -> Option<Arc<PartitionQueue>> {
         let topics = self.topics.read();
-        let known = topics.get(topic).filter(|topic| !topic.queues.is_empty())?;
-        known.queues.get(choose(&known.shape)? as usize).cloned()
+        let topic_queues = topics.get(topic).filter(|topic| !topic.queues.is_empty())?;
+        topic_queues.queues.get(choose(&topic_queues.limits)? as usize).cloned()
     }
 
     /// Creates queues for any partitions of a topic that have none. Returns false if the existing queues
     /// belong to a different topic with the same name. The sender replaces those once none of their batches
     /// is in flight.
-    pub(crate) fn learn(&self, name: &Arc<str>, topic: &TopicView) -> bool {
+    pub(crate) fn ensure_queues(&self, name: &Arc<str>, topic: &TopicView) -> bool {
         let leaderless: Vec<u32> = (0..)
             .zip(&topic.partitions)
             .filter_map(|(partition, leadership)| leadership.broker.is_none().then_some(partition))
@@ -109,41 +112,45 @@ impl Accumulator {
         self.config.partitioner.leaderless(name, &leaderless);
         {
             let topics = self.topics.read();
-            if let Some(known) = topics.get(name) {
-                if known.id != topic.id {
+            if let Some(topic_queues) = topics.get(name) {
+                if topic_queues.id != topic.id {
                     return false;
                 }
-                known.adjust(topic);
-                if known.queues.len() >= topic.partitions.len() {
+                topic_queues.update_limits(topic);
+                if topic_queues.queues.len() >= topic.partitions.len() {
                     return true;
                 }
             }
         }
         let mut topics = self.topics.write();
-        let known = topics.entry(Arc::clone(name)).or_insert_with(|| TopicQueues::new(topic));
-        if known.id != topic.id {
+        let topic_queues = topics.entry(Arc::clone(name)).or_insert_with(|| TopicQueues::new(topic));
+        if topic_queues.id != topic.id {
             return false;
         }
-        known.adjust(topic);
-        known.grow(name, topic, &self.lanes);
+        topic_queues.update_limits(topic);
+        topic_queues.add_missing_queues(name, topic, &self.next_pipeline_id);
         true
     }
 
     /// Returns the partition count and maximum batch size of a topic, if it has queues.
-    pub(crate) fn known(&self, topic: &str) -> Option<(u32, usize)> {
+    pub(crate) fn topic_limits(&self, topic: &str) -> Option<(u32, usize)> {
         let topics = self.topics.read();
-        topics.get(topic).map(|topic| (topic.shape.partitions(), topic.shape.batch_bytes_max()))
+        topics.get(topic).map(|topic| (topic.limits.partitions(), topic.limits.batch_bytes_max()))
     }
 
     /// Returns the size of the records that have no outcome yet, in bytes.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        (self.config.buffer_bytes as usize).saturating_sub(self.bytes.available_permits())
+        (self.config.buffer_bytes as usize).saturating_sub(self.byte_permits.available_permits())
     }
 
     /// Returns the producer's metrics.
     pub(crate) fn metrics(&self) -> ProducerMetrics {
         let buffered_bytes = self.buffered_bytes() as u64;
-        ProducerMetrics { buffered_bytes, buffer_bytes: self.config.buffer_bytes.into(), ..self.meter.read() }
+        ProducerMetrics {
+            buffered_bytes,
+            buffer_bytes: self.config.buffer_bytes.into(),
+            ..self.meter.snapshot()
+        }
     }
 
     /// Returns true after [`close`](Self::close) has been called.
@@ -158,9 +165,9 @@ impl Accumulator {
     }
 
     /// Returns the retriable error that is delaying any one of the partitions, if there is one.
-    pub(crate) fn trouble(&self) -> Option<ApiError> {
+    pub(crate) fn last_error(&self) -> Option<ApiError> {
         let topics = self.topics.read();
-        topics.values().flat_map(|topic| &topic.queues).find_map(|queue| queue.trouble())
+        topics.values().flat_map(|topic| &topic.queues).find_map(|queue| queue.last_error())
     }
 
     /// Returns the names of the topics that have queues.
@@ -169,26 +176,26 @@ impl Accumulator {
     }
 
     /// Reserves buffer space for a record without waiting. Returns false if there is not enough.
-    pub(crate) fn try_reserve(&self, charge: usize) -> bool {
-        let Some(permits) = self.permits(charge) else { return false };
-        let record = match &self.records {
+    pub(crate) fn try_reserve(&self, reserved_bytes: usize) -> bool {
+        let Some(permits) = self.permits(reserved_bytes) else { return false };
+        let record_permit = match &self.record_permits {
             None => None,
             Some(records) => match records.try_acquire() {
-                Ok(record) => Some(record),
+                Ok(record_permit) => Some(record_permit),
                 Err(_) => return false,
             },
         };
-        let Ok(bytes) = self.bytes.try_acquire_many(permits) else { return false };
+        let Ok(bytes) = self.byte_permits.try_acquire_many(permits) else { return false };
         bytes.forget();
-        if let Some(record) = record {
-            record.forget();
+        if let Some(record_permit) = record_permit {
+            record_permit.forget();
         }
         true
     }
 
     /// Returns the number of semaphore permits that a record needs, or `None` if the record can never fit.
-    fn permits(&self, charge: usize) -> Option<u32> {
-        u32::try_from(charge).ok().filter(|_| charge <= self.record_bytes_max())
+    fn permits(&self, reserved_bytes: usize) -> Option<u32> {
+        u32::try_from(reserved_bytes).ok().filter(|_| reserved_bytes <= self.record_bytes_max())
     }
 
     fn record_bytes_max(&self) -> usize {
@@ -199,35 +206,35 @@ impl Accumulator {
     ///
     /// # Cancel safety
     /// Cancel safe: nothing remains reserved.
-    pub(crate) async fn reserve(&self, charge: usize, deadline: Instant) -> Result<(), SendError> {
-        let Some(permits) = self.permits(charge) else {
-            return Err(SendError::RecordTooLarge { bytes: charge, limit: self.record_bytes_max() });
+    pub(crate) async fn reserve(&self, reserved_bytes: usize, deadline: Instant) -> Result<(), SendError> {
+        let Some(permits) = self.permits(reserved_bytes) else {
+            return Err(SendError::RecordTooLarge { bytes: reserved_bytes, limit: self.record_bytes_max() });
         };
-        let record = match &self.records {
+        let record_permit = match &self.record_permits {
             None => None,
-            Some(records) => Some(self.take(records, 1, deadline).await?),
+            Some(records) => Some(self.acquire(records, 1, deadline).await?),
         };
-        self.take(&self.bytes, permits, deadline).await?.forget();
-        if let Some(record) = record {
-            record.forget();
+        self.acquire(&self.byte_permits, permits, deadline).await?.forget();
+        if let Some(record_permit) = record_permit {
+            record_permit.forget();
         }
         Ok(())
     }
 
-    async fn take<'s>(
+    async fn acquire<'s>(
         &self,
-        room: &'s Semaphore,
+        semaphore: &'s Semaphore,
         permits: u32,
         deadline: Instant,
     ) -> Result<tokio::sync::SemaphorePermit<'s>, SendError> {
-        if let Ok(permit) = room.try_acquire_many(permits) {
+        if let Ok(permit) = semaphore.try_acquire_many(permits) {
             return Ok(permit);
         }
-        if room.is_closed() {
+        if semaphore.is_closed() {
             return Err(SendError::Closed);
         }
-        let _blocked = Blocked::new(self);
-        match tokio::time::timeout_at(deadline, room.acquire_many(permits)).await {
+        let _blocked = BlockedSendGuard::new(self);
+        match tokio::time::timeout_at(deadline, semaphore.acquire_many(permits)).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_closed)) => Err(SendError::Closed),
             Err(_elapsed) => Err(SendError::BufferFull { waited_ms: u64::from(self.config.max_block_ms) }),
@@ -235,8 +242,8 @@ impl Accumulator {
     }
 
     /// Releases the space that [`reserve`](Self::reserve) acquired for a record that was not appended.
-    pub(crate) fn unreserve(&self, charge: usize) {
-        self.give_back(charge, 1);
+    pub(crate) fn unreserve(&self, reserved_bytes: usize) {
+        self.release_permits(reserved_bytes, 1);
     }
 
     /// Appends a record to a partition queue. Buffer space must already be reserved for it.
@@ -245,29 +252,31 @@ impl Accumulator {
         queue: &Arc<PartitionQueue>,
         record: &ProducerRecord,
         timestamp_ms: i64,
-        charge: usize,
-    ) -> Result<Delivery, NotTaken> {
-        let mut waiting = queue.waiting.lock();
+        reserved_bytes: usize,
+    ) -> Result<Delivery, AppendError> {
+        let mut state = queue.state.lock();
         // Check this under the queue lock, so that `close` and the task that drains the queue cannot miss the
         // record.
         let is_closed = self.closed.load(Ordering::Acquire);
-        if is_closed || waiting.retired {
-            drop(waiting);
-            self.unreserve(charge);
-            return Err(if is_closed { NotTaken::Closed } else { NotTaken::Retired });
+        if is_closed || state.retired {
+            drop(state);
+            self.unreserve(reserved_bytes);
+            return Err(if is_closed { AppendError::Closed } else { AppendError::Retired });
         }
-        let (place, is_news) =
-            self.add(queue, &mut waiting, (record, timestamp_ms, charge), |room| self.open(room));
-        if is_news && !waiting.announced {
-            waiting.announced = true;
-            drop(waiting);
-            self.announce(queue);
+        let (location, should_notify) =
+            self.append_to_batch(queue, &mut state, (record, timestamp_ms, reserved_bytes), |capacity| {
+                self.open_batch(capacity)
+            });
+        if should_notify && !state.is_dirty {
+            state.is_dirty = true;
+            drop(state);
+            self.notify_sender(queue);
         }
-        Ok(Delivery::new(place, timestamp_ms))
+        Ok(Delivery::new(location, timestamp_ms))
     }
 
     /// Marks a queue as dirty and wakes the sender.
-    pub(super) fn announce(&self, queue: &Arc<PartitionQueue>) {
+    pub(super) fn notify_sender(&self, queue: &Arc<PartitionQueue>) {
         self.dirty.lock().push(Arc::clone(queue));
         self.wake.notify_one();
     }
@@ -275,38 +284,42 @@ impl Accumulator {
     /// Appends a record to the open batch, starting a new batch if it is full. The returned flag is true if
     /// the sender must be notified, because a batch was either opened (starting its linger timer) or sealed
     /// (making it ready to send).
-    pub(super) fn add(
+    pub(super) fn append_to_batch(
         &self,
         queue: &PartitionQueue,
-        waiting: &mut Waiting,
-        (record, timestamp_ms, charge): (&ProducerRecord, i64, usize),
-        open: impl FnOnce(usize) -> OpenBatch,
-    ) -> (Place, bool) {
-        let full = queue.shape.batch_bytes_max().min(self.config.batch_size as usize);
+        state: &mut QueueState,
+        (record, timestamp_ms, reserved_bytes): (&ProducerRecord, i64, usize),
+        new_batch: impl FnOnce(usize) -> OpenBatch,
+    ) -> (RecordLocation, bool) {
+        let batch_limit = queue.limits.batch_bytes_max().min(self.config.batch_size as usize);
         let mut completed = false;
-        if waiting.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + charge > full) {
-            self.seal(queue, waiting);
+        if state
+            .open
+            .as_ref()
+            .is_some_and(|open| open.builder.estimated_bytes() + reserved_bytes > batch_limit)
+        {
+            self.seal(queue, state);
             completed = true;
         }
-        let room = waiting.usual_bytes;
-        let batch = waiting.open.get_or_insert_with(|| open(room));
-        push(&mut batch.builder, record, timestamp_ms);
-        let index = batch.claim.add(charge, record.partition.is_some());
-        let place = Place { outcome: batch.outcome.clone(), index };
-        if batch.builder.estimated_bytes() >= full {
-            self.seal(queue, waiting);
+        let capacity = state.capacity_hint;
+        let batch = state.open.get_or_insert_with(|| new_batch(capacity));
+        push_record(&mut batch.builder, record, timestamp_ms);
+        let index = batch.handle.add(reserved_bytes, record.partition.is_some());
+        let location = RecordLocation { outcome: batch.outcome.clone(), index };
+        if batch.builder.estimated_bytes() >= batch_limit {
+            self.seal(queue, state);
             completed = true;
         }
-        (place, index == 0 || completed)
+        (location, index == 0 || completed)
     }
 
     /// Returns the queues that have changed since the last call.
     pub(crate) fn take_dirty(&self) -> Vec<Arc<PartitionQueue>> {
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         dirty.retain(|queue| {
-            let mut waiting = queue.waiting.lock();
-            waiting.announced = false;
-            !waiting.retired
+            let mut state = queue.state.lock();
+            state.is_dirty = false;
+            !state.retired
         });
         dirty
     }
@@ -316,7 +329,7 @@ impl Accumulator {
         self.urgent.swap(false, Ordering::AcqRel)
     }
 
-    fn hurry(&self) {
+    fn signal_urgent(&self) {
         self.urgent.store(true, Ordering::Release);
         self.wake.notify_one();
     }
@@ -332,138 +345,144 @@ impl Accumulator {
     /// Removes and returns the next batch that is ready to send: it is sealed, its linger time has elapsed,
     /// or it must not linger.
     pub(crate) fn pop(&self, queue: &PartitionQueue, now: Instant) -> Option<SealedBatch> {
-        let mut waiting = queue.waiting.lock();
-        if waiting.sealed.is_empty() && self.ripe_at(&waiting).is_some_and(|at| at <= now) {
-            self.seal(queue, &mut waiting);
+        let mut state = queue.state.lock();
+        if state.sealed.is_empty() && self.linger_deadline(&state).is_some_and(|send_at| send_at <= now) {
+            self.seal(queue, &mut state);
         }
-        waiting.sealed.pop_front()
+        state.sealed.pop_front()
     }
 
     /// Returns when [`pop`](Self::pop) will return a batch if no more records are appended.
     pub(crate) fn ready_at(&self, queue: &PartitionQueue, now: Instant) -> Option<Instant> {
-        let waiting = queue.waiting.lock();
-        if waiting.sealed.is_empty() { self.ripe_at(&waiting) } else { Some(now) }
+        let state = queue.state.lock();
+        if state.sealed.is_empty() { self.linger_deadline(&state) } else { Some(now) }
     }
 
     /// Returns the earliest delivery deadline in a queue.
     pub(crate) fn deadline(&self, queue: &PartitionQueue) -> Option<Instant> {
-        let waiting = queue.waiting.lock();
-        waiting
+        let state = queue.state.lock();
+        state
             .sealed
             .front()
             .map(|batch| batch.deadline)
-            .or_else(|| waiting.open.as_ref().map(|open| open.deadline))
+            .or_else(|| state.open.as_ref().map(|open| open.deadline))
     }
 
     /// Fails the batches that passed their delivery deadline before being sent at all.
     pub(crate) fn expire(&self, queue: &PartitionQueue, now: Instant) {
         loop {
-            let mut waiting = queue.waiting.lock();
-            if waiting.sealed.is_empty() && waiting.open.as_ref().is_some_and(|open| open.deadline <= now) {
-                self.seal(queue, &mut waiting);
+            let mut state = queue.state.lock();
+            if state.sealed.is_empty() && state.open.as_ref().is_some_and(|open| open.deadline <= now) {
+                self.seal(queue, &mut state);
             }
-            if waiting.sealed.front().is_none_or(|batch| batch.deadline > now) {
+            if state.sealed.front().is_none_or(|batch| batch.deadline > now) {
                 return;
             }
-            let late = waiting.sealed.pop_front();
-            drop(waiting);
-            if let Some(batch) = late {
-                let why = expired(self.config.delivery_timeout_ms, queue, None);
-                self.resolve(batch.claim, Err(DeliveryError::Failed(why)));
+            let expired_batch = state.sealed.pop_front();
+            drop(state);
+            if let Some(batch) = expired_batch {
+                let reason = delivery_timeout_error(self.config.delivery_timeout_ms, queue, None);
+                self.resolve(batch.handle, Err(DeliveryError::Failed(reason)));
             }
         }
     }
 
     /// Reports a batch's outcome and releases its buffer space.
-    pub(crate) fn resolve(&self, claim: Claim, outcome: Result<BatchReceipt, DeliveryError>) {
+    pub(crate) fn resolve(&self, handle: BatchHandle, outcome: Result<BatchReceipt, DeliveryError>) {
         if outcome.is_err() && self.config.halt_on_failure && !self.halted.swap(true, Ordering::AcqRel) {
             self.close();
-            self.hurry();
+            self.signal_urgent();
         }
-        let took = claim.since.elapsed();
-        self.meter.count(|now| now.settled(claim.count, outcome.is_ok(), took));
+        let elapsed = handle.created_at.elapsed();
+        self.meter
+            .update(|metrics| metrics.record_batch_outcome(handle.record_count, outcome.is_ok(), elapsed));
         let outcome = match outcome {
-            Ok(receipt) => Outcome::Written(receipt),
+            Ok(receipt) => BatchOutcome::Written(receipt),
             Err(error) => {
-                let loss = self.losses.add(claim.count, &error);
-                Outcome::Failed(error, loss)
+                let failure = self.failures.add(handle.record_count, &error);
+                BatchOutcome::Failed(error, failure)
             }
         };
         // The receiver may be gone, because callers can drop their `Delivery`.
-        let _ignored = claim.done.send(outcome);
-        self.give_back(claim.charge, claim.count as usize);
-        self.tickets.give_back(claim.ticket);
+        let _ignored = handle.outcome_tx.send(outcome);
+        self.release_permits(handle.reserved_bytes, handle.record_count as usize);
+        self.flush_tracker.release(handle.ticket);
     }
 
     /// Makes all existing batches ready without lingering. Returns a ticket above all of theirs, which the
     /// flush waits on.
     pub(crate) fn start_flush(&self) -> u64 {
-        let below = self.tickets.next();
-        self.flush_below.fetch_max(below, Ordering::AcqRel);
-        self.hurry();
-        below
+        let ticket_bound = self.flush_tracker.next_ticket();
+        self.flush_below.fetch_max(ticket_bound, Ordering::AcqRel);
+        self.signal_urgent();
+        ticket_bound
     }
 
     /// Rejects all further records.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.bytes.close();
-        if let Some(records) = &self.records {
+        self.byte_permits.close();
+        if let Some(records) = &self.record_permits {
             records.close();
         }
     }
 
     /// Fails all batches that were never sent. Must only be called after [`close`](Self::close).
-    pub(crate) fn drain_all(&self, why: &ApiError) {
+    pub(crate) fn drain_all(&self, reason: &ApiError) {
         let topics = self.topics.read();
         for queue in topics.values().flat_map(|topic| &topic.queues) {
-            let mut waiting = queue.waiting.lock();
-            self.seal(queue, &mut waiting);
-            let sealed = std::mem::take(&mut waiting.sealed);
-            drop(waiting);
+            let mut state = queue.state.lock();
+            self.seal(queue, &mut state);
+            let sealed = std::mem::take(&mut state.sealed);
+            drop(state);
             for batch in sealed {
-                self.resolve(batch.claim, Err(DeliveryError::Failed(why.clone())));
+                self.resolve(batch.handle, Err(DeliveryError::Failed(reason.clone())));
             }
         }
     }
 
     /// Opens a new batch with its own flush ticket.
-    fn open(&self, room: usize) -> OpenBatch {
+    fn open_batch(&self, capacity: usize) -> OpenBatch {
         let timeout = ms(self.config.delivery_timeout_ms);
-        self.open_as(self.tickets.take(), Instant::now() + timeout, room)
+        self.open_batch_with_ticket(self.flush_tracker.issue(), Instant::now() + timeout, capacity)
     }
 
-    pub(super) fn open_as(&self, ticket: u64, deadline: Instant, room: usize) -> OpenBatch {
-        let (claim, outcome) = Claim::new(ticket, Instant::now());
+    pub(super) fn open_batch_with_ticket(
+        &self,
+        ticket: u64,
+        deadline: Instant,
+        capacity: usize,
+    ) -> OpenBatch {
+        let (handle, outcome) = BatchHandle::new(ticket, Instant::now());
         OpenBatch {
-            builder: RecordBatchBuilder::new(self.config.compression).room_for(room),
-            opened: claim.since,
+            builder: RecordBatchBuilder::new(self.config.compression).room_for(capacity),
+            opened_at: handle.created_at,
             deadline,
-            claim,
+            handle,
             outcome,
         }
     }
 
     /// Creates the handle for a single record that is sent outside of any batch. Buffer space must already be
     /// reserved for it.
-    pub(super) fn claim_one(&self, charge: usize) -> (Claim, Place) {
-        let (mut claim, outcome) = Claim::new(self.tickets.take(), Instant::now());
-        let index = claim.add(charge, false);
-        (claim, Place { outcome, index })
+    pub(super) fn single_record_handle(&self, reserved_bytes: usize) -> (BatchHandle, RecordLocation) {
+        let (mut handle, outcome) = BatchHandle::new(self.flush_tracker.issue(), Instant::now());
+        let index = handle.add(reserved_bytes, false);
+        (handle, RecordLocation { outcome, index })
     }
 
     /// Encodes the open batch and moves it to the sealed batches. The partitioner is notified, so that
     /// records without a key move on to another partition.
-    pub(super) fn seal(&self, queue: &PartitionQueue, waiting: &mut Waiting) {
-        let Some(open) = waiting.open.take() else { return };
-        let OpenBatch { builder, deadline, claim, .. } = open;
+    pub(super) fn seal(&self, queue: &PartitionQueue, state: &mut QueueState) {
+        let Some(open) = state.open.take() else { return };
+        let OpenBatch { builder, deadline, handle, .. } = open;
         // Add about 3% for longer varints, because a buffer that is a few bytes too small has to be
         // reallocated and copied.
-        waiting.usual_bytes = builder.estimated_bytes() / 32 * 33;
-        self.config.partitioner.batch_done(&queue.topic, queue.partition, queue.shape.partitions());
+        state.capacity_hint = builder.estimated_bytes() / 32 * 33;
+        self.config.partitioner.batch_done(&queue.topic, queue.partition, queue.limits.partitions());
         match self.encode(builder) {
-            Ok(bytes) => waiting.sealed.push_back(SealedBatch { bytes, deadline, claim }),
-            Err(error) => self.resolve(claim, Err(DeliveryError::Failed(error.into()))),
+            Ok(bytes) => state.sealed.push_back(SealedBatch { bytes, deadline, handle }),
+            Err(error) => self.resolve(handle, Err(DeliveryError::Failed(error.into()))),
         }
     }
 
@@ -473,41 +492,41 @@ impl Accumulator {
         if self.config.is_idempotent() { builder.build_unsealed() } else { builder.build() }
     }
 
-    fn ripe_at(&self, waiting: &Waiting) -> Option<Instant> {
-        let open = waiting.open.as_ref()?;
-        let hurry = open.claim.ticket < self.flush_below.load(Ordering::Acquire)
-            || self.blocked.load(Ordering::Relaxed) > 0
+    fn linger_deadline(&self, state: &QueueState) -> Option<Instant> {
+        let open = state.open.as_ref()?;
+        let skip_linger = open.handle.ticket < self.flush_below.load(Ordering::Acquire)
+            || self.blocked_sends.load(Ordering::Relaxed) > 0
             || self.closed.load(Ordering::Acquire);
-        Some(if hurry { open.opened } else { open.opened + ms(self.config.linger_ms) })
+        Some(if skip_linger { open.opened_at } else { open.opened_at + ms(self.config.linger_ms) })
     }
 
-    fn give_back(&self, charge: usize, records: usize) {
-        self.bytes.add_permits(charge);
-        if let Some(limit) = &self.records {
+    fn release_permits(&self, reserved_bytes: usize, records: usize) {
+        self.byte_permits.add_permits(reserved_bytes);
+        if let Some(limit) = &self.record_permits {
             limit.add_permits(records);
         }
     }
 }
 
 /// Counts a `send` call as waiting for buffer space until this guard is dropped.
-struct Blocked<'a>(&'a Accumulator);
+struct BlockedSendGuard<'a>(&'a Accumulator);
 
-impl<'a> Blocked<'a> {
+impl<'a> BlockedSendGuard<'a> {
     fn new(accumulator: &'a Accumulator) -> Self {
-        accumulator.blocked.fetch_add(1, Ordering::Relaxed);
-        accumulator.hurry();
+        accumulator.blocked_sends.fetch_add(1, Ordering::Relaxed);
+        accumulator.signal_urgent();
         Self(accumulator)
     }
 }
 
-impl Drop for Blocked<'_> {
+impl Drop for BlockedSendGuard<'_> {
     fn drop(&mut self) {
-        self.0.blocked.fetch_sub(1, Ordering::Relaxed);
+        self.0.blocked_sends.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Returns the buffer space to reserve for a record: an upper bound on its encoded size.
-pub(crate) fn charge_of(record: &ProducerRecord) -> usize {
+pub(crate) fn max_encoded_bytes(record: &ProducerRecord) -> usize {
     let headers: usize =
         record.headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD).sum();
     RECORD_OVERHEAD
@@ -516,7 +535,7 @@ pub(crate) fn charge_of(record: &ProducerRecord) -> usize {
         + headers
 }
 
-pub(super) fn push(builder: &mut RecordBatchBuilder, record: &ProducerRecord, timestamp_ms: i64) {
+pub(super) fn push_record(builder: &mut RecordBatchBuilder, record: &ProducerRecord, timestamp_ms: i64) {
     let (key, value) = (record.key.as_deref(), record.value.as_deref());
     if record.headers.is_empty() {
         builder.push(timestamp_ms, key, value, &[]);
@@ -528,15 +547,19 @@ pub(super) fn push(builder: &mut RecordBatchBuilder, record: &ProducerRecord, ti
 }
 
 /// Returns the error for a record whose delivery timeout expired.
-pub(crate) fn expired(timeout_ms: u32, queue: &PartitionQueue, last: Option<&ApiError>) -> ApiError {
+pub(crate) fn delivery_timeout_error(
+    timeout_ms: u32,
+    queue: &PartitionQueue,
+    last_error: Option<&ApiError>,
+) -> ApiError {
     let (topic, partition) = (&queue.topic, queue.partition);
     let error = ApiError::new(
         ErrorCode::DeliveryExpired,
         format!("the record could not be delivered to {topic}/{partition} within {timeout_ms} ms"),
     );
-    match last.cloned().or_else(|| queue.trouble()) {
+    match last_error.cloned().or_else(|| queue.last_error()) {
         // Reuse the hint of the underlying error, because fixing that cause also fixes the timeout.
-        Some(last) => error.reason(format!("{last:#}")).hint(last.next_step()),
+        Some(last_error) => error.reason(format!("{last_error:#}")).hint(last_error.next_step()),
         None => error,
     }
 }

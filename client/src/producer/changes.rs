@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::lane::Lane;
+use super::lane::PartitionPipeline;
 use super::sender::Sender;
-use crate::metadata::{Route, View};
+use crate::metadata::{ClusterView, Route};
 
 impl Sender {
     /// Reconciles the topics in use with the latest metadata.
@@ -19,68 +19,78 @@ impl Sender {
         for topic in self.cx.accumulator.topics() {
             // Read the map directly, so that this check does not mark the topic as in use.
             match view.topics.get(&*topic) {
-                Some(now) if self.cx.accumulator.learn(&topic, now) => {}
+                Some(current) if self.cx.accumulator.ensure_queues(&topic, current) => {}
                 // Pipelines with pending records trigger their own lookup of the topic.
                 None if !view.is_gone(&topic) => {}
                 Some(_) | None => {
-                    self.changing.insert(topic);
+                    self.changed_topics.insert(topic);
                 }
             }
         }
         let cx = &self.cx;
-        for (number, lane) in self.lanes.iter_mut().filter(|(_, lane)| !lane.is_idle(cx)) {
-            if let Route::Leader { epoch, .. } = view.route(&lane.queue.topic, lane.queue.partition) {
-                lane.release(epoch);
-                self.touched.insert(*number);
+        for (id, pipeline) in self.pipelines.iter_mut().filter(|(_, pipeline)| !pipeline.is_idle(cx)) {
+            if let Route::Leader { epoch, .. } = view.route(&pipeline.queue.topic, pipeline.queue.partition) {
+                pipeline.end_backoff_if_new_leader(epoch);
+                self.dirty.insert(*id);
             }
         }
     }
 
     /// Handles a pipeline that has pending records for a missing or recreated topic.
-    pub(super) fn look_for_topic(&mut self, lane: &mut Lane, view: &View, now: Instant) {
-        let topic = &lane.queue.topic;
+    pub(super) fn on_topic_missing(
+        &mut self,
+        pipeline: &mut PartitionPipeline,
+        view: &ClusterView,
+        now: Instant,
+    ) {
+        let topic = &pipeline.queue.topic;
         if view.topic(topic).is_some() || view.is_gone(topic) {
-            self.changing.insert(Arc::clone(topic));
+            self.changed_topics.insert(Arc::clone(topic));
         } else {
-            self.core.metadata.follow(topic);
+            self.core.metadata.track_topic(topic);
             self.core.metadata.request_refresh();
-            lane.hold_for_topic(&self.cx, now);
+            pipeline.back_off_for_missing_topic(&self.cx, now);
         }
     }
 
     /// Moves the records of recreated topics to the new topics, and fails the records of deleted topics.
-    pub(super) fn change_topics(&mut self) {
-        if self.changing.is_empty() {
+    pub(super) fn apply_topic_changes(&mut self) {
+        if self.changed_topics.is_empty() {
             return;
         }
         let view = self.core.metadata.view();
-        for topic in std::mem::take(&mut self.changing) {
-            let now = view.topic(&topic);
-            match now {
+        for topic in std::mem::take(&mut self.changed_topics) {
+            let current = view.topic(&topic);
+            match current {
                 // The topic turned out to be unchanged.
-                Some(now) if self.cx.accumulator.learn(&topic, now) => continue,
+                Some(current) if self.cx.accumulator.ensure_queues(&topic, current) => continue,
                 // The topic may be about to be recreated, so wait for newer metadata.
                 None if !view.is_gone(&topic) => continue,
                 Some(_) | None => {}
             }
-            let of_topic = |lane: &Lane| {
-                lane.queue.topic == topic && now.is_none_or(|now| now.id != lane.queue.topic_id)
+            let is_for_old_topic = |pipeline: &PartitionPipeline| {
+                pipeline.queue.topic == topic
+                    && current.is_none_or(|current| current.id != pipeline.queue.topic_id)
             };
-            let old: Vec<usize> =
-                self.lanes.iter().filter(|(_, lane)| of_topic(lane)).map(|(number, _)| *number).collect();
-            if old.iter().any(|number| self.lanes[number].oldest_sent().is_some()) {
+            let old_ids: Vec<usize> = self
+                .pipelines
+                .iter()
+                .filter(|(_, pipeline)| is_for_old_topic(pipeline))
+                .map(|(id, _)| *id)
+                .collect();
+            if old_ids.iter().any(|id| self.pipelines[id].oldest_in_flight().is_some()) {
                 // Wait until the in-flight batches get a response or expire.
-                self.changing.insert(topic);
+                self.changed_topics.insert(topic);
                 continue;
             }
-            let mut left = Vec::new();
-            for number in old {
-                self.lingering.remove(&number);
-                if let Some(mut lane) = self.lanes.remove(&number) {
-                    left.append(&mut lane.take_all(&self.cx));
+            let mut unwritten = Vec::new();
+            for id in old_ids {
+                self.lingering.remove(&id);
+                if let Some(mut pipeline) = self.pipelines.remove(&id) {
+                    unwritten.append(&mut pipeline.take_all(&self.cx));
                 }
             }
-            self.cx.accumulator.replace(&topic, now, left);
+            self.cx.accumulator.replace_topic(&topic, current, unwritten);
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::losses::Loss;
+use super::losses::FailureRef;
 use crate::config::Acks;
 use crate::error::DeliveryError;
 
@@ -52,25 +52,25 @@ pub(crate) struct BatchReceipt {
 
 impl RecordMetadata {
     /// Returns the metadata of the record `index` positions after this one in the same batch.
-    pub(super) fn behind(self, index: u32) -> Self {
+    pub(super) fn advanced_by(self, index: u32) -> Self {
         Self { offset: self.offset.map(|first| first + u64::from(index)), ..self }
     }
 }
 
 /// The outcome of a batch.
 #[derive(Debug, Clone)]
-pub(crate) enum Outcome {
+pub(crate) enum BatchOutcome {
     Written(BatchReceipt),
-    Failed(DeliveryError, Loss),
+    Failed(DeliveryError, FailureRef),
     /// The batch's records were moved to other batches. Holds the new location of each record, in order.
-    Moved(Arc<[Place]>),
+    Moved(Arc<[RecordLocation]>),
 }
 
-pub(crate) type SharedOutcome = Shared<oneshot::Receiver<Outcome>>;
+pub(crate) type SharedOutcome = Shared<oneshot::Receiver<BatchOutcome>>;
 
 /// Identifies a record by its batch's outcome and its index in that batch.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct RecordLocation {
     pub(crate) outcome: SharedOutcome,
     pub(crate) index: u32,
 }
@@ -84,13 +84,13 @@ pub(crate) struct Place {
 #[derive(Debug)]
 #[must_use = "the record is sent in the background; await the delivery or call flush() before you rely on it"]
 pub struct Delivery {
-    place: Place,
+    location: RecordLocation,
     timestamp_ms: i64,
 }
 
 impl Delivery {
-    pub(crate) fn new(place: Place, timestamp_ms: i64) -> Self {
-        Self { place, timestamp_ms }
+    pub(crate) fn new(location: RecordLocation, timestamp_ms: i64) -> Self {
+        Self { location, timestamp_ms }
     }
 
     /// Waits for the outcome and returns the schedule ID of a delayed record, or `None` if the record is not
@@ -104,18 +104,18 @@ impl Delivery {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn schedule_id(&self) -> Result<Option<String>, DeliveryError> {
-        match self.place.outcome.clone().await {
-            Ok(Outcome::Written(receipt)) => Ok(receipt.schedule_id),
-            Ok(Outcome::Failed(error, _)) => Err(error),
+        match self.location.outcome.clone().await {
+            Ok(BatchOutcome::Written(receipt)) => Ok(receipt.schedule_id),
+            Ok(BatchOutcome::Failed(error, _)) => Err(error),
             // Delayed records are never moved between batches.
-            Ok(Outcome::Moved(_)) => Ok(None),
-            Err(_dropped) => Err(stopped()),
+            Ok(BatchOutcome::Moved(_)) => Ok(None),
+            Err(_dropped) => Err(producer_stopped_error()),
         }
     }
 }
 
 /// Returns the unknown outcome for a record whose sender task ended without reporting a result.
-fn stopped() -> DeliveryError {
+fn producer_stopped_error() -> DeliveryError {
     DeliveryError::Unknown(ApiError::new(
         ErrorCode::OutcomeUnknown,
         "the producer stopped before the outcome was known",
@@ -127,21 +127,24 @@ impl Future for Delivery {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
-            let (index, timestamp_ms) = (self.place.index, self.timestamp_ms);
-            let moved = match ready!(self.place.outcome.poll_unpin(context)) {
-                Ok(Outcome::Written(receipt)) => {
-                    return Poll::Ready(Ok(RecordMetadata { timestamp_ms, ..receipt.first.behind(index) }));
+            let (index, timestamp_ms) = (self.location.index, self.timestamp_ms);
+            let new_location = match ready!(self.location.outcome.poll_unpin(context)) {
+                Ok(BatchOutcome::Written(receipt)) => {
+                    return Poll::Ready(Ok(RecordMetadata {
+                        timestamp_ms,
+                        ..receipt.first.advanced_by(index)
+                    }));
                 }
-                Ok(Outcome::Failed(error, loss)) => {
-                    loss.heard();
+                Ok(BatchOutcome::Failed(error, failure)) => {
+                    failure.mark_reported();
                     return Poll::Ready(Err(error));
                 }
-                Ok(Outcome::Moved(places)) => places.get(index as usize).cloned(),
+                Ok(BatchOutcome::Moved(locations)) => locations.get(index as usize).cloned(),
                 Err(_dropped) => None,
             };
-            match moved {
-                Some(place) => self.place = place,
-                None => return Poll::Ready(Err(stopped())),
+            match new_location {
+                Some(location) => self.location = location,
+                None => return Poll::Ready(Err(producer_stopped_error())),
             }
         }
     }

@@ -7,71 +7,71 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use wire::pb;
 
-use super::queues::Claim;
+use super::queues::BatchHandle;
 
 use crate::sync::Mutex;
 
 /// Maximum number of concurrent requests: about a third of what brokers accept on one connection.
-const CALLS_MAX: usize = 32;
+const MAX_CONCURRENT_REQUESTS: usize = 32;
 
 /// Identifies records that a broker writes to the same partition, and therefore acknowledges with one result:
 /// their topic, their partition and, for delayed records, the schedule partition that holds them until they
 /// are due.
-pub(super) type Group = (Arc<str>, Option<u32>, Option<u32>);
+pub(super) type DelayedGroupKey = (Arc<str>, Option<u32>, Option<u32>);
 
 /// A record with a delay, a delivery time or a TTL that has not been sent yet.
 #[derive(Debug)]
-pub(super) struct Timed {
+pub(super) struct DelayedRecord {
     pub(super) record: pb::Record,
-    pub(super) claim: Claim,
+    pub(super) handle: BatchHandle,
     pub(super) deadline: Instant,
 }
 
 /// Unsent records with a delay, a delivery time or a TTL, grouped by destination.
 #[derive(Debug, Default)]
-pub(super) struct Line(Mutex<Waiting>);
+pub(super) struct DelayedQueue(Mutex<DelayedQueueState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
-    groups: BTreeMap<Group, Vec<Timed>>,
-    calls: usize,
+struct DelayedQueueState {
+    groups: BTreeMap<DelayedGroupKey, Vec<DelayedRecord>>,
+    active_senders: usize,
 }
 
-impl Line {
+impl DelayedQueue {
     /// Adds a record. Returns true if the caller should start another sender task.
-    pub(super) fn add(&self, group: Group, timed: Timed) -> bool {
-        let mut waiting = self.0.lock();
-        waiting.groups.entry(group).or_default().push(timed);
-        let begins = waiting.calls < CALLS_MAX;
-        waiting.calls += usize::from(begins);
-        begins
+    pub(super) fn add(&self, group: DelayedGroupKey, record: DelayedRecord) -> bool {
+        let mut state = self.0.lock();
+        state.groups.entry(group).or_default().push(record);
+        let start_sender = state.active_senders < MAX_CONCURRENT_REQUESTS;
+        state.active_senders += usize::from(start_sender);
+        start_sender
     }
 
     /// Removes the records for the next request. Groups are served round-robin, starting after `last`.
     /// Returns `None` if the queue is empty, in which case the calling task must exit.
     pub(super) fn take(
         &self,
-        last: Option<&Group>,
-        room: impl Fn(&Group) -> (usize, usize),
-    ) -> Option<(Group, Vec<Timed>)> {
-        let mut waiting = self.0.lock();
-        let next = last.and_then(|last| waiting.groups.keys().find(|group| *group > last));
-        let Some(group) = next.or_else(|| waiting.groups.keys().next()).cloned() else {
-            waiting.calls -= 1;
+        last: Option<&DelayedGroupKey>,
+        request_limits: impl Fn(&DelayedGroupKey) -> (usize, usize),
+    ) -> Option<(DelayedGroupKey, Vec<DelayedRecord>)> {
+        let mut state = self.0.lock();
+        let next = last.and_then(|last| state.groups.keys().find(|group| *group > last));
+        let Some(group) = next.or_else(|| state.groups.keys().next()).cloned() else {
+            state.active_senders -= 1;
             return None;
         };
-        let (most, mut bytes) = room(&group);
-        let fits = |timed: &&Timed| {
-            let charge = timed.claim.charge;
-            let fits = charge <= bytes;
-            bytes = bytes.saturating_sub(charge);
+        let (max_records, mut remaining_bytes) = request_limits(&group);
+        let fits = |record: &&DelayedRecord| {
+            let size = record.handle.reserved_bytes;
+            let fits = size <= remaining_bytes;
+            remaining_bytes = remaining_bytes.saturating_sub(size);
             fits
         };
-        let mut taken = waiting.groups.remove(&group).unwrap_or_default();
-        let count = taken.iter().take(most).take_while(fits).count().max(1);
+        let mut taken = state.groups.remove(&group).unwrap_or_default();
+        let count = taken.iter().take(max_records).take_while(fits).count().max(1);
         let rest = taken.split_off(count.min(taken.len()));
         if !rest.is_empty() {
-            waiting.groups.insert(group.clone(), rest);
+            state.groups.insert(group.clone(), rest);
         }
         Some((group, taken))
     }

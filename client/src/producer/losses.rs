@@ -1,4 +1,4 @@
-//! Counts failed records that have not been reported yet, so that `flush` and `close` can report them.
+//! Counts failed records that have not been reported yet, so that `flush_id` and `close` can report them.
 //!
 //! A failure counts as reported once its [`Delivery`](super::delivery::Delivery) has returned it, or once a
 //! flush that covers it completes. Concurrent flushes each report every failure since the last completed
@@ -14,19 +14,19 @@ use crate::sync::Mutex;
 
 /// The unreported failures of one interval between two flush completions.
 #[derive(Debug, Default)]
-struct Tally {
+struct FailureBucket {
     records: u64,
     /// A representative error. An unknown outcome takes priority over a definite failure.
     error: Option<DeliveryError>,
 }
 
 #[derive(Debug, Default)]
-struct LossLog {
+struct FailureLog {
     /// The ID of the bucket that receives new failures.
-    open: u64,
+    current_bucket: u64,
     /// Buckets with a lower ID have been reported by a completed flush.
-    told: u64,
-    tallies: BTreeMap<u64, Tally>,
+    first_unreported: u64,
+    buckets: BTreeMap<u64, FailureBucket>,
     /// Maps the ID of each flush in progress to the first bucket that it covers.
     flushes: BTreeMap<u64, u64>,
     next_flush: u64,
@@ -34,102 +34,102 @@ struct LossLog {
 
 /// Tracks the unreported failures of one producer.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Losses(Arc<Mutex<LossLog>>);
+pub(crate) struct FailureTracker(Arc<Mutex<FailureLog>>);
 
 /// A reference to the recorded failure of one batch.
 #[derive(Debug, Clone)]
-pub(crate) struct Loss {
-    log: Losses,
-    tally: u64,
+pub(crate) struct FailureRef {
+    tracker: FailureTracker,
+    bucket_id: u64,
 }
 
-impl Losses {
+impl FailureTracker {
     /// Records the failure of a batch with `records` records.
-    pub(crate) fn add(&self, records: u32, error: &DeliveryError) -> Loss {
+    pub(crate) fn add(&self, records: u32, error: &DeliveryError) -> FailureRef {
         let mut log = self.0.lock();
-        let open = log.open;
-        let tally = log.tallies.entry(open).or_default();
-        tally.records += u64::from(records);
-        if tally.error.as_ref().is_none_or(DeliveryError::definite) {
-            tally.error = Some(error.clone());
+        let current_bucket = log.current_bucket;
+        let bucket = log.buckets.entry(current_bucket).or_default();
+        bucket.records += u64::from(records);
+        if bucket.error.as_ref().is_none_or(DeliveryError::definite) {
+            bucket.error = Some(error.clone());
         }
-        Loss { log: self.clone(), tally: open }
+        FailureRef { tracker: self.clone(), bucket_id: current_bucket }
     }
 
     /// Begins a flush that covers all unreported failures.
-    pub(crate) fn listen(&self) -> Listener {
+    pub(crate) fn begin_flush(&self) -> FlushScope {
         let mut log = self.0.lock();
-        let (flush, from) = (log.next_flush, log.told);
+        let (flush_id, first_bucket) = (log.next_flush, log.first_unreported);
         log.next_flush += 1;
-        log.flushes.insert(flush, from);
-        Listener { log: self.clone(), flush }
+        log.flushes.insert(flush_id, first_bucket);
+        FlushScope { tracker: self.clone(), flush_id }
     }
 }
 
-impl Loss {
+impl FailureRef {
     /// Marks the failure of one record as reported through its `Delivery`.
-    pub(crate) fn heard(&self) {
-        let mut log = self.log.0.lock();
-        if let Some(tally) = log.tallies.get_mut(&self.tally) {
-            tally.records = tally.records.saturating_sub(1);
+    pub(crate) fn mark_reported(&self) {
+        let mut log = self.tracker.0.lock();
+        if let Some(bucket) = log.buckets.get_mut(&self.bucket_id) {
+            bucket.records = bucket.records.saturating_sub(1);
         }
     }
 }
 
 /// A flush in progress. If it is dropped without `finish` being called, its failures remain unreported.
 #[derive(Debug)]
-pub(crate) struct Listener {
-    log: Losses,
-    flush: u64,
+pub(crate) struct FlushScope {
+    tracker: FailureTracker,
+    flush_id: u64,
 }
 
-impl Listener {
+impl FlushScope {
     /// Returns true if there are failures to report.
-    pub(crate) fn has_news(&self) -> bool {
-        let log = self.log.0.lock();
-        let from = log.flushes.get(&self.flush).copied().unwrap_or(log.told);
-        log.tallies.range(from..).any(|(_, tally)| tally.records > 0)
+    pub(crate) fn has_failures(&self) -> bool {
+        let log = self.tracker.0.lock();
+        let first_bucket = log.flushes.get(&self.flush_id).copied().unwrap_or(log.first_unreported);
+        log.buckets.range(first_bucket..).any(|(_, bucket)| bucket.records > 0)
     }
 
     /// Completes the flush, and returns an error that summarizes all failures that it covers.
-    pub(crate) fn end(self) -> Result<(), ClientError> {
-        let mut log = self.log.0.lock();
-        let from = log.flushes.remove(&self.flush).unwrap_or(log.told);
-        let mut all = Tally::default();
-        for (_, tally) in log.tallies.range(from..).filter(|(_, tally)| tally.records > 0) {
-            all.records += tally.records;
-            if all.error.as_ref().is_none_or(DeliveryError::definite) {
-                all.error.clone_from(&tally.error);
+    pub(crate) fn finish(self) -> Result<(), ClientError> {
+        let mut log = self.tracker.0.lock();
+        let first_bucket = log.flushes.remove(&self.flush_id).unwrap_or(log.first_unreported);
+        let mut total = FailureBucket::default();
+        for (_, bucket) in log.buckets.range(first_bucket..).filter(|(_, bucket)| bucket.records > 0) {
+            total.records += bucket.records;
+            if total.error.as_ref().is_none_or(DeliveryError::definite) {
+                total.error.clone_from(&bucket.error);
             }
         }
-        log.open += 1;
-        log.told = log.open;
-        let needed = log.flushes.values().copied().min().unwrap_or(log.told);
-        log.tallies = log.tallies.split_off(&needed);
+        log.current_bucket += 1;
+        log.first_unreported = log.current_bucket;
+        let oldest_needed = log.flushes.values().copied().min().unwrap_or(log.first_unreported);
+        log.buckets = log.buckets.split_off(&oldest_needed);
         drop(log);
-        all.error.map_or(Ok(()), |error| Err(report(all.records, error)))
+        total.error.map_or(Ok(()), |error| Err(flush_error(total.records, error)))
     }
 }
 
-impl Drop for Listener {
+impl Drop for FlushScope {
     fn drop(&mut self) {
-        self.log.0.lock().flushes.remove(&self.flush);
+        self.tracker.0.lock().flushes.remove(&self.flush_id);
     }
 }
 
 /// Builds the error of a flush. It keeps the code of the records' error, so that the hint for that code still
 /// applies.
-fn report(records: u64, error: DeliveryError) -> ClientError {
+fn flush_error(records: u64, error: DeliveryError) -> ClientError {
     let noun = if records == 1 { "record" } else { "records" };
-    let told = |error: ApiError, what: &str| ApiError {
-        message: format!("{records} {noun} {what}"),
+    let summarize = |error: ApiError, suffix: &str| ApiError {
+        message: format!("{records} {noun} {suffix}"),
         reason: format!("{error:#}"),
         ..error
     };
     match error {
-        DeliveryError::Failed(error) => ClientError::Failed(told(error, "could not be written")),
+        DeliveryError::Failed(error) => ClientError::Failed(summarize(error, "could not be written")),
         DeliveryError::Unknown(error) => {
-            ClientError::Unknown(told(error, "not acknowledged: some may have been written"))
+            ClientError::Unknown(summarize(error, "not acknowledged: some may have been written"))
         }
     }
 }
@@ -140,44 +140,44 @@ mod tests {
 
     use super::*;
 
-    fn failed() -> DeliveryError {
+    fn definite_failure() -> DeliveryError {
         DeliveryError::Failed(ApiError::new(ErrorCode::RecordTooLarge, "too large"))
     }
 
-    fn count(outcome: Result<(), ClientError>) -> u64 {
+    fn failed_count(outcome: Result<(), ClientError>) -> u64 {
         let Err(error) = outcome else { return 0 };
         let message = error.into_api().message;
         message.split(' ').next().unwrap().parse().unwrap()
     }
 
     #[test]
-    fn a_failure_is_told_once_and_not_when_its_sender_heard_of_it() {
-        let losses = Losses::default();
-        losses.add(3, &failed()).heard();
-        assert_eq!(count(losses.listen().end()), 2);
-        assert_eq!(count(losses.listen().end()), 0);
+    fn failure_is_reported_once_by_delivery_or_flush() {
+        let failures = FailureTracker::default();
+        failures.add(3, &definite_failure()).mark_reported();
+        assert_eq!(failed_count(failures.begin_flush().finish()), 2);
+        assert_eq!(failed_count(failures.begin_flush().finish()), 0);
     }
 
     #[test]
-    fn flushes_at_the_same_time_all_tell_of_what_failed_before_and_meanwhile() {
-        let losses = Losses::default();
-        let early = losses.add(1, &failed());
-        let (one, two) = (losses.listen(), losses.listen());
-        losses.add(2, &failed());
-        assert_eq!(count(one.end()), 3);
-        losses.add(4, &failed());
-        early.heard();
-        assert_eq!(count(two.end()), 6);
-        assert_eq!(count(losses.listen().end()), 0);
+    fn concurrent_flushes_each_report_all_failures() {
+        let failures = FailureTracker::default();
+        let early = failures.add(1, &definite_failure());
+        let (first_flush, second_flush) = (failures.begin_flush(), failures.begin_flush());
+        failures.add(2, &definite_failure());
+        assert_eq!(failed_count(first_flush.finish()), 3);
+        failures.add(4, &definite_failure());
+        early.mark_reported();
+        assert_eq!(failed_count(second_flush.finish()), 6);
+        assert_eq!(failed_count(failures.begin_flush().finish()), 0);
     }
 
     #[test]
-    fn a_flush_that_was_given_up_has_told_nothing() {
-        let losses = Losses::default();
-        losses.add(5, &failed());
-        drop(losses.listen());
-        let last = losses.listen();
-        assert!(last.has_news());
-        assert_eq!(count(last.end()), 5);
+    fn cancelled_flush_leaves_failures_unreported() {
+        let failures = FailureTracker::default();
+        failures.add(5, &definite_failure());
+        drop(failures.begin_flush());
+        let last = failures.begin_flush();
+        assert!(last.has_failures());
+        assert_eq!(failed_count(last.finish()), 5);
     }
 }

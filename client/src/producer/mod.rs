@@ -38,18 +38,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{BATCH_HEADER_LEN, Compression};
 
-use self::accumulator::{Accumulator, NotTaken, charge_of};
+use self::accumulator::{Accumulator, AppendError, max_encoded_bytes};
 use self::delivery::Delivery;
-use self::lane::LaneContext;
-use self::line::Line;
-use self::pace::Pace;
-use self::record::Times;
+use self::lane::PipelineContext;
+use self::line::DelayedQueue;
+use self::pace::RateLimiter;
+use self::record::RecordTiming;
 use self::sender::Sender;
-use self::turns::Turns;
+use self::turns::SendOrder;
 use crate::config::ProducerConfig;
 use crate::core::ClientCore;
 use crate::error::{ClientError, SendError};
-use crate::metadata::{TOPIC_GRACE, TopicView};
+use crate::metadata::{MISSING_TOPIC_GRACE, TopicView};
 use crate::metrics::ProducerMetrics;
 use crate::tasks::Tasks;
 use crate::time::ms;
@@ -60,35 +60,35 @@ pub use self::record::ProducerRecord;
 /// [`close`](Self::close), records that have not been acknowledged yet fail.
 #[derive(Debug, Clone)]
 pub struct Producer {
-    shared: Arc<Shared>,
+    inner: Arc<ProducerInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ProducerInner {
     core: Arc<ClientCore>,
     config: ProducerConfig,
     accumulator: Arc<Accumulator>,
-    turns: Turns,
-    pace: Option<Pace>,
+    send_order: SendOrder,
+    rate_limiter: Option<RateLimiter>,
     /// Pending records that have a delay, a delivery time or a TTL.
-    timed: Arc<Line>,
+    delayed: Arc<DelayedQueue>,
     tasks: Tasks,
 }
 
-impl Drop for Shared {
+impl Drop for ProducerInner {
     fn drop(&mut self) {
         // Detach the sender instead of aborting it, because it must report the outcome of every record.
-        self.tasks.let_go();
+        self.tasks.stop_and_detach();
     }
 }
 
 impl Producer {
     pub(crate) fn start(core: Arc<ClientCore>, config: ProducerConfig) -> Result<Self, ClientError> {
         config.validate()?;
-        let config = config.within(&core.config);
+        let config = config.clamp_to_limits(&core.config);
         config.partitioner.seed(core.random.next());
         let accumulator = Arc::new(Accumulator::new(config.clone()));
-        let cx = LaneContext {
+        let cx = PipelineContext {
             config: config.clone(),
             retry: core.config.retry.clone(),
             random: Arc::clone(&core.random),
@@ -96,9 +96,19 @@ impl Producer {
         };
         let tasks = Tasks::new(&core.runtime);
         tasks.spawn(Sender::new(Arc::clone(&core), cx, tasks.token()).run());
-        let pace = (config.rate_limit_per_s > 0).then(|| Pace::new(config.rate_limit_per_s));
-        let (turns, timed) = (Turns::default(), Arc::default());
-        Ok(Self { shared: Arc::new(Shared { core, config, accumulator, turns, pace, timed, tasks }) })
+        let rate_limiter = (config.rate_limit_per_s > 0).then(|| RateLimiter::new(config.rate_limit_per_s));
+        let (send_order, delayed) = (SendOrder::default(), Arc::default());
+        Ok(Self {
+            inner: Arc::new(ProducerInner {
+                core,
+                config,
+                accumulator,
+                send_order,
+                rate_limiter,
+                delayed,
+                tasks,
+            }),
+        })
     }
 
     /// Adds a record to the buffer, to be sent in the background. Returns as soon as the record is buffered.
@@ -114,22 +124,22 @@ impl Producer {
     /// # Cancel safety
     /// Cancel safe: if the call is cancelled, the record is not accepted.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, SendError> {
-        let shared = &self.shared;
-        if let Some(times) = Times::among(&record.headers) {
+        let inner = &self.inner;
+        if let Some(timing) = RecordTiming::from_headers(&record.headers) {
             // Boxed because this future is large and most records have no delay or TTL.
-            return Box::pin(shared.send_timed(record, times)).await;
+            return Box::pin(inner.send_delayed(record, timing)).await;
         }
-        if let Some(taken) = shared.try_send(&record) {
-            return taken;
+        if let Some(result) = inner.try_send(&record) {
+            return result;
         }
-        let began = Instant::now();
-        let place = shared.turns.join(&record.topic);
-        let Some(_turn) = place.turn(shared.look_patience()).await else {
+        let started_at = Instant::now();
+        let waiter = inner.send_order.join(&record.topic);
+        let Some(_turn) = waiter.wait_for_turn(inner.max_block_with_lookup()).await else {
             return Err(SendError::BufferFull {
-                waited_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+                waited_ms: started_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
             });
         };
-        shared.send_in_turn(&record, began).await
+        inner.send_slow_path(&record, started_at).await
     }
 
     /// Sends all previously accepted records without lingering, and waits until each one is acknowledged or
@@ -145,19 +155,20 @@ impl Producer {
     /// Cancel safe: the records are still sent, and the next flush reports the failures that this one did
     /// not.
     pub async fn flush(&self) -> Result<(), ClientError> {
-        let accumulator = &self.shared.accumulator;
-        let losses = accumulator.losses.listen();
-        let below = accumulator.start_flush();
+        let accumulator = &self.inner.accumulator;
+        let failures = accumulator.failures.begin_flush();
+        let ticket_bound = accumulator.start_flush();
         // The sender resolves every record by its delivery deadline. If that takes longer, the sender has
         // stopped.
-        let patience = ms(self.shared.config.delivery_timeout_ms) + FLUSH_GRACE;
-        let resolved = tokio::time::timeout(patience, accumulator.tickets.resolved_below(below)).await;
+        let timeout = ms(self.inner.config.delivery_timeout_ms) + FLUSH_GRACE;
+        let resolved =
+            tokio::time::timeout(timeout, accumulator.flush_tracker.wait_resolved_below(ticket_bound)).await;
         resolved.map_err(|_elapsed| ClientError::Closed)?;
-        if losses.has_news() {
+        if failures.has_failures() {
             // Yield so that deliveries awaited in the same task can report their own failures first.
             tokio::task::yield_now().await;
         }
-        losses.end()
+        failures.finish()
     }
 
     /// Flushes and stops the producer, including all of its clones. Concurrent or repeated calls wait for the
@@ -170,32 +181,32 @@ impl Producer {
     /// If the call is cancelled, the producer accepts no more records, but keeps sending the accepted ones as
     /// long as a handle exists. Call `close` again to wait for them.
     pub async fn close(&self) -> Result<(), ClientError> {
-        self.shared.accumulator.close();
+        self.inner.accumulator.close();
         let flushed = self.flush().await;
-        self.shared.tasks.stop();
+        self.inner.tasks.stop();
         flushed
     }
 
     /// Returns the size, in bytes, of the records that are accepted but not yet acknowledged or failed.
     pub fn buffered_bytes(&self) -> usize {
-        self.shared.accumulator.buffered_bytes()
+        self.inner.accumulator.buffered_bytes()
     }
 
     /// Returns the most recent retriable error that is delaying buffered records, such as a broker that is
     /// out of disk space, or `None` if nothing is delaying them. Such records are retried until their
     /// delivery deadline.
     pub fn waits_for(&self) -> Option<ApiError> {
-        self.shared.accumulator.trouble()
+        self.inner.accumulator.last_error()
     }
 
     /// Returns the metrics of this producer and all of its clones. Cheap enough to call every second.
     pub fn metrics(&self) -> ProducerMetrics {
-        self.shared.accumulator.metrics()
+        self.inner.accumulator.metrics()
     }
 
     /// Returns the producer's effective configuration.
     pub fn config(&self) -> &ProducerConfig {
-        &self.shared.config
+        &self.inner.config
     }
 }
 
@@ -203,71 +214,72 @@ impl Producer {
 const FLUSH_GRACE: Duration = Duration::from_secs(5);
 
 /// Minimum time allowed for the first metadata lookup of a topic, even if `max_block_ms` is shorter.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Shared {
+impl ProducerInner {
     /// The fast path of `send`, taken when the topic is known, buffer space is available and no earlier call
     /// from this task is waiting. Returns `None` if the record has to wait. Runs for every record, so it must
     /// be cheap.
     pub(super) fn try_send(&self, record: &ProducerRecord) -> Option<Result<Delivery, SendError>> {
         let accumulator = &self.accumulator;
-        let charge = charge_of(record);
-        if self.turns.is_taken(&record.topic) || !accumulator.try_reserve(charge) {
+        let reserved_bytes = max_encoded_bytes(record);
+        if self.send_order.has_waiter(&record.topic) || !accumulator.try_reserve(reserved_bytes) {
             return None;
         }
         // Choose the partition last. Partitioners may be stateful, so a record that has to wait must not be
         // assigned a partition until its turn comes.
-        let chosen = accumulator.queue(&record.topic, |shape| {
-            let is_going = (charge <= shape.batch_bytes_max() || self.is_compressed())
-                && self.pace.as_ref().is_none_or(Pace::try_pass);
-            is_going.then(|| self.choose(record, shape.partitions()))
+        let chosen = accumulator.select_queue(&record.topic, |limits| {
+            let can_send = (reserved_bytes <= limits.batch_bytes_max() || self.is_compressed())
+                && self.rate_limiter.as_ref().is_none_or(RateLimiter::try_acquire);
+            can_send.then(|| self.choose_partition(record, limits.partitions()))
         });
         let Some(queue) = chosen else {
-            accumulator.unreserve(charge);
+            accumulator.unreserve(reserved_bytes);
             return None;
         };
-        match accumulator.append(&queue, record, self.timestamp(record), charge) {
+        match accumulator.append(&queue, record, self.timestamp(record), reserved_bytes) {
             Ok(delivery) => Some(Ok(delivery)),
-            Err(NotTaken::Closed) => Some(Err(SendError::Closed)),
-            Err(NotTaken::Retired) => None,
+            Err(AppendError::Closed) => Some(Err(SendError::Closed)),
+            Err(AppendError::Retired) => None,
         }
     }
 
     /// The slow path of `send`, which waits for the rate limit, topic metadata and buffer space. `started_at`
     /// is when the `send` call started.
-    pub(super) async fn send_in_turn(
+    pub(super) async fn send_slow_path(
         &self,
         record: &ProducerRecord,
-        began: Instant,
+        started_at: Instant,
     ) -> Result<Delivery, SendError> {
         let accumulator = &self.accumulator;
-        if let Some(pace) = &self.pace {
-            pace.wait().await;
+        if let Some(rate_limiter) = &self.rate_limiter {
+            rate_limiter.acquire().await;
         }
-        let charge = charge_of(record);
+        let reserved_bytes = max_encoded_bytes(record);
         loop {
             if accumulator.is_closed() {
                 return Err(SendError::Closed);
             }
-            self.know(record, began).await?;
-            accumulator.reserve(charge, began + self.patience()).await?;
-            let mut outside = None;
-            let queue = accumulator.queue(&record.topic, |shape| {
-                let (chosen, partitions) = (self.choose(record, shape.partitions()), shape.partitions());
-                outside = Some((chosen, partitions)).filter(|_| chosen >= partitions);
+            self.wait_for_metadata(record, started_at).await?;
+            accumulator.reserve(reserved_bytes, started_at + self.max_block()).await?;
+            let mut out_of_range = None;
+            let queue = accumulator.select_queue(&record.topic, |limits| {
+                let (chosen, partitions) =
+                    (self.choose_partition(record, limits.partitions()), limits.partitions());
+                out_of_range = Some((chosen, partitions)).filter(|_| chosen >= partitions);
                 Some(chosen)
             });
             if let Some(queue) = queue {
-                match accumulator.append(&queue, record, self.timestamp(record), charge) {
+                match accumulator.append(&queue, record, self.timestamp(record), reserved_bytes) {
                     Ok(delivery) => return Ok(delivery),
-                    Err(NotTaken::Closed) => return Err(SendError::Closed),
-                    Err(NotTaken::Retired) => {}
+                    Err(AppendError::Closed) => return Err(SendError::Closed),
+                    Err(AppendError::Retired) => {}
                 }
             } else {
-                accumulator.unreserve(charge);
+                accumulator.unreserve(reserved_bytes);
                 // A partitioner that chooses a nonexistent partition is an error. A partition specified by
                 // the caller is looked up again, because it may have just been added.
-                if let Some((chosen, partitions)) = outside
+                if let Some((chosen, partitions)) = out_of_range
                     && record.partition.is_none()
                 {
                     let message = format!(
@@ -279,8 +291,8 @@ impl Shared {
                 }
             }
             // The topic changed concurrently. Retry until the deadline.
-            if Instant::now() >= self.deadline(began) {
-                return Err(SendError::Refused(changing(&record.topic)));
+            if Instant::now() >= self.deadline(started_at) {
+                return Err(SendError::Refused(topic_recreated_error(&record.topic)));
             }
             tokio::task::yield_now().await;
         }
@@ -288,24 +300,30 @@ impl Shared {
 
     /// Waits until the record's topic and partition are known, and checks that the topic accepts a record of
     /// its size.
-    pub(super) async fn know(&self, record: &ProducerRecord, began: Instant) -> Result<(), SendError> {
+    pub(super) async fn wait_for_metadata(
+        &self,
+        record: &ProducerRecord,
+        started_at: Instant,
+    ) -> Result<(), SendError> {
         let topic = &record.topic;
-        let bytes = if self.is_compressed() { 0 } else { bytes_at_least(record) };
+        let bytes = if self.is_compressed() { 0 } else { min_batch_bytes(record) };
         let has_partition = |partitions: u32| record.partition.unwrap_or(0) < partitions;
-        let known = self.accumulator.known(topic);
-        if known.is_some_and(|(partitions, most)| has_partition(partitions) && bytes <= most) {
+        let cached_limits = self.accumulator.topic_limits(topic);
+        if cached_limits
+            .is_some_and(|(partitions, max_bytes)| has_partition(partitions) && bytes <= max_bytes)
+        {
             return Ok(());
         }
-        let deadline = self.deadline(began);
-        let wanted = |topic: &TopicView| has_partition(topic.partition_count());
-        let grace = TOPIC_GRACE.min(self.patience());
-        let look = || self.core.metadata.look(topic, deadline, grace, wanted);
-        let refused = |error: ClientError| SendError::Refused(error.into_api());
-        let mut found = look().await.map_err(refused)?;
-        if found.is_none() && self.core.is_made_for_writing(topic).await {
-            found = look().await.map_err(refused)?;
+        let deadline = self.deadline(started_at);
+        let is_acceptable = |topic: &TopicView| has_partition(topic.partition_count());
+        let grace = MISSING_TOPIC_GRACE.min(self.max_block());
+        let lookup = || self.core.metadata.wait_for_topic(topic, deadline, grace, is_acceptable);
+        let to_send_error = |error: ClientError| SendError::Refused(error.into_api());
+        let mut found = lookup().await.map_err(to_send_error)?;
+        if found.is_none() && self.core.try_auto_create_topic(topic).await {
+            found = lookup().await.map_err(to_send_error)?;
         }
-        let found = found.ok_or_else(|| refused(self.core.metadata.not_found(topic)))?;
+        let found = found.ok_or_else(|| to_send_error(self.core.metadata.topic_not_found_error(topic)))?;
         if !has_partition(found.partition_count()) {
             let message =
                 format!("topic \"{topic}\" has {} partitions, numbered from 0", found.partition_count());
@@ -315,20 +333,20 @@ impl Shared {
             return Err(SendError::RecordTooLarge { bytes, limit });
         }
         loop {
-            let mut reshaped = std::pin::pin!(self.accumulator.reshaped.notified());
-            reshaped.as_mut().enable();
-            if self.accumulator.learn(topic, &found) {
+            let mut queues_replaced = std::pin::pin!(self.accumulator.queues_replaced.notified());
+            queues_replaced.as_mut().enable();
+            if self.accumulator.ensure_queues(topic, &found) {
                 return Ok(());
             }
             // The existing queues belong to an earlier topic with the same name. Wait until the sender has
             // replaced them.
-            if tokio::time::timeout_at(deadline, reshaped).await.is_err() {
-                return Err(SendError::Refused(changing(topic)));
+            if tokio::time::timeout_at(deadline, queues_replaced).await.is_err() {
+                return Err(SendError::Refused(topic_recreated_error(topic)));
             }
         }
     }
 
-    pub(super) fn choose(&self, record: &ProducerRecord, partitions: u32) -> u32 {
+    pub(super) fn choose_partition(&self, record: &ProducerRecord, partitions: u32) -> u32 {
         record.partition.unwrap_or_else(|| {
             self.config.partitioner.partition(&record.topic, record.key.as_deref(), partitions)
         })
@@ -338,18 +356,18 @@ impl Shared {
         record.timestamp_ms.unwrap_or_else(|| self.core.config.clock.now_ms())
     }
 
-    fn patience(&self) -> Duration {
+    fn max_block(&self) -> Duration {
         ms(self.config.max_block_ms)
     }
 
     /// Returns the maximum blocking time of a `send` call that may need the first metadata lookup of its
     /// topic.
-    pub(super) fn look_patience(&self) -> Duration {
-        self.patience().max(FIRST_LOOK)
+    pub(super) fn max_block_with_lookup(&self) -> Duration {
+        self.max_block().max(MIN_LOOKUP_TIMEOUT)
     }
 
-    pub(super) fn deadline(&self, began: Instant) -> Instant {
-        began + self.look_patience()
+    pub(super) fn deadline(&self, started_at: Instant) -> Instant {
+        started_at + self.max_block_with_lookup()
     }
 
     fn is_compressed(&self) -> bool {
@@ -357,14 +375,14 @@ impl Shared {
     }
 }
 
-fn changing(topic: &str) -> ApiError {
+fn topic_recreated_error(topic: &str) -> ApiError {
     let message =
         format!("topic \"{topic}\" was recreated while records for the previous topic are still in flight");
     ApiError::new(ErrorCode::Unavailable, message)
 }
 
 /// Returns a lower bound on the size of a batch that contains only this record.
-fn bytes_at_least(record: &ProducerRecord) -> usize {
+fn min_batch_bytes(record: &ProducerRecord) -> usize {
     let headers: usize = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
     BATCH_HEADER_LEN + length(&record.key) + length(&record.value) + headers

@@ -81,27 +81,29 @@ impl Default for Sticky {
 }
 
 impl Sticky {
-    fn below(&self, bound: u32) -> u32 {
+    fn random_below(&self, bound: u32) -> u32 {
         let random = self.random.lock();
         u32::try_from(random.below(u64::from(bound))).unwrap_or(0)
     }
 
     /// Picks a random partition, preferring one that has a leader and differs from `last`.
-    fn draw(&self, last: Option<u32>, leaderless: &[u32], partitions: u32) -> u32 {
+    fn pick_partition(&self, last: Option<u32>, leaderless: &[u32], partitions: u32) -> u32 {
         if !leaderless.is_empty() {
-            let led = |partition: &u32| leaderless.binary_search(partition).is_err();
-            let others: Vec<u32> =
-                (0..partitions).filter(|partition| Some(*partition) != last).filter(led).collect();
-            if let Some(drawn) = others.get(self.below(u32::try_from(others.len()).unwrap_or(0)) as usize) {
-                return *drawn;
+            let has_leader = |partition: &u32| leaderless.binary_search(partition).is_err();
+            let candidates: Vec<u32> =
+                (0..partitions).filter(|partition| Some(*partition) != last).filter(has_leader).collect();
+            if let Some(picked) =
+                candidates.get(self.random_below(u32::try_from(candidates.len()).unwrap_or(0)) as usize)
+            {
+                return *picked;
             }
-            if let Some(last) = last.filter(led) {
+            if let Some(last) = last.filter(has_leader) {
                 return last;
             }
         }
         match last.filter(|last| *last < partitions && partitions > 1) {
-            Some(last) => (last + 1 + self.below(partitions - 1)) % partitions,
-            None => self.below(partitions),
+            Some(last) => (last + 1 + self.random_below(partitions - 1)) % partitions,
+            None => self.random_below(partitions),
         }
     }
 }
@@ -116,9 +118,9 @@ impl Partitioner for Sticky {
         match sticky.partition {
             Some(partition) if partition < partitions => partition,
             _ => {
-                let drawn = self.draw(None, &sticky.leaderless, partitions);
-                sticky.partition = Some(drawn);
-                drawn
+                let picked = self.pick_partition(None, &sticky.leaderless, partitions);
+                sticky.partition = Some(picked);
+                picked
             }
         }
     }
@@ -130,7 +132,7 @@ impl Partitioner for Sticky {
         if let Some(sticky) = current.get_mut(topic)
             && sticky.partition == Some(partition)
         {
-            sticky.partition = Some(self.draw(Some(partition), &sticky.leaderless, partitions));
+            sticky.partition = Some(self.pick_partition(Some(partition), &sticky.leaderless, partitions));
         }
     }
 
@@ -143,7 +145,7 @@ impl Partitioner for Sticky {
         if sticky.leaderless != partitions {
             sticky.leaderless = partitions.to_vec();
             sticky.leaderless.sort_unstable();
-            sticky.partition = sticky.partition.filter(|at| !partitions.contains(at));
+            sticky.partition = sticky.partition.filter(|partition| !partitions.contains(partition));
         }
     }
 
@@ -158,8 +160,8 @@ pub struct RoundRobin(AtomicU64);
 
 impl Partitioner for RoundRobin {
     fn partition(&self, _topic: &str, _key: Option<&[u8]>, partitions: u32) -> u32 {
-        let turn = self.0.fetch_add(1, Ordering::Relaxed);
-        u32::try_from(turn % u64::from(partitions.max(1))).unwrap_or(0)
+        let counter = self.0.fetch_add(1, Ordering::Relaxed);
+        u32::try_from(counter % u64::from(partitions.max(1))).unwrap_or(0)
     }
 }
 
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_land_where_kafka_puts_them() {
+    fn key_hash_matches_kafka_partitioner() {
         // Hashes from Kafka's own test (`UtilsTest.testMurmur2`), made positive as in Kafka's producer and
         // reduced modulo 1,000,000.
         let vectors: [(&[u8], i32); 4] = [
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_moves_on_with_the_batch_and_never_to_the_same_partition() {
+    fn sticky_switches_partition_after_each_batch() {
         let sticky = Sticky::default();
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..100 {
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_goes_where_there_is_a_leader_if_there_is_one() {
+    fn sticky_prefers_partitions_with_a_leader() {
         let sticky = Sticky::default();
         sticky.leaderless("t", &[0, 1, 3]);
         for _ in 0..20 {
@@ -209,10 +211,10 @@ mod tests {
             sticky.batch_done("t", partition, 5);
             assert_ne!(sticky.partition("t", None, 5), partition);
         }
-        let left = sticky.partition("t", None, 5);
-        sticky.leaderless("t", &[0, 1, 3, left]);
+        let previous = sticky.partition("t", None, 5);
+        sticky.leaderless("t", &[0, 1, 3, previous]);
         let last = sticky.partition("t", None, 5);
-        assert_eq!(left + last, 6, "must switch to the only other partition with a leader");
+        assert_eq!(previous + last, 6, "must switch to the only other partition with a leader");
         sticky.batch_done("t", last, 5);
         assert_eq!(sticky.partition("t", None, 5), last);
         sticky.leaderless("t", &[0, 1, 2, 3, 4]);
@@ -221,8 +223,8 @@ mod tests {
 
     #[test]
     fn round_robin_visits_every_partition_in_turn() {
-        let turns = RoundRobin::default();
-        let visited: Vec<u32> = (0..6).map(|_| turns.partition("t", Some(b"k"), 3)).collect();
+        let partitioner = RoundRobin::default();
+        let visited: Vec<u32> = (0..6).map(|_| partitioner.partition("t", Some(b"k"), 3)).collect();
         assert_eq!(visited, [0, 1, 2, 0, 1, 2]);
     }
 }

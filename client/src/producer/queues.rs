@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::record::RecordBatchBuilder;
 
-use super::delivery::{Outcome, SharedOutcome};
+use super::delivery::{BatchOutcome, SharedOutcome};
 use crate::metadata::TopicView;
 use crate::sync::Mutex;
 
@@ -20,37 +20,47 @@ use crate::sync::Mutex;
 pub(crate) struct SealedBatch {
     pub(crate) bytes: Bytes,
     pub(crate) deadline: Instant,
-    pub(crate) claim: Claim,
+    pub(crate) handle: BatchHandle,
 }
 
 /// The resources that a batch holds until it is resolved: its buffer space, its flush ticket and the channel
 /// for its outcome.
 #[derive(Debug)]
-pub(crate) struct Claim {
-    pub(crate) count: u32,
-    pub(super) charge: usize,
+pub(crate) struct BatchHandle {
+    pub(crate) record_count: u32,
+    pub(super) reserved_bytes: usize,
     /// The ticket that flushes wait on. Batches that are split or repartitioned from another batch inherit
     /// its ticket, so several batches may share one.
     pub(super) ticket: u64,
     /// When the batch's first record was accepted.
-    pub(super) since: Instant,
-    pub(super) named: Named,
-    pub(super) done: oneshot::Sender<Outcome>,
+    pub(super) created_at: Instant,
+    pub(super) explicit_partitions: ExplicitPartitionFlags,
+    pub(super) outcome_tx: oneshot::Sender<BatchOutcome>,
 }
 
-impl Claim {
+impl BatchHandle {
     /// Creates the handle for an empty batch with the given flush ticket.
-    pub(super) fn new(ticket: u64, since: Instant) -> (Self, SharedOutcome) {
-        let (done, outcome) = oneshot::channel();
-        (Self { charge: 0, count: 0, ticket, since, named: Named::default(), done }, outcome.shared())
+    pub(super) fn new(ticket: u64, created_at: Instant) -> (Self, SharedOutcome) {
+        let (outcome_tx, outcome) = oneshot::channel();
+        (
+            Self {
+                reserved_bytes: 0,
+                record_count: 0,
+                ticket,
+                created_at,
+                explicit_partitions: ExplicitPartitionFlags::default(),
+                outcome_tx,
+            },
+            outcome.shared(),
+        )
     }
 
     /// Accounts for one more record, and returns its index in the batch.
-    pub(super) fn add(&mut self, charge: usize, is_named: bool) -> u32 {
-        let index = self.count;
-        self.count += 1;
-        self.charge += charge;
-        self.named.push(index, is_named);
+    pub(super) fn add(&mut self, reserved_bytes: usize, is_explicit: bool) -> u32 {
+        let index = self.record_count;
+        self.record_count += 1;
+        self.reserved_bytes += reserved_bytes;
+        self.explicit_partitions.push(index, is_explicit);
         index
     }
 }
@@ -60,17 +70,17 @@ impl Claim {
 /// Stored as the indexes at which the flag flips, starting from "not explicit". A uniform batch, which is the
 /// usual case, needs at most one entry.
 #[derive(Debug, Default)]
-pub(super) struct Named(Vec<u32>);
+pub(super) struct ExplicitPartitionFlags(Vec<u32>);
 
-impl Named {
+impl ExplicitPartitionFlags {
     /// Appends the flag of the next record, which is at `index` in the batch.
-    pub(super) fn push(&mut self, index: u32, is_named: bool) {
-        if is_named == self.0.len().is_multiple_of(2) {
+    pub(super) fn push(&mut self, index: u32, is_explicit: bool) {
+        if is_explicit == self.0.len().is_multiple_of(2) {
             self.0.push(index);
         }
     }
 
-    pub(super) fn has(&self, index: u32) -> bool {
+    pub(super) fn contains(&self, index: u32) -> bool {
         !self.0.partition_point(|change| *change <= index).is_multiple_of(2)
     }
 }
@@ -78,20 +88,20 @@ impl Named {
 #[derive(Debug)]
 pub(super) struct OpenBatch {
     pub(super) builder: RecordBatchBuilder,
-    pub(super) opened: Instant,
+    pub(super) opened_at: Instant,
     pub(super) deadline: Instant,
-    pub(super) claim: Claim,
+    pub(super) handle: BatchHandle,
     pub(super) outcome: SharedOutcome,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct QueueState {
     pub(super) open: Option<OpenBatch>,
     pub(super) sealed: VecDeque<SealedBatch>,
     /// The size of the previous batch, used as the initial capacity of the next one.
-    pub(super) usual_bytes: usize,
+    pub(super) capacity_hint: usize,
     /// True while the queue is on the sender's dirty list.
-    pub(super) announced: bool,
+    pub(super) is_dirty: bool,
     /// True if the topic was deleted or recreated. Records must then go to the queues of the new topic.
     pub(super) retired: bool,
 }
@@ -104,34 +114,34 @@ pub(crate) struct PartitionQueue {
     pub(crate) topic_id: Arc<str>,
     pub(crate) partition: u32,
     /// The ID of the sender's pipeline for this queue.
-    pub(crate) lane: usize,
-    pub(super) shape: Arc<Shape>,
-    pub(super) waiting: Mutex<Waiting>,
+    pub(crate) pipeline_id: usize,
+    pub(super) limits: Arc<TopicLimits>,
+    pub(super) state: Mutex<QueueState>,
     /// The retriable error from the last send attempt, while records are waiting to be retried.
-    trouble: Mutex<Option<ApiError>>,
+    last_error: Mutex<Option<ApiError>>,
 }
 
 impl PartitionQueue {
     /// Sets the error that is delaying this partition, or clears it with `None`.
-    pub(crate) fn met(&self, trouble: Option<ApiError>) {
-        *self.trouble.lock() = trouble;
+    pub(crate) fn set_last_error(&self, error: Option<ApiError>) {
+        *self.last_error.lock() = error;
     }
 
     /// Returns the error that is delaying this partition, if any.
-    pub(crate) fn trouble(&self) -> Option<ApiError> {
-        self.trouble.lock().clone()
+    pub(crate) fn last_error(&self) -> Option<ApiError> {
+        self.last_error.lock().clone()
     }
 }
 
 /// The partition count and maximum batch size of a topic, shared by all of its queues.
 #[derive(Debug)]
-pub(super) struct Shape {
+pub(super) struct TopicLimits {
     partitions: AtomicU32,
     /// The topic's maximum batch size, in bytes.
     batch_bytes_max: AtomicUsize,
 }
 
-impl Shape {
+impl TopicLimits {
     pub(super) fn partitions(&self) -> u32 {
         self.partitions.load(Ordering::Relaxed)
     }
@@ -145,38 +155,44 @@ impl Shape {
 #[derive(Debug)]
 pub(super) struct TopicQueues {
     pub(super) id: Arc<str>,
-    pub(super) shape: Arc<Shape>,
+    pub(super) limits: Arc<TopicLimits>,
     /// Indexed by partition number.
     pub(super) queues: Vec<Arc<PartitionQueue>>,
 }
 
 impl TopicQueues {
     pub(super) fn new(topic: &TopicView) -> Self {
-        let shape = Shape { partitions: AtomicU32::new(0), batch_bytes_max: AtomicUsize::new(usize::MAX) };
-        Self { id: Arc::clone(&topic.id), shape: Arc::new(shape), queues: Vec::new() }
+        let limits =
+            TopicLimits { partitions: AtomicU32::new(0), batch_bytes_max: AtomicUsize::new(usize::MAX) };
+        Self { id: Arc::clone(&topic.id), limits: Arc::new(limits), queues: Vec::new() }
     }
 
     /// Updates the maximum batch size, which can change independently of the partitions.
-    pub(super) fn adjust(&self, topic: &TopicView) {
-        let most = topic.batch_bytes_max.unwrap_or(usize::MAX);
-        self.shape.batch_bytes_max.store(most, Ordering::Relaxed);
+    pub(super) fn update_limits(&self, topic: &TopicView) {
+        let max_bytes = topic.batch_bytes_max.unwrap_or(usize::MAX);
+        self.limits.batch_bytes_max.store(max_bytes, Ordering::Relaxed);
     }
 
     /// Creates queues for partitions that have none.
-    pub(super) fn grow(&mut self, name: &Arc<str>, topic: &TopicView, lanes: &AtomicUsize) {
+    pub(super) fn add_missing_queues(
+        &mut self,
+        name: &Arc<str>,
+        topic: &TopicView,
+        next_pipeline_id: &AtomicUsize,
+    ) {
         let partitions = topic.partition_count();
         for partition in u32::try_from(self.queues.len()).unwrap_or(u32::MAX)..partitions {
             self.queues.push(Arc::new(PartitionQueue {
                 topic: Arc::clone(name),
                 topic_id: Arc::clone(&self.id),
                 partition,
-                lane: lanes.fetch_add(1, Ordering::Relaxed),
-                shape: Arc::clone(&self.shape),
-                waiting: Mutex::default(),
-                trouble: Mutex::default(),
+                pipeline_id: next_pipeline_id.fetch_add(1, Ordering::Relaxed),
+                limits: Arc::clone(&self.limits),
+                state: Mutex::default(),
+                last_error: Mutex::default(),
             }));
         }
-        self.shape.partitions.fetch_max(partitions, Ordering::Relaxed);
+        self.limits.partitions.fetch_max(partitions, Ordering::Relaxed);
     }
 }
 
@@ -185,13 +201,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_knows_of_each_record_whether_its_partition_was_named() {
-        for kinds in
+    fn explicit_partition_flags_round_trip() {
+        for expected in
             [[false; 5], [true; 5], [false, true, true, false, true], [true, false, false, true, true]]
         {
-            let mut named = Named::default();
-            (0..).zip(kinds).for_each(|(index, is_named)| named.push(index, is_named));
-            assert_eq!([0, 1, 2, 3, 4].map(|index| named.has(index)), kinds);
+            let mut flags = ExplicitPartitionFlags::default();
+            (0..).zip(expected).for_each(|(index, is_explicit)| flags.push(index, is_explicit));
+            assert_eq!([0, 1, 2, 3, 4].map(|index| flags.contains(index)), expected);
         }
     }
 }

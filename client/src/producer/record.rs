@@ -69,27 +69,30 @@ impl ProducerRecord {
     /// record is sent, but is not sent as a header.
     #[must_use]
     pub fn delay(self, delay: Duration) -> Self {
-        self.timed(DELAY, delay)
+        self.with_timing_header(DELAY_HEADER, delay)
     }
 
     /// Delays the record until `time`, or not at all if that time has passed. See [`delay`](Self::delay) for
     /// details.
     #[must_use]
     pub fn deliver_at(self, time: SystemTime) -> Self {
-        self.timed(DELIVER_AT, time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+        self.with_timing_header(
+            DELIVER_AT_HEADER,
+            time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(),
+        )
     }
 
     /// Sets the time to live (TTL), counted from when the record appears in its topic. Queues and webhook
     /// subscriptions expire the record if it is not acknowledged within that time. Other readers are not
     /// affected. As with [`delay`](Self::delay), such records are not ordered relative to other records.
     #[must_use]
-    pub fn ttl(self, time: Duration) -> Self {
-        self.timed(TTL, time)
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.with_timing_header(TTL_HEADER, ttl)
     }
 
-    fn timed(mut self, name: &str, time: Duration) -> Self {
-        self.headers.retain(|(known, _)| known != name);
-        match time.as_millis() {
+    fn with_timing_header(mut self, name: &str, duration: Duration) -> Self {
+        self.headers.retain(|(existing, _)| existing != name);
+        match duration.as_millis() {
             0 => self,
             ms => self.header(name, ms.to_string()),
         }
@@ -99,38 +102,38 @@ impl ProducerRecord {
 /// Pseudo-headers that hold a record's delay, delivery time and TTL, in milliseconds, until it is sent. They
 /// are not struct fields because all fields of `ProducerRecord` are public, so adding one would break code
 /// that lists them all.
-const DELAY: &str = "altair-send-delay";
-const DELIVER_AT: &str = "altair-send-at";
-const TTL: &str = "altair-send-ttl";
+const DELAY_HEADER: &str = "altair-send-delay";
+const DELIVER_AT_HEADER: &str = "altair-send-at";
+const TTL_HEADER: &str = "altair-send-ttl";
 
 /// Returns true for a timing pseudo-header, which is not sent as a record header.
-pub(super) fn is_time(name: &str) -> bool {
-    matches!(name, DELAY | DELIVER_AT | TTL)
+pub(super) fn is_timing_header(name: &str) -> bool {
+    matches!(name, DELAY_HEADER | DELIVER_AT_HEADER | TTL_HEADER)
 }
 
 /// A record's delay, delivery time and TTL, in milliseconds. Zero means not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Times {
+pub(super) struct RecordTiming {
     pub(super) delay: u64,
     pub(super) deliver_at: u64,
     pub(super) ttl: u64,
 }
 
-impl Times {
+impl RecordTiming {
     /// Reads the timing pseudo-headers. Returns `None` if the record has none.
-    pub(super) fn among(headers: &[(String, Bytes)]) -> Option<Self> {
-        let mut times = Self::default();
+    pub(super) fn from_headers(headers: &[(String, Bytes)]) -> Option<Self> {
+        let mut timing = Self::default();
         for (name, value) in headers {
-            let time = match name.as_str() {
-                DELAY => &mut times.delay,
-                DELIVER_AT => &mut times.deliver_at,
-                TTL => &mut times.ttl,
+            let field = match name.as_str() {
+                DELAY_HEADER => &mut timing.delay,
+                DELIVER_AT_HEADER => &mut timing.deliver_at,
+                TTL_HEADER => &mut timing.ttl,
                 _ => continue,
             };
             // A value that does not parse as `u64` is too large, so saturate it.
-            *time = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
+            *field = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
         }
-        (times != Self::default()).then_some(times)
+        (timing != Self::default()).then_some(timing)
     }
 }
 
@@ -139,16 +142,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_knows_its_times_and_the_last_word_counts() {
-        let times = |record: &ProducerRecord| Times::among(&record.headers);
+    fn timing_options_round_trip_and_last_value_wins() {
+        let timing = |record: &ProducerRecord| RecordTiming::from_headers(&record.headers);
         let record = ProducerRecord::new("orders", "v").header("type", "cake");
-        assert_eq!(times(&record), None);
+        assert_eq!(timing(&record), None);
         let twice =
             record.delay(Duration::from_secs(9)).delay(Duration::from_secs(2)).ttl(Duration::from_secs(60));
-        assert_eq!(times(&twice), Some(Times { delay: 2_000, ttl: 60_000, deliver_at: 0 }));
+        assert_eq!(timing(&twice), Some(RecordTiming { delay: 2_000, ttl: 60_000, deliver_at: 0 }));
         let past = ProducerRecord::new("orders", "v").deliver_at(SystemTime::UNIX_EPOCH);
         assert!(past.headers.is_empty(), "a delivery time at the Unix epoch adds no header");
         let never = ProducerRecord::new("orders", "v").delay(Duration::MAX);
-        assert_eq!(times(&never), Some(Times { delay: u64::MAX, ..Times::default() }));
+        assert_eq!(timing(&never), Some(RecordTiming { delay: u64::MAX, ..RecordTiming::default() }));
     }
 }

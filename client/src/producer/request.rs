@@ -8,44 +8,46 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::delivery::{BatchReceipt, RecordMetadata};
-use super::lane::{Lane, LaneContext, Outgoing};
-use super::link::{Item, Link};
+use super::lane::{OutgoingBatch, PartitionPipeline, PipelineContext};
+use super::link::{ProduceStream, RequestItem};
 use crate::config::{Acks, ProducerConfig};
 use crate::time::to_ms;
 
 /// Minimum timeout that a broker is given for a write. With a shorter one, it would repeatedly report an
 /// unknown outcome just before a quorum has the records on disk.
-const WRITE_TIME_MS_MIN: u32 = 1_000;
+const MIN_WRITE_TIMEOUT_MS: u32 = 1_000;
 
 /// A batch that will be added to a request at the end of the sender's current iteration.
-pub(super) struct Staged {
-    pub(super) lane: usize,
+pub(super) struct StagedBatch {
+    pub(super) pipeline_id: usize,
     pub(super) topic: Arc<str>,
     pub(super) partition: u32,
-    pub(super) outgoing: Outgoing,
+    pub(super) outgoing: OutgoingBatch,
 }
 
 /// Sends batches of different partitions in one request; does nothing if there are none.
 pub(super) fn push_request(
-    link: &mut Link,
-    cx: &LaneContext,
-    correlation: &mut u64,
-    batches: Vec<Staged>,
+    stream: &mut ProduceStream,
+    cx: &PipelineContext,
+    correlation_id: &mut u64,
+    batches: Vec<StagedBatch>,
     now: Instant,
 ) {
     if batches.is_empty() {
         return;
     }
-    *correlation += 1;
-    let items =
-        batches.iter().map(|batch| Item { lane: batch.lane, attempt: batch.outgoing.attempt }).collect();
-    let left = batches.iter().map(|batch| batch.outgoing.deadline.saturating_duration_since(now)).min();
-    let left = left.map_or(u32::MAX, to_ms);
+    *correlation_id += 1;
+    let items = batches
+        .iter()
+        .map(|batch| RequestItem { pipeline_id: batch.pipeline_id, attempt: batch.outgoing.attempt })
+        .collect();
+    let remaining = batches.iter().map(|batch| batch.outgoing.deadline.saturating_duration_since(now)).min();
+    let remaining = remaining.map_or(u32::MAX, to_ms);
     let request = pb::ProduceRequest {
-        correlation_id: *correlation,
-        acks: acks_of(&cx.config).into(),
+        correlation_id: *correlation_id,
+        acks: proto_acks(&cx.config).into(),
         // Use at least 1 ms, because 0 would select the broker's default timeout.
-        timeout_ms: write_time_ms(&cx.config).min(left).max(1),
+        timeout_ms: write_timeout_ms(&cx.config).min(remaining).max(1),
         partitions: batches
             .into_iter()
             .map(|batch| pb::PartitionProduce {
@@ -56,11 +58,11 @@ pub(super) fn push_request(
             })
             .collect(),
     };
-    link.push(request, items);
+    stream.push(request, items);
 }
 
 /// Converts the configured acknowledgement level to its protocol value.
-pub(super) fn acks_of(config: &ProducerConfig) -> pb::Acks {
+pub(super) fn proto_acks(config: &ProducerConfig) -> pb::Acks {
     match config.acks {
         Acks::None => pb::Acks::None,
         Acks::Leader => pb::Acks::Leader,
@@ -69,17 +71,21 @@ pub(super) fn acks_of(config: &ProducerConfig) -> pb::Acks {
 }
 
 /// Returns the broker-side timeout for a produce request.
-pub(super) fn write_time_ms(config: &ProducerConfig) -> u32 {
-    config.request_timeout_ms.max(WRITE_TIME_MS_MIN)
+pub(super) fn write_timeout_ms(config: &ProducerConfig) -> u32 {
+    config.request_timeout_ms.max(MIN_WRITE_TIMEOUT_MS)
 }
 
 /// Builds the receipt of a batch that was written to a pipeline's partition.
-pub(super) fn receipt(lane: &Lane, result: pb::ProduceResult) -> BatchReceipt {
-    receipt_at(Arc::clone(&lane.queue.topic), lane.queue.partition, result)
+pub(super) fn batch_receipt(pipeline: &PartitionPipeline, result: pb::ProduceResult) -> BatchReceipt {
+    receipt_from_result(Arc::clone(&pipeline.queue.topic), pipeline.queue.partition, result)
 }
 
 /// Builds the receipt of records that were written or scheduled for later delivery.
-pub(super) fn receipt_at(topic: Arc<str>, partition: u32, result: pb::ProduceResult) -> BatchReceipt {
+pub(super) fn receipt_from_result(
+    topic: Arc<str>,
+    partition: u32,
+    result: pb::ProduceResult,
+) -> BatchReceipt {
     let first = RecordMetadata {
         topic,
         partition,
@@ -100,12 +106,12 @@ pub(super) fn receipt_at(topic: Arc<str>, partition: u32, result: pb::ProduceRes
 }
 
 /// Returns true if a result belongs to this pipeline's partition.
-pub(super) fn is_of(result: &pb::ProduceResult, lane: &Lane) -> bool {
-    result.partition == lane.queue.partition && result.topic == *lane.queue.topic
+pub(super) fn is_result_for(result: &pb::ProduceResult, pipeline: &PartitionPipeline) -> bool {
+    result.partition == pipeline.queue.partition && result.topic == *pipeline.queue.topic
 }
 
 /// Returns true for error codes that indicate that the records must be sent to a different broker.
-pub(super) fn means_elsewhere(code: ErrorCode) -> bool {
+pub(super) fn is_routing_error(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotLeader
@@ -121,7 +127,7 @@ pub(super) fn means_elsewhere(code: ErrorCode) -> bool {
 
 /// Returns the error for a batch on a broken stream. If the batch was definitely not sent (`definite`), the
 /// error is made definite and retriable.
-pub(super) fn unsent(error: &ApiError, definite: bool) -> ApiError {
+pub(super) fn stream_closed_error(error: &ApiError, definite: bool) -> ApiError {
     if definite && !(error.code.definite() && error.code.retriable()) {
         ApiError::new(ErrorCode::ConnectionFailed, "the connection was closed before the request was sent")
             .reason(format!("{error:#}"))

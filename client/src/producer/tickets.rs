@@ -9,71 +9,71 @@ use tokio::sync::watch;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-struct Held {
-    next: u64,
+struct TicketState {
+    next_ticket: u64,
     /// The number of unresolved batches that hold each ticket.
     holders: BTreeMap<u64, u32>,
 }
 
-impl Held {
+impl TicketState {
     /// Returns the lowest unresolved ticket. All lower tickets are resolved.
-    fn floor(&self) -> u64 {
-        self.holders.first_key_value().map_or(self.next, |(ticket, _)| *ticket)
+    fn low_watermark(&self) -> u64 {
+        self.holders.first_key_value().map_or(self.next_ticket, |(ticket, _)| *ticket)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Tickets {
-    held: Mutex<Held>,
-    floor: watch::Sender<u64>,
+pub(super) struct FlushTracker {
+    state: Mutex<TicketState>,
+    low_watermark: watch::Sender<u64>,
 }
 
-impl Tickets {
+impl FlushTracker {
     /// Issues a ticket for a new batch.
-    pub(super) fn take(&self) -> u64 {
-        let mut held = self.held.lock();
-        let ticket = held.next;
-        held.next += 1;
-        held.holders.insert(ticket, 1);
+    pub(super) fn issue(&self) -> u64 {
+        let mut state = self.state.lock();
+        let ticket = state.next_ticket;
+        state.next_ticket += 1;
+        state.holders.insert(ticket, 1);
         ticket
     }
 
     /// Returns the ticket that the next batch will get. All previously accepted records have a lower ticket.
-    pub(super) fn next(&self) -> u64 {
-        self.held.lock().next
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.state.lock().next_ticket
     }
 
     /// Adds a holder to a ticket, for a batch derived from one that already holds it.
     pub(super) fn share(&self, ticket: u64) {
-        *self.held.lock().holders.entry(ticket).or_default() += 1;
+        *self.state.lock().holders.entry(ticket).or_default() += 1;
     }
 
     /// Releases a batch's ticket after the batch was resolved or replaced by batches that share the ticket.
-    pub(super) fn give_back(&self, ticket: u64) {
-        let mut held = self.held.lock();
-        if let Entry::Occupied(mut holders) = held.holders.entry(ticket) {
+    pub(super) fn release(&self, ticket: u64) {
+        let mut state = self.state.lock();
+        if let Entry::Occupied(mut holders) = state.holders.entry(ticket) {
             *holders.get_mut() -= 1;
             if *holders.get() == 0 {
                 holders.remove();
             }
         }
-        let floor = held.floor();
+        let low_watermark = state.low_watermark();
         // Publish under the lock, so that the low watermark never decreases.
-        self.floor.send_if_modified(|known| {
-            let moved = *known < floor;
-            *known = floor.max(*known);
-            moved
+        self.low_watermark.send_if_modified(|published| {
+            let advanced = *published < low_watermark;
+            *published = low_watermark.max(*published);
+            advanced
         });
     }
 
     /// Waits until every batch with a lower ticket is resolved.
-    pub(super) async fn resolved_below(&self, ticket: u64) {
-        if self.held.lock().floor() >= ticket {
+    pub(super) async fn wait_resolved_below(&self, ticket: u64) {
+        if self.state.lock().low_watermark() >= ticket {
             return;
         }
-        let mut floor = self.floor.subscribe();
+        let mut low_watermark = self.low_watermark.subscribe();
         // This cannot fail, because the watch sender lives as long as `self`.
-        let _ignored = floor.wait_for(|floor| *floor >= ticket).await;
+        let _ignored = low_watermark.wait_for(|low_watermark| *low_watermark >= ticket).await;
     }
 }
 
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_ticket_is_resolved_with_its_last_holder() {
-        let tickets = Tickets::default();
-        let (first, second) = (tickets.take(), tickets.take());
-        tickets.share(first);
-        tickets.give_back(second);
-        tickets.give_back(first);
-        assert!(tickets.resolved_below(1).now_or_never().is_none());
-        tickets.give_back(first);
-        assert!(tickets.resolved_below(2).now_or_never().is_some());
+    fn shared_ticket_resolves_when_last_holder_releases_it() {
+        let tracker = FlushTracker::default();
+        let (first, second) = (tracker.issue(), tracker.issue());
+        tracker.share(first);
+        tracker.release(second);
+        tracker.release(first);
+        assert!(tracker.wait_resolved_below(1).now_or_never().is_none());
+        tracker.release(first);
+        assert!(tracker.wait_resolved_below(2).now_or_never().is_some());
     }
 }

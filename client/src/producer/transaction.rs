@@ -19,9 +19,9 @@ use crate::group::GroupConsumer;
 use crate::time::ms;
 
 /// Maximum size of a transaction. It is below the gRPC message limit, to leave room for the request overhead.
-const BYTES_MAX: usize = 12 << 20;
+const MAX_TRANSACTION_BYTES: usize = 12 << 20;
 /// Estimated encoding overhead of each record and each header, in bytes.
-const AROUND: usize = 32;
+const ENCODING_OVERHEAD: usize = 32;
 
 /// A set of records, for any topics, that become visible to consumers atomically: either all of them or none.
 /// Dropping the transaction without committing writes nothing.
@@ -45,9 +45,9 @@ pub struct Transaction {
     commit: Option<pb::CommitOffsetsRequest>,
     bytes: usize,
     /// The key by which brokers deduplicate retries of the commit.
-    key: String,
+    idempotency_key: String,
     /// True after a commit attempt ended with an unknown outcome.
-    is_in_doubt: bool,
+    has_unknown_outcome: bool,
 }
 
 impl Producer {
@@ -55,15 +55,15 @@ impl Producer {
     /// records.
     #[must_use]
     pub fn begin(&self) -> Transaction {
-        let random = &self.shared.core.random;
-        let key = Uuid::from_u64_pair(random.next(), random.next()).simple().to_string();
+        let random = &self.inner.core.random;
+        let idempotency_key = Uuid::from_u64_pair(random.next(), random.next()).simple().to_string();
         Transaction {
             producer: self.clone(),
             partitions: BTreeMap::new(),
             commit: None,
             bytes: 0,
-            key,
-            is_in_doubt: false,
+            idempotency_key,
+            has_unknown_outcome: false,
         }
     }
 }
@@ -77,17 +77,19 @@ impl Transaction {
     pub fn send(&mut self, record: ProducerRecord) -> Result<(), SendError> {
         let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         let headers: usize =
-            record.headers.iter().map(|(name, value)| name.len() + value.len() + AROUND).sum();
-        let bytes = self.bytes + AROUND + length(&record.key) + length(&record.value) + headers;
-        if bytes > BYTES_MAX {
-            let message = format!("the transaction exceeds the size limit of {} MiB", BYTES_MAX >> 20);
+            record.headers.iter().map(|(name, value)| name.len() + value.len() + ENCODING_OVERHEAD).sum();
+        let bytes = self.bytes + ENCODING_OVERHEAD + length(&record.key) + length(&record.value) + headers;
+        if bytes > MAX_TRANSACTION_BYTES {
+            let message =
+                format!("the transaction exceeds the size limit of {} MiB", MAX_TRANSACTION_BYTES >> 20);
             return Err(SendError::Refused(ApiError::new(ErrorCode::RequestTooLarge, message)));
         }
         self.bytes = bytes;
-        let timestamp_ms = self.producer.shared.timestamp(&record);
-        let plain = pb::Record { key: record.key, value: record.value, timestamp_ms, ..Default::default() };
-        let place = (record.topic, record.partition);
-        self.partitions.entry(place).or_default().push(plain.with_headers(record.headers));
+        let timestamp_ms = self.producer.inner.timestamp(&record);
+        let proto_record =
+            pb::Record { key: record.key, value: record.value, timestamp_ms, ..Default::default() };
+        let destination = (record.topic, record.partition);
+        self.partitions.entry(destination).or_default().push(proto_record.with_headers(record.headers));
         Ok(())
     }
 
@@ -95,7 +97,7 @@ impl Transaction {
     /// atomically with the transaction's records. The consumer must not commit offsets itself: use
     /// [`Guarantee::Manual`](crate::Guarantee::Manual).
     pub fn send_offsets(&mut self, consumer: &GroupConsumer) {
-        self.commit = consumer.returned();
+        self.commit = consumer.uncommitted_offsets_request();
     }
 
     /// Commits the transaction. Once this returns successfully, all of its records are visible to consumers.
@@ -123,21 +125,22 @@ impl Transaction {
             timeout_ms,
             partitions: partitions.collect(),
             commit: self.commit.clone(),
-            idempotency_key: self.key.clone(),
+            idempotency_key: self.idempotency_key.clone(),
         };
-        let core = &self.producer.shared.core;
-        let answer = match ask!(core, Recognised, transactions.produce_atomically(request), ms(timeout_ms)) {
-            Ok(answer) => answer,
-            // Failing to reach a broker does not resolve an earlier attempt whose outcome is unknown.
-            Err(ClientError::Failed(error)) if self.is_in_doubt && error.retriable() => {
-                return Err(ClientError::Unknown(error));
-            }
-            Err(error) => {
-                self.is_in_doubt |= matches!(error, ClientError::Unknown(_));
-                return Err(error);
-            }
-        };
-        match answer.results.into_iter().find_map(|result| result.error) {
+        let core = &self.producer.inner.core;
+        let response =
+            match ask!(core, Deduplicated, transactions.produce_atomically(request), ms(timeout_ms)) {
+                Ok(response) => response,
+                // Failing to reach a broker does not resolve an earlier attempt whose outcome is unknown.
+                Err(ClientError::Failed(error)) if self.has_unknown_outcome && error.retriable() => {
+                    return Err(ClientError::Unknown(error));
+                }
+                Err(error) => {
+                    self.has_unknown_outcome |= matches!(error, ClientError::Unknown(_));
+                    return Err(error);
+                }
+            };
+        match response.results.into_iter().find_map(|result| result.error) {
             None => Ok(()),
             Some(error) => Err(ClientError::Failed(error.into())),
         }

@@ -16,97 +16,100 @@ use tokio::time::timeout;
 use crate::sync::Mutex;
 
 /// The calling task's ID (`None` outside of a task) and the topic.
-type Key = (Option<tokio::task::Id>, Arc<str>);
+type QueueKey = (Option<tokio::task::Id>, Arc<str>);
 
 #[derive(Debug, Default)]
-struct Gate {
+struct FifoLock {
     /// Tokio's mutex is fair, so waiting calls acquire it in FIFO order.
     lock: tokio::sync::Mutex<()>,
     /// The number of calls that have acquired the lock so far.
-    passed: AtomicU64,
+    acquisitions: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Line {
-    gate: Arc<Gate>,
+struct WaitQueue {
+    fifo: Arc<FifoLock>,
     /// The number of calls in the queue, including the one that holds the lock.
     calls: usize,
 }
 
 /// The wait queues of one producer.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
-    lines: Mutex<HashMap<Key, Line>>,
+pub(super) struct SendOrder {
+    queues: Mutex<HashMap<QueueKey, WaitQueue>>,
     /// The number of queues. It is checked for every record, so that the fast path needs no lock.
-    open: AtomicUsize,
+    queue_count: AtomicUsize,
 }
 
-impl Turns {
+impl SendOrder {
     /// Returns true if the current task has a waiting call for this topic, which a new call must not
     /// overtake.
-    pub(super) fn is_taken(&self, topic: &Arc<str>) -> bool {
+    pub(super) fn has_waiter(&self, topic: &Arc<str>) -> bool {
         // Relaxed ordering is enough: a task sees its own writes, and the queues of other tasks are
         // irrelevant.
-        self.open.load(Ordering::Relaxed) > 0 && self.lines.lock().contains_key(&key(topic))
+        self.queue_count.load(Ordering::Relaxed) > 0 && self.queues.lock().contains_key(&queue_key(topic))
     }
 
     /// Joins the queue behind this task's other calls for the topic.
-    pub(super) fn join(&self, topic: &Arc<str>) -> Place<'_> {
-        let key = key(topic);
-        let mut lines = self.lines.lock();
-        let line = lines.entry(key.clone()).or_default();
-        line.calls += 1;
-        let gate = Arc::clone(&line.gate);
-        self.open.store(lines.len(), Ordering::Relaxed);
-        Place { turns: self, key, gate }
+    pub(super) fn join(&self, topic: &Arc<str>) -> SendWaiter<'_> {
+        let key = queue_key(topic);
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(key.clone()).or_default();
+        queue.calls += 1;
+        let fifo = Arc::clone(&queue.fifo);
+        self.queue_count.store(queues.len(), Ordering::Relaxed);
+        SendWaiter { send_order: self, key, fifo }
     }
 }
 
-fn key(topic: &Arc<str>) -> Key {
+fn queue_key(topic: &Arc<str>) -> QueueKey {
     (tokio::task::try_id(), Arc::clone(topic))
 }
 
 /// A call's position in a wait queue. Dropping it leaves the queue.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
-    turns: &'a Turns,
-    key: Key,
-    gate: Arc<Gate>,
+pub(super) struct SendWaiter<'a> {
+    send_order: &'a SendOrder,
+    key: QueueKey,
+    fifo: Arc<FifoLock>,
 }
 
-impl Place<'_> {
+impl SendWaiter<'_> {
     /// Waits until all earlier calls have finished. Later calls wait until the returned guard is dropped.
     /// Returns `None` if the queue has not advanced for `stall_timeout`, for example because the application
     /// has stopped polling the first call.
     ///
     /// # Cancel safety
     /// Cancel safe: the call loses its position in the queue.
-    pub(super) async fn turn(&self, patience: Duration) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    pub(super) async fn wait_for_turn(
+        &self,
+        stall_timeout: Duration,
+    ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         // Use `unconstrained`, because a task that has exhausted its cooperative budget would yield before
         // joining the mutex's queue and could lose its position.
-        let mut turn = pin!(tokio::task::unconstrained(self.gate.lock.lock()));
+        let mut acquire = pin!(tokio::task::unconstrained(self.fifo.lock.lock()));
         loop {
-            let passed = self.gate.passed.load(Ordering::Relaxed);
-            if let Ok(turn) = timeout(patience, turn.as_mut()).await {
-                self.gate.passed.fetch_add(1, Ordering::Relaxed);
-                return Some(turn);
+            let acquisitions = self.fifo.acquisitions.load(Ordering::Relaxed);
+            if let Ok(guard) = timeout(stall_timeout, acquire.as_mut()).await {
+                self.fifo.acquisitions.fetch_add(1, Ordering::Relaxed);
+                return Some(guard);
             }
-            if self.gate.passed.load(Ordering::Relaxed) == passed {
+            if self.fifo.acquisitions.load(Ordering::Relaxed) == acquisitions {
                 return None;
             }
         }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for SendWaiter<'_> {
     fn drop(&mut self) {
-        let mut lines = self.turns.lines.lock();
-        if let Some(line) = lines.get_mut(&self.key) {
-            line.calls -= 1;
-            if line.calls == 0 {
-                lines.remove(&self.key);
+        let mut queues = self.send_order.queues.lock();
+        if let Some(queue) = queues.get_mut(&self.key) {
+            queue.calls -= 1;
+            if queue.calls == 0 {
+                queues.remove(&self.key);
             }
         }
-        self.turns.open.store(lines.len(), Ordering::Relaxed);
+        self.send_order.queue_count.store(queues.len(), Ordering::Relaxed);
     }
 }

@@ -10,62 +10,66 @@ use crate::sync::Mutex;
 #[derive(Debug)]
 pub(super) struct Lease {
     /// The lease token as sent by the broker, for example `orders/3@4711:1f000000025e6c1a2b`.
-    text: String,
-    parts: Option<Parts>,
+    token: String,
+    layout: Option<LeaseTokenLayout>,
     is_settled: AtomicBool,
     is_lost: AtomicBool,
-    ends: Mutex<Instant>,
+    expires_at: Mutex<Instant>,
 }
 
 /// The separator positions and the offset in a lease token. Used to refer to consecutive leases as one range.
 #[derive(Debug, Clone, Copy)]
-struct Parts {
-    at: usize,
-    colon: usize,
+struct LeaseTokenLayout {
+    at_index: usize,
+    colon_index: usize,
     offset: u64,
 }
 
 impl Lease {
-    pub(super) fn new(text: String, ends: Instant) -> Self {
-        let parts = || {
-            let colon = text.rfind(':')?;
-            let at = text[..colon].rfind('@')?;
-            Some(Parts { at, colon, offset: text[at + 1..colon].parse().ok()? })
+    pub(super) fn new(token: String, expires_at: Instant) -> Self {
+        let layout = || {
+            let colon_index = token.rfind(':')?;
+            let at_index = token[..colon_index].rfind('@')?;
+            Some(LeaseTokenLayout {
+                at_index,
+                colon_index,
+                offset: token[at_index + 1..colon_index].parse().ok()?,
+            })
         };
-        let parts = parts();
+        let layout = layout();
         Self {
-            text,
-            parts,
+            token,
+            layout,
             is_settled: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
-            ends: Mutex::new(ends),
+            expires_at: Mutex::new(expires_at),
         }
     }
 
-    pub(super) fn text(&self) -> &str {
-        &self.text
+    pub(super) fn token(&self) -> &str {
+        &self.token
     }
 
     /// Returns the token's prefix and suffix, which are shared by leases from the same response, and its
     /// offset. Returns `None` if the token has an unknown format.
-    pub(super) fn place(&self) -> Option<((&str, &str), u64)> {
-        let Parts { at, colon, offset } = self.parts?;
-        Some(((&self.text[..at], &self.text[colon..]), offset))
+    pub(super) fn split_token(&self) -> Option<((&str, &str), u64)> {
+        let LeaseTokenLayout { at_index, colon_index, offset } = self.layout?;
+        Some(((&self.token[..at_index], &self.token[colon_index..]), offset))
     }
 
     /// Returns a token for the range of leases from this one to offset `last`, which must be from the same
     /// response.
-    pub(super) fn upto(&self, last: u64) -> String {
-        match self.place() {
-            Some(((partition, number), first)) if last > first => {
-                format!("{partition}@{first}-{last}{number}")
+    pub(super) fn range_token(&self, last: u64) -> String {
+        match self.split_token() {
+            Some(((partition, suffix), first)) if last > first => {
+                format!("{partition}@{first}-{last}{suffix}")
             }
-            _ => self.text.clone(),
+            _ => self.token.clone(),
         }
     }
 
     /// Marks the lease as settled. Returns false if it was already settled.
-    pub(super) fn settle(&self) -> bool {
+    pub(super) fn mark_settled(&self) -> bool {
         !self.is_settled.swap(true, Ordering::AcqRel)
     }
 
@@ -74,7 +78,7 @@ impl Lease {
     }
 
     /// Marks the lease as lost: the record may have been delivered to another worker.
-    pub(super) fn lose(&self) {
+    pub(super) fn mark_lost(&self) {
         self.is_lost.store(true, Ordering::Release);
     }
 
@@ -82,12 +86,12 @@ impl Lease {
         self.is_lost.load(Ordering::Acquire)
     }
 
-    pub(super) fn ends(&self) -> Instant {
-        *self.ends.lock()
+    pub(super) fn expires_at(&self) -> Instant {
+        *self.expires_at.lock()
     }
 
-    pub(super) fn set_end(&self, at: Instant) {
-        *self.ends.lock() = at;
+    pub(super) fn set_expiry(&self, expires_at: Instant) {
+        *self.expires_at.lock() = expires_at;
     }
 }
 
@@ -96,14 +100,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn leases_of_one_answer_are_named_by_a_range() {
-        let lease = |text: &str| Lease::new(text.to_owned(), Instant::now());
+    async fn consecutive_leases_form_a_range_token() {
+        let lease = |token: &str| Lease::new(token.to_owned(), Instant::now());
         let first = lease("shop.orders/3@4711:1f000000025e6c1a2b");
-        assert_eq!(first.place(), Some((("shop.orders/3", ":1f000000025e6c1a2b"), 4711)));
-        assert_eq!(first.upto(4711), first.text());
-        assert_eq!(first.upto(4790), "shop.orders/3@4711-4790:1f000000025e6c1a2b");
-        for strange in ["", "orders", "orders@x:1", "orders:1", "é@1"] {
-            assert_eq!((lease(strange).place(), lease(strange).upto(9)), (None, strange.to_owned()));
+        assert_eq!(first.split_token(), Some((("shop.orders/3", ":1f000000025e6c1a2b"), 4711)));
+        assert_eq!(first.range_token(4711), first.token());
+        assert_eq!(first.range_token(4790), "shop.orders/3@4711-4790:1f000000025e6c1a2b");
+        for malformed in ["", "orders", "orders@x:1", "orders:1", "é@1"] {
+            assert_eq!(
+                (lease(malformed).split_token(), lease(malformed).range_token(9)),
+                (None, malformed.to_owned())
+            );
         }
     }
 }

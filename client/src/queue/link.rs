@@ -18,30 +18,30 @@ use crate::time::{ms, to_ms};
 /// Maximum number of records that a broker delivers in one response.
 pub(super) const BATCH_MAX: u32 = 10_000;
 /// The long-poll duration of one receive RPC.
-const WAIT: Duration = Duration::from_secs(20);
+const LONG_POLL_DURATION: Duration = Duration::from_secs(20);
 /// Backoff before switching brokers after a long poll returned early with no records, which indicates that
 /// the broker is shutting down.
-const PAUSE: Duration = Duration::from_millis(100);
+const BROKER_SWITCH_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The RPC client for one queue.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct QueueRpcClient {
     pub(super) core: Arc<ClientCore>,
     queue: String,
     /// The address of the broker in use. Cleared after a retriable failure.
     broker: Mutex<Option<String>>,
 }
 
-impl Link {
+impl QueueRpcClient {
     pub(super) fn new(core: Arc<ClientCore>, queue: String) -> Self {
         Self { core, queue, broker: Mutex::default() }
     }
 
     /// Returns the queue's default lease duration and whether it preserves per-key order.
-    pub(super) async fn terms(&self) -> Result<(Duration, bool), ClientError> {
+    pub(super) async fn fetch_delivery_settings(&self) -> Result<(Duration, bool), ClientError> {
         let request = pb::DescribeQueueRequest { name: self.queue.clone() };
-        let ask = || async { ask!(self.core, Always, queues.describe_queue(request.clone())) };
-        let settings = self.insist(ask).await?.settings.unwrap_or_default();
+        let attempt = || async { ask!(self.core, Always, queues.describe_queue(request.clone())) };
+        let settings = self.retry_indefinitely(attempt).await?.settings.unwrap_or_default();
         Ok((ms(settings.lease_ms.unwrap_or(30_000)), settings.mode.as_deref() == Some("keyed-queue")))
     }
 
@@ -52,35 +52,38 @@ impl Link {
     /// Only non-retriable errors.
     pub(super) async fn receive(
         &self,
-        most: u32,
+        max_records: u32,
         lease: Option<Duration>,
         in_order: bool,
     ) -> Result<pb::ReceiveResponse, ClientError> {
         let request = pb::ReceiveRequest {
             queue: self.queue.clone(),
-            max_records: most,
+            max_records,
             max_bytes: 0,
             lease_ms: lease.map_or(0, |lease| to_ms(lease).max(1)),
-            wait_ms: to_ms(WAIT),
+            wait_ms: to_ms(LONG_POLL_DURATION),
             in_order,
         };
-        let ask = || async {
-            let (began, request) = (Instant::now(), request.clone());
+        let attempt = || async {
+            let (started_at, request) = (Instant::now(), request.clone());
             let call = |connection: Connection| async move { connection.queues().receive(request).await };
             // Report a definite failure even if the outcome is unknown, because any leased records are
             // redelivered.
-            let answer = self.call(WAIT, call).await.map_err(|failure| ClientError::Failed(failure.error))?;
-            if answer.records.is_empty() && began.elapsed() < WAIT / 2 {
+            let response = self
+                .call(LONG_POLL_DURATION, call)
+                .await
+                .map_err(|failure| ClientError::Failed(failure.error))?;
+            if response.records.is_empty() && started_at.elapsed() < LONG_POLL_DURATION / 2 {
                 *self.broker.lock() = None;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(BROKER_SWITCH_BACKOFF).await;
             }
-            Ok(answer)
+            Ok(response)
         };
-        self.insist(ask).await
+        self.retry_indefinitely(attempt).await
     }
 
     /// Sends settlements in a single attempt. After a retriable failure, the next RPC selects a broker again.
-    pub(super) async fn send(
+    pub(super) async fn send_settlements(
         &self,
         settlements: Vec<pb::Settlement>,
     ) -> Result<pb::SettleResponse, CallFailure> {
@@ -95,38 +98,39 @@ impl Link {
         F: FnOnce(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let known = self.broker.lock().clone();
-        let address = match known {
+        let cached = self.broker.lock().clone();
+        let address = match cached {
             Some(address) => address,
             None => {
-                let found = self.core.metadata.living_broker().await?;
-                self.broker.lock().insert(found).clone()
+                let selected = self.core.metadata.find_live_broker().await?;
+                self.broker.lock().insert(selected).clone()
             }
         };
         let timeout = ms(self.core.config.request_timeout_ms) + wait;
-        let answer = self.core.connections.call(&address, timeout, call).await;
-        if answer.as_ref().is_err_and(|failure| failure.error.code.retriable()) {
+        let response = self.core.connections.call(&address, timeout, call).await;
+        if response.as_ref().is_err_and(|failure| failure.error.code.retriable()) {
             *self.broker.lock() = None;
         }
-        answer
+        response
     }
 
     /// Repeats `attempt` with backoff until it succeeds or fails with a non-retriable error.
-    async fn insist<T, Fut>(&self, ask: impl Fn() -> Fut) -> Result<T, ClientError>
+    async fn retry_indefinitely<T, Fut>(&self, attempt: impl Fn() -> Fut) -> Result<T, ClientError>
     where
         Fut: Future<Output = Result<T, ClientError>>,
     {
         let (core, mut backoff) = (&self.core, Backoff::default());
         loop {
-            let error = match ask().await {
+            let error = match attempt().await {
                 Err(error) if error.retriable() => error.into_api(),
-                told => return told,
+                result => return result,
             };
             if backoff.attempts() == 0 {
                 let error = format!("{error:#}");
                 tracing::debug!(group = self.queue, error, "queue is unavailable, retrying");
             }
-            tokio::time::sleep(backoff.next(&core.config.retry, &core.random, error.retry_after_ms)).await;
+            tokio::time::sleep(backoff.next_delay(&core.config.retry, &core.random, error.retry_after_ms))
+                .await;
         }
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use self::crew::{Crew, Handler};
+use self::crew::{RecordHandler, WorkerPool};
 use self::link::BATCH_MAX;
 use self::record::receive;
 use self::settler::Settler;
@@ -28,12 +28,12 @@ use crate::error::ClientError;
 
 pub use self::outcome::{IntoOutcome, Outcome};
 pub use self::record::{QueueRecord, Settled};
-pub(crate) use self::settler::Settlers;
+pub(crate) use self::settler::SettlerRegistry;
 
 /// Default maximum number of records that one call to [`QueueWorker::receive`] returns.
-const RECEIVED: u32 = 10;
+const DEFAULT_RECEIVE_BATCH: u32 = 10;
 /// Default maximum number of records prefetched for the handlers.
-const AHEAD: u32 = 1_000;
+const DEFAULT_MAX_PREFETCH: u32 = 1_000;
 
 /// A worker that processes the records of a queue; see [`Client::queue`](crate::Client::queue). Cheap to
 /// clone. A client's workers for the same queue share the RPCs that settle (acknowledge, release or fail)
@@ -72,8 +72,8 @@ impl QueueWorker {
     ///
     /// Processing may take longer than the lease: [`run`](Self::run) renews leases automatically, and
     /// [`QueueRecord::extend`] renews the lease of a record returned by [`receive`](Self::receive).
-    pub fn lease(mut self, time: Duration) -> Self {
-        self.lease = Some(time);
+    pub fn lease(mut self, duration: Duration) -> Self {
+        self.lease = Some(duration);
         self
     }
 
@@ -95,9 +95,9 @@ impl QueueWorker {
     /// # Cancel safety
     /// Records that are in transit when the future is dropped are redelivered when their leases expire.
     pub async fn receive(&self) -> Result<Vec<QueueRecord>, ClientError> {
-        let most = self.batch.unwrap_or(RECEIVED);
+        let max_records = self.batch.unwrap_or(DEFAULT_RECEIVE_BATCH);
         loop {
-            let records = receive(&self.settler, most, self.lease, false).await?;
+            let records = receive(&self.settler, max_records, self.lease, false).await?;
             if !records.is_empty() {
                 return Ok(records);
             }
@@ -143,19 +143,19 @@ impl QueueWorker {
         H: Fn(QueueRecord) -> F + Send + Sync + 'static,
         F: Future<Output: IntoOutcome> + Send + 'static,
     {
-        let handler: Handler = Arc::new(move |record| {
+        let handler: RecordHandler = Arc::new(move |record| {
             let handled = handler(record);
             async move { handled.await.into_outcome() }.boxed()
         });
-        let terms = match (self.lease, self.settler.link.terms().await) {
+        let delivery_settings = match (self.lease, self.settler.rpc.fetch_delivery_settings().await) {
             (Some(lease), Ok((_, in_order))) => (lease, in_order),
             // The client may have permission to consume from the queue but not to describe it.
             (Some(lease), Err(_)) => (lease, false),
-            (None, terms) => terms?,
+            (None, delivery_settings) => delivery_settings?,
         };
-        let ahead_max = self.batch.unwrap_or(AHEAD);
-        Crew::new(Arc::clone(&self.settler), handler, (self.parallel, ahead_max), terms)
-            .work(until.boxed())
+        let max_prefetch = self.batch.unwrap_or(DEFAULT_MAX_PREFETCH);
+        WorkerPool::new(Arc::clone(&self.settler), handler, (self.parallel, max_prefetch), delivery_settings)
+            .run(until.boxed())
             .await
     }
 }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handler_says_it_with_whatever_it_returns() {
+    fn handler_return_values_convert_to_outcomes() {
         assert_eq!(().into_outcome(), Outcome::Done);
         assert_eq!(Ok::<(), String>(()).into_outcome(), Outcome::Done);
         assert_eq!(Err::<(), _>("no paper").into_outcome(), Outcome::Failed("no paper".into()));

@@ -22,7 +22,7 @@ use crate::time::to_ms;
 
 /// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers do not
 /// store more.
-const REASON_MAX: usize = 1_000;
+const MAX_REASON_CHARS: usize = 1_000;
 
 /// A queue record leased to this client. It dereferences to a [`ConsumedRecord`].
 ///
@@ -56,9 +56,9 @@ impl QueueRecord {
     }
 
     /// Returns true if both records have the same non-null key and are in the same partition.
-    pub(super) fn is_kin(&self, other: &Self) -> bool {
-        let is_near = self.topic == other.topic && self.partition == other.partition;
-        is_near && self.key.is_some() && self.key == other.key
+    pub(super) fn has_same_key(&self, other: &Self) -> bool {
+        let is_same_partition = self.topic == other.topic && self.partition == other.partition;
+        is_same_partition && self.key.is_some() && self.key == other.key
     }
 
     /// The number of times the record has been delivered, including this delivery.
@@ -69,7 +69,7 @@ impl QueueRecord {
     /// The lease token. [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` accept
     /// it, even in another process.
     pub fn lease(&self) -> &str {
-        self.lease.text()
+        self.lease.token()
     }
 
     /// Acknowledges the record as successfully processed.
@@ -83,8 +83,8 @@ impl QueueRecord {
     }
 
     /// Releases the record for redelivery to any worker after `delay`.
-    pub fn release_after(self, pause: Duration) -> Settled {
-        self.settle(Outcome::Release(pause))
+    pub fn release_after(self, delay: Duration) -> Settled {
+        self.settle(Outcome::Release(delay))
     }
 
     /// Fails (nacks) the record. It is redelivered after the queue's retry backoff, unless it has reached the
@@ -99,8 +99,8 @@ impl QueueRecord {
     }
 
     /// Extends the lease so that it expires `duration` from now (1 s to 12 h).
-    pub fn extend(&self, time: Duration) -> Settled {
-        Settled(Some(self.settler.say(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(time)))))
+    pub fn extend(&self, duration: Duration) -> Settled {
+        Settled(Some(self.settler.submit(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(duration)))))
     }
 
     /// Returns the record without its lease. This does not settle it.
@@ -121,20 +121,20 @@ impl QueueRecord {
 /// Only non-retriable errors.
 pub(super) async fn receive(
     settler: &Arc<Settler>,
-    most: u32,
+    max_records: u32,
     lease: Option<Duration>,
     in_order: bool,
 ) -> Result<Vec<QueueRecord>, ClientError> {
-    let answer = settler.link.receive(most, lease, in_order).await?;
+    let response = settler.rpc.receive(max_records, lease, in_order).await?;
     // This expiry is a local estimate and may differ from the broker's. It only bounds how long a settlement
     // is retried.
-    let ends = Instant::now() + lease.unwrap_or_default();
+    let expires_at = Instant::now() + lease.unwrap_or_default();
     let mut topic: Arc<str> = Arc::default();
-    let records = answer.records.into_iter().map(|mut leased| {
+    let records = response.records.into_iter().map(|mut leased| {
         if *topic != *leased.topic {
             topic = leased.topic.as_str().into();
         }
-        let lease = Lease::new(std::mem::take(&mut leased.lease), ends);
+        let lease = Lease::new(std::mem::take(&mut leased.lease), expires_at);
         QueueRecord::new(Arc::clone(&topic), leased, lease, settler)
     });
     Ok(records.collect())
@@ -142,19 +142,19 @@ pub(super) async fn receive(
 
 /// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
 pub(super) fn settle(settler: &Arc<Settler>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
-    if !lease.settle() {
+    if !lease.mark_settled() {
         return Settled(None);
     }
-    let shortened = |reason: String| reason.chars().take(REASON_MAX).collect();
-    let said = match outcome {
+    let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
+    let action = match outcome {
         Outcome::Done => SettleAction::Done(true),
-        Outcome::Release(pause) => {
-            SettleAction::ReleaseAfterMs(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX))
+        Outcome::Release(delay) => {
+            SettleAction::ReleaseAfterMs(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
         }
-        Outcome::Failed(reason) => SettleAction::Failed(shortened(reason)),
-        Outcome::Rejected(reason) => SettleAction::Rejected(shortened(reason)),
+        Outcome::Failed(reason) => SettleAction::Failed(truncate(reason)),
+        Outcome::Rejected(reason) => SettleAction::Rejected(truncate(reason)),
     };
-    Settled(Some(settler.say(Arc::clone(lease), said)))
+    Settled(Some(settler.submit(Arc::clone(lease), action)))
 }
 
 impl Deref for QueueRecord {
@@ -171,7 +171,7 @@ impl fmt::Debug for QueueRecord {
         f.debug_struct("QueueRecord")
             .field("record", record)
             .field("attempt", attempt)
-            .field("lease", &lease.text())
+            .field("lease", &lease.token())
             .finish_non_exhaustive()
     }
 }
@@ -189,8 +189,8 @@ impl Future for Settled {
     type Output = Result<(), ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(answer) = &mut self.0 else { return Poll::Ready(Ok(())) };
-        let result = ready!(answer.poll_unpin(cx)).unwrap_or(Err(ClientError::Closed));
+        let Some(receiver) = &mut self.0 else { return Poll::Ready(Ok(())) };
+        let result = ready!(receiver.poll_unpin(cx)).unwrap_or(Err(ClientError::Closed));
         self.0 = None;
         Poll::Ready(result)
     }

@@ -16,7 +16,7 @@ use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
-use super::link::Link;
+use super::link::QueueRpcClient;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::retry::Backoff;
@@ -24,197 +24,202 @@ use crate::sync::Mutex;
 use crate::time::ms;
 
 /// Maximum number of settlements in one RPC.
-const WORDS_MAX: usize = 10_000;
+const MAX_SETTLEMENTS_PER_RPC: usize = 10_000;
 /// Approximate maximum size of the failure reasons and lease tokens in one RPC, far below the message size
 /// limit.
-const BYTES_MAX: usize = 1 << 20;
+const MAX_BYTES_PER_RPC: usize = 1 << 20;
 /// A settlement is retried until its lease expires, but for at least this long. After a failover, brokers
 /// accept a settlement for an old lease if the record has not been redelivered.
-const REPEATED_FOR: Duration = Duration::from_secs(60);
+const MIN_RETRY_DURATION: Duration = Duration::from_secs(60);
 /// Backoff before retrying a settlement that failed on one partition. Other partitions are not blocked.
-const PAUSE: Duration = Duration::from_millis(100);
+const SETTLE_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A client's settlers, keyed by queue name. All workers of a queue share one settler.
 #[derive(Debug, Default)]
-pub(crate) struct Settlers(Mutex<BTreeMap<String, Weak<Settler>>>);
+pub(crate) struct SettlerRegistry(Mutex<BTreeMap<String, Weak<Settler>>>);
 
 /// Batches, sends and retries the settlements of one queue.
 #[derive(Debug)]
 pub(crate) struct Settler {
-    pub(super) link: Link,
+    pub(super) rpc: QueueRpcClient,
     /// Settlements not yet sent. Bounded by the number of records leased to the workers.
-    waiting: Mutex<Waiting>,
-    news: Notify,
+    pending: Mutex<SettlementQueue>,
+    sender_wakeup: Notify,
 }
 
 /// The settlements waiting to be sent.
 #[derive(Debug, Default)]
-struct Waiting {
-    words: Vec<Word>,
+struct SettlementQueue {
+    settlements: Vec<PendingSettlement>,
     /// True while the sender task is running.
     is_sending: bool,
 }
 
 /// A settlement or lease extension that the broker has not confirmed yet.
 #[derive(Debug)]
-struct Word {
+struct PendingSettlement {
     lease: Arc<Lease>,
-    said: SettleAction,
-    told: oneshot::Sender<Result<(), ClientError>>,
+    action: SettleAction,
+    reply: oneshot::Sender<Result<(), ClientError>>,
     /// The earliest time to send it (retry backoff).
-    from: Instant,
+    not_before: Instant,
     /// The time after which it is no longer retried.
-    until: Instant,
+    deadline: Instant,
     /// True if it was rejected as part of a range. It is then retried alone, because any record in the range
     /// may have caused the rejection.
-    is_single: bool,
+    send_alone: bool,
     /// True if an earlier attempt had an unknown outcome.
-    in_doubt: bool,
+    outcome_unknown: bool,
 }
 
-enum Next {
-    Words(Vec<Word>),
-    At(Instant),
-    Nothing,
+enum SenderStep {
+    Send(Vec<PendingSettlement>),
+    WaitUntil(Instant),
+    Exit,
 }
 
-impl Settlers {
+impl SettlerRegistry {
     /// Returns the settler of a queue, creating it if necessary.
-    pub(crate) fn of(&self, core: &Arc<ClientCore>, queue: String) -> Arc<Settler> {
-        let mut known = self.0.lock();
-        if let Some(settler) = known.get(&queue).and_then(Weak::upgrade) {
+    pub(crate) fn get_or_create(&self, core: &Arc<ClientCore>, queue: String) -> Arc<Settler> {
+        let mut settlers = self.0.lock();
+        if let Some(settler) = settlers.get(&queue).and_then(Weak::upgrade) {
             return settler;
         }
-        known.retain(|_, settler| settler.strong_count() > 0);
-        let link = Link::new(Arc::clone(core), queue.clone());
-        let settler = Arc::new(Settler { link, waiting: Mutex::default(), news: Notify::new() });
-        known.insert(queue, Arc::downgrade(&settler));
+        settlers.retain(|_, settler| settler.strong_count() > 0);
+        let rpc = QueueRpcClient::new(Arc::clone(core), queue.clone());
+        let settler = Arc::new(Settler { rpc, pending: Mutex::default(), sender_wakeup: Notify::new() });
+        settlers.insert(queue, Arc::downgrade(&settler));
         settler
     }
 }
 
-impl Word {
-    fn new(lease: Arc<Lease>, said: SettleAction, told: oneshot::Sender<Result<(), ClientError>>) -> Self {
+impl PendingSettlement {
+    fn new(lease: Arc<Lease>, action: SettleAction, reply: oneshot::Sender<Result<(), ClientError>>) -> Self {
         let now = Instant::now();
-        let until = lease.ends().max(now + REPEATED_FOR);
-        Self { lease, said, told, from: now, until, is_single: false, in_doubt: false }
+        let deadline = lease.expires_at().max(now + MIN_RETRY_DURATION);
+        Self { lease, action, reply, not_before: now, deadline, send_alone: false, outcome_unknown: false }
     }
 
-    fn bytes(&self) -> usize {
-        let reason = match &self.said {
+    fn size_bytes(&self) -> usize {
+        let reason = match &self.action {
             SettleAction::Failed(reason) | SettleAction::Rejected(reason) => reason.len(),
             SettleAction::Done(_) | SettleAction::ReleaseAfterMs(_) | SettleAction::ExtendMs(_) => 0,
         };
-        self.lease.text().len() + reason
+        self.lease.token().len() + reason
     }
 
     /// Returns true if this settlement can be merged with those of adjacent records into a range.
-    fn may_join(&self) -> bool {
-        !self.is_single && matches!(self.said, SettleAction::Done(_) | SettleAction::ExtendMs(_))
+    fn is_mergeable(&self) -> bool {
+        !self.send_alone && matches!(self.action, SettleAction::Done(_) | SettleAction::ExtendMs(_))
     }
 
     /// Returns true for a lease extension of a record that has since been settled.
-    fn is_moot(&self) -> bool {
-        matches!(self.said, SettleAction::ExtendMs(_)) && self.lease.is_settled()
+    fn is_obsolete(&self) -> bool {
+        matches!(self.action, SettleAction::ExtendMs(_)) && self.lease.is_settled()
     }
 
-    fn end(self, result: Result<(), ClientError>) {
+    fn complete(self, result: Result<(), ClientError>) {
         // The caller may have dropped the receiver.
-        drop(self.told.send(result));
+        drop(self.reply.send(result));
     }
 }
 
 impl Settler {
     /// Queues a settlement or lease extension, and returns a receiver for its result.
-    pub(super) fn say(
+    pub(super) fn submit(
         self: &Arc<Self>,
         lease: Arc<Lease>,
-        said: SettleAction,
+        action: SettleAction,
     ) -> oneshot::Receiver<Result<(), ClientError>> {
-        let (told, answer) = oneshot::channel();
-        if self.add(Word::new(lease, said, told)) {
-            self.link.core.tasks.spawn(Arc::clone(self).settle());
+        let (reply, receiver) = oneshot::channel();
+        if self.enqueue(PendingSettlement::new(lease, action, reply)) {
+            self.rpc.core.tasks.spawn(Arc::clone(self).run_sender());
         }
-        answer
+        receiver
     }
 
     /// Adds a settlement to the queue. Returns true if the caller must start the sender task.
-    fn add(&self, word: Word) -> bool {
-        let mut waiting = self.waiting.lock();
-        waiting.words.push(word);
-        let is_sending = std::mem::replace(&mut waiting.is_sending, true);
-        drop(waiting);
+    fn enqueue(&self, entry: PendingSettlement) -> bool {
+        let mut pending = self.pending.lock();
+        pending.settlements.push(entry);
+        let is_sending = std::mem::replace(&mut pending.is_sending, true);
+        drop(pending);
         if is_sending {
-            self.news.notify_one();
+            self.sender_wakeup.notify_one();
         }
         !is_sending
     }
 
-    fn next(&self) -> Next {
+    fn next_step(&self) -> SenderStep {
         let now = Instant::now();
-        let mut waiting = self.waiting.lock();
+        let mut pending = self.pending.lock();
         let (mut count, mut bytes) = (0, 0);
-        let fits = |word: &mut Word| {
-            let fits = word.from <= now && count < WORDS_MAX && bytes < BYTES_MAX;
+        let fits = |entry: &mut PendingSettlement| {
+            let fits =
+                entry.not_before <= now && count < MAX_SETTLEMENTS_PER_RPC && bytes < MAX_BYTES_PER_RPC;
             if fits {
-                (count, bytes) = (count + 1, bytes + word.bytes());
+                (count, bytes) = (count + 1, bytes + entry.size_bytes());
             }
             fits
         };
-        let taken: Vec<Word> = waiting.words.extract_if(.., fits).collect();
-        if !taken.is_empty() {
-            return Next::Words(taken);
+        let ready: Vec<PendingSettlement> = pending.settlements.extract_if(.., fits).collect();
+        if !ready.is_empty() {
+            return SenderStep::Send(ready);
         }
-        match waiting.words.iter().map(|word| word.from).min() {
-            Some(at) => Next::At(at),
+        match pending.settlements.iter().map(|entry| entry.not_before).min() {
+            Some(send_at) => SenderStep::WaitUntil(send_at),
             None => {
-                waiting.is_sending = false;
-                Next::Nothing
+                pending.is_sending = false;
+                SenderStep::Exit
             }
         }
     }
 
     /// Requeues settlements for a retry at `not_before`. Called only by the running sender task.
-    fn keep(&self, words: Vec<Word>, from: Instant) {
-        self.waiting.lock().words.extend(words.into_iter().map(|word| Word { from, ..word }));
+    fn requeue(&self, batch: Vec<PendingSettlement>, not_before: Instant) {
+        self.pending
+            .lock()
+            .settlements
+            .extend(batch.into_iter().map(|entry| PendingSettlement { not_before, ..entry }));
     }
 
     /// The sender task: sends settlements until the queue is empty.
-    async fn settle(self: Arc<Self>) {
+    async fn run_sender(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
-            let words = match self.next() {
-                Next::Words(words) => words,
-                Next::At(at) => {
+            let batch = match self.next_step() {
+                SenderStep::Send(batch) => batch,
+                SenderStep::WaitUntil(send_at) => {
                     tokio::select! {
-                        () = self.news.notified() => {}
-                        () = tokio::time::sleep_until(at) => {}
+                        () = self.sender_wakeup.notified() => {}
+                        () = tokio::time::sleep_until(send_at) => {}
                     }
                     continue;
                 }
-                Next::Nothing => return,
+                SenderStep::Exit => return,
             };
-            let (moot, words): (Vec<Word>, Vec<Word>) = words.into_iter().partition(Word::is_moot);
-            moot.into_iter().for_each(|word| word.end(Ok(())));
-            if words.is_empty() {
+            let (obsolete, batch): (Vec<PendingSettlement>, Vec<PendingSettlement>) =
+                batch.into_iter().partition(PendingSettlement::is_obsolete);
+            obsolete.into_iter().for_each(|entry| entry.complete(Ok(())));
+            if batch.is_empty() {
                 continue;
             }
-            let sent = Instant::now();
-            let (settlements, groups) = pack(words);
-            match self.link.send(settlements).await {
-                Ok(answer) => {
+            let sent_at = Instant::now();
+            let (settlements, groups) = merge_into_ranges(batch);
+            match self.rpc.send_settlements(settlements).await {
+                Ok(response) => {
                     backoff.reset();
-                    let again = heard(groups, answer, sent);
-                    self.keep(again, Instant::now() + PAUSE);
+                    let retries = handle_response(groups, response, sent_at);
+                    self.requeue(retries, Instant::now() + SETTLE_RETRY_BACKOFF);
                 }
                 Err(failure) => {
-                    let again = unheard(groups, &failure);
-                    let pause = backoff.next(
-                        &self.link.core.config.retry,
-                        &self.link.core.random,
+                    let retries = handle_rpc_failure(groups, &failure);
+                    let delay = backoff.next_delay(
+                        &self.rpc.core.config.retry,
+                        &self.rpc.core.random,
                         failure.error.retry_after_ms,
                     );
-                    self.keep(again, Instant::now() + pause);
+                    self.requeue(retries, Instant::now() + delay);
                 }
             }
         }
@@ -223,89 +228,106 @@ impl Settler {
 
 /// Merges settlements of consecutive records into ranges. Returns the protocol settlements and, for each, the
 /// pending settlements that it covers.
-fn pack(mut words: Vec<Word>) -> (Vec<pb::Settlement>, Vec<Vec<Word>>) {
+fn merge_into_ranges(
+    mut batch: Vec<PendingSettlement>,
+) -> (Vec<pb::Settlement>, Vec<Vec<PendingSettlement>>) {
     // The sort is stable, so settlements of the same record keep their order.
-    words.sort_by(|a, b| a.lease.place().cmp(&b.lease.place()));
-    let mut groups: Vec<Vec<Word>> = Vec::new();
-    for word in words {
+    batch.sort_by(|a, b| a.lease.split_token().cmp(&b.lease.split_token()));
+    let mut groups: Vec<Vec<PendingSettlement>> = Vec::new();
+    for entry in batch {
         match groups.last_mut() {
-            Some(group) if group.last().is_some_and(|last| follows(last, &word)) => group.push(word),
-            _ => groups.push(vec![word]),
+            Some(group) if group.last().is_some_and(|last| extends_range(last, &entry)) => group.push(entry),
+            _ => groups.push(vec![entry]),
         }
     }
-    let settlement = |group: &Vec<Word>| {
+    let settlement = |group: &Vec<PendingSettlement>| {
         let (first, last) = (group.first()?, group.last()?);
-        let lease = match last.lease.place() {
-            Some((_, offset)) => first.lease.upto(offset),
-            None => first.lease.text().to_owned(),
+        let lease = match last.lease.split_token() {
+            Some((_, offset)) => first.lease.range_token(offset),
+            None => first.lease.token().to_owned(),
         };
-        Some(pb::Settlement { lease, outcome: Some(first.said.clone()) })
+        Some(pb::Settlement { lease, outcome: Some(first.action.clone()) })
     };
     (groups.iter().filter_map(settlement).collect(), groups)
 }
 
-fn follows(last: &Word, next: &Word) -> bool {
-    let (Some((batch, offset)), Some((next_batch, next_offset))) = (last.lease.place(), next.lease.place())
+fn extends_range(last: &PendingSettlement, next: &PendingSettlement) -> bool {
+    let (Some((batch, offset)), Some((next_batch, next_offset))) =
+        (last.lease.split_token(), next.lease.split_token())
     else {
         return false;
     };
     let is_next = batch == next_batch && next_offset == offset + 1;
-    is_next && last.may_join() && next.may_join() && last.said == next.said
+    is_next && last.is_mergeable() && next.is_mergeable() && last.action == next.action
 }
 
 /// Completes the settlements according to the broker's response. Returns those that must be retried.
-fn heard(groups: Vec<Vec<Word>>, answer: pb::SettleResponse, sent: Instant) -> Vec<Word> {
-    let mut refused: Vec<Option<ApiError>> = Vec::new();
-    refused.resize_with(groups.len(), || None);
-    for one in answer.refused {
-        if let Some(place) = refused.get_mut(one.at as usize) {
-            *place = Some(one.error.unwrap_or_default().into());
+fn handle_response(
+    groups: Vec<Vec<PendingSettlement>>,
+    response: pb::SettleResponse,
+    sent_at: Instant,
+) -> Vec<PendingSettlement> {
+    let mut rejections: Vec<Option<ApiError>> = Vec::new();
+    rejections.resize_with(groups.len(), || None);
+    for rejected in response.refused {
+        if let Some(slot) = rejections.get_mut(rejected.at as usize) {
+            *slot = Some(rejected.error.unwrap_or_default().into());
         }
     }
-    let mut again = Vec::new();
-    for (group, refused) in groups.into_iter().zip(refused) {
+    let mut retries = Vec::new();
+    for (group, rejection) in groups.into_iter().zip(rejections) {
         let is_range = group.len() > 1;
-        for word in group {
-            match &refused {
+        for entry in group {
+            match &rejection {
                 None => {
-                    if let SettleAction::ExtendMs(time) = word.said {
-                        word.lease.set_end(sent + ms(time));
+                    if let SettleAction::ExtendMs(duration_ms) = entry.action {
+                        entry.lease.set_expiry(sent_at + ms(duration_ms));
                     }
-                    word.end(Ok(()));
+                    entry.complete(Ok(()));
                 }
-                Some(error) if is_range && error.definite() => again.push(Word { is_single: true, ..word }),
-                Some(error) => again.extend(disappointed(word, error, error.definite())),
+                Some(error) if is_range && error.definite() => {
+                    retries.push(PendingSettlement { send_alone: true, ..entry })
+                }
+                Some(error) => retries.extend(handle_settlement_error(entry, error, error.definite())),
             }
         }
     }
-    again
+    retries
 }
 
 /// Handles the failure of a whole RPC. Returns the settlements that must be retried.
-fn unheard(groups: Vec<Vec<Word>>, failure: &CallFailure) -> Vec<Word> {
-    let words = groups.into_iter().flatten();
-    words.filter_map(|word| disappointed(word, &failure.error, failure.definite)).collect()
+fn handle_rpc_failure(groups: Vec<Vec<PendingSettlement>>, failure: &CallFailure) -> Vec<PendingSettlement> {
+    let batch = groups.into_iter().flatten();
+    batch.filter_map(|entry| handle_settlement_error(entry, &failure.error, failure.definite)).collect()
 }
 
 /// Handles a settlement that was rejected or whose outcome is unknown. Either reports the result to the
 /// caller or returns the settlement for a retry.
-fn disappointed(word: Word, error: &ApiError, definite: bool) -> Option<Word> {
-    let in_doubt = word.in_doubt || !definite;
+fn handle_settlement_error(
+    entry: PendingSettlement,
+    error: &ApiError,
+    definite: bool,
+) -> Option<PendingSettlement> {
+    let outcome_unknown = entry.outcome_unknown || !definite;
     if error.code == ErrorCode::LeaseLost {
-        word.lease.lose();
+        entry.lease.mark_lost();
         // After an attempt with an unknown outcome, `LeaseLost` may mean that this attempt already gave up
         // the lease. That does not apply to an acknowledgement: the broker would have confirmed a repeated
         // one.
-        let is_heard = word.in_doubt && !matches!(word.said, SettleAction::Done(_));
-        let result = if is_heard { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
-        word.end(result);
+        let assume_applied = entry.outcome_unknown && !matches!(entry.action, SettleAction::Done(_));
+        let result = if assume_applied { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
+        entry.complete(result);
         return None;
     }
-    if (error.retriable() || !definite) && Instant::now() < word.until {
-        return Some(Word { in_doubt, ..word });
+    if (error.retriable() || !definite) && Instant::now() < entry.deadline {
+        return Some(PendingSettlement { outcome_unknown, ..entry });
     }
     let error = error.clone();
-    word.end(Err(if in_doubt { ClientError::Unknown(error) } else { ClientError::Failed(error) }));
+    entry.complete(Err(if outcome_unknown {
+        ClientError::Unknown(error)
+    } else {
+        ClientError::Failed(error)
+    }));
     None
 }
 
@@ -313,75 +335,78 @@ fn disappointed(word: Word, error: &ApiError, definite: bool) -> Option<Word> {
 mod tests {
     use super::*;
 
-    type Told = oneshot::Receiver<Result<(), ClientError>>;
+    type ResultReceiver = oneshot::Receiver<Result<(), ClientError>>;
 
-    fn word(lease: &str, said: SettleAction) -> (Word, Told) {
-        let (told, answer) = oneshot::channel();
-        (Word::new(Arc::new(Lease::new(lease.to_owned(), Instant::now())), said, told), answer)
+    fn pending_settlement(lease: &str, action: SettleAction) -> (PendingSettlement, ResultReceiver) {
+        let (reply, receiver) = oneshot::channel();
+        (
+            PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), Instant::now())), action, reply),
+            receiver,
+        )
     }
 
-    fn refuse(at: u32, code: ErrorCode) -> pb::SettleError {
-        pb::SettleError { at, error: Some(ApiError::new(code, "no").into()) }
+    fn settle_error(index: u32, code: ErrorCode) -> pb::SettleError {
+        pb::SettleError { at: index, error: Some(ApiError::new(code, "no").into()) }
     }
 
     #[tokio::test]
-    async fn records_that_follow_each_other_travel_as_a_range() {
-        let done = |lease: &str| word(lease, SettleAction::Done(true)).0;
-        let words = vec![
+    async fn consecutive_settlements_are_merged_into_a_range() {
+        let done = |lease: &str| pending_settlement(lease, SettleAction::Done(true)).0;
+        let batch = vec![
             done("orders/3@12:a"),
             done("orders/3@10:a"),
-            word("orders/3@13:a", SettleAction::Failed("why".into())).0,
+            pending_settlement("orders/3@13:a", SettleAction::Failed("why".into())).0,
             done("orders/3@11:a"),
             done("orders/3@14:b"),
             done("a lease of another kind"),
         ];
-        let (settlements, groups) = pack(words);
+        let (settlements, groups) = merge_into_ranges(batch);
         let leases: Vec<_> = settlements.iter().map(|settlement| settlement.lease.as_str()).collect();
         assert_eq!(leases, ["a lease of another kind", "orders/3@10-12:a", "orders/3@13:a", "orders/3@14:b"]);
         assert_eq!(groups.iter().map(Vec::len).collect::<Vec<_>>(), [1, 3, 1, 1]);
     }
 
     #[tokio::test]
-    async fn one_lost_lease_does_not_take_its_neighbours_along() {
-        let (first, mut told_first) = word("orders/3@10:a", SettleAction::Done(true));
-        let (second, mut told_second) = word("orders/3@11:a", SettleAction::Done(true));
-        let (settlements, groups) = pack(vec![first, second]);
+    async fn lost_lease_does_not_fail_other_records_in_range() {
+        let (first, mut first_result) = pending_settlement("orders/3@10:a", SettleAction::Done(true));
+        let (second, mut second_result) = pending_settlement("orders/3@11:a", SettleAction::Done(true));
+        let (settlements, groups) = merge_into_ranges(vec![first, second]);
         assert_eq!(settlements.len(), 1);
-        let lost = pb::SettleResponse { refused: vec![refuse(0, ErrorCode::LeaseLost)] };
-        let again = heard(groups, lost, Instant::now());
+        let lost = pb::SettleResponse { refused: vec![settle_error(0, ErrorCode::LeaseLost)] };
+        let retries = handle_response(groups, lost, Instant::now());
         assert!(
-            told_first.try_recv().is_err() && told_second.try_recv().is_err(),
+            first_result.try_recv().is_err() && second_result.try_recv().is_err(),
             "no result is reported before the individual retries"
         );
 
-        let (settlements, groups) = pack(again);
+        let (settlements, groups) = merge_into_ranges(retries);
         assert_eq!(settlements.len(), 2);
-        let lost = pb::SettleResponse { refused: vec![refuse(1, ErrorCode::LeaseLost)] };
-        assert!(heard(groups, lost, Instant::now()).is_empty());
-        assert!(matches!(told_first.try_recv(), Ok(Ok(()))));
-        assert!(matches!(told_second.try_recv(), Ok(Err(ClientError::Failed(_)))));
+        let lost = pb::SettleResponse { refused: vec![settle_error(1, ErrorCode::LeaseLost)] };
+        assert!(handle_response(groups, lost, Instant::now()).is_empty());
+        assert!(matches!(first_result.try_recv(), Ok(Ok(()))));
+        assert!(matches!(second_result.try_recv(), Ok(Err(ClientError::Failed(_)))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_word_is_repeated_until_it_is_heard_or_too_late() {
-        let (said, mut told) = word("orders/3@10:a", SettleAction::Failed("why".into()));
-        let silent = CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "no answer"));
-        let mut again = unheard(vec![vec![said]], &silent);
-        assert_eq!(again.len(), 1);
+    async fn settlement_is_retried_until_confirmed_or_deadline() {
+        let (entry, mut receiver) = pending_settlement("orders/3@10:a", SettleAction::Failed("why".into()));
+        let no_response = CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "no answer"));
+        let mut retries = handle_rpc_failure(vec![vec![entry]], &no_response);
+        assert_eq!(retries.len(), 1);
         // The first attempt ended the lease, but its response was lost.
         let lost = ApiError::new(ErrorCode::LeaseLost, "it ran out");
-        assert!(disappointed(again.remove(0), &lost, true).is_none());
-        assert!(matches!(told.try_recv(), Ok(Ok(()))));
+        assert!(handle_settlement_error(retries.remove(0), &lost, true).is_none());
+        assert!(matches!(receiver.try_recv(), Ok(Ok(()))));
 
         // For an acknowledgement, `LeaseLost` is a real failure: another worker processes the record again.
-        let (said, mut told) = word("orders/3@10:a", SettleAction::Done(true));
-        let mut again = unheard(vec![vec![said]], &silent);
-        assert!(disappointed(again.remove(0), &lost, true).is_none());
-        assert!(matches!(told.try_recv(), Ok(Err(ClientError::Failed(_)))));
+        let (entry, mut receiver) = pending_settlement("orders/3@10:a", SettleAction::Done(true));
+        let mut retries = handle_rpc_failure(vec![vec![entry]], &no_response);
+        assert!(handle_settlement_error(retries.remove(0), &lost, true).is_none());
+        assert!(matches!(receiver.try_recv(), Ok(Err(ClientError::Failed(_)))));
 
-        let (said, mut told) = word("orders/3@10:a", SettleAction::Done(true));
-        tokio::time::advance(REPEATED_FOR).await;
-        assert!(unheard(vec![vec![said]], &silent).is_empty());
-        assert!(matches!(told.try_recv(), Ok(Err(ClientError::Unknown(_)))));
+        let (entry, mut receiver) = pending_settlement("orders/3@10:a", SettleAction::Done(true));
+        tokio::time::advance(MIN_RETRY_DURATION).await;
+        assert!(handle_rpc_failure(vec![vec![entry]], &no_response).is_empty());
+        assert!(matches!(receiver.try_recv(), Ok(Err(ClientError::Unknown(_)))));
     }
 }

@@ -9,35 +9,35 @@ use wire::pb;
 use crate::fake::Cluster;
 
 #[tokio::test]
-async fn a_frozen_broker_slows_the_first_calls_and_breaks_none() {
+async fn unresponsive_broker_delays_first_calls_but_fails_none() {
     let cluster = Cluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     cluster.freeze(2);
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..30 {
         client.admin().metadata(vec!["t".into()]).await.unwrap();
         client.groups().list_groups(pb::ListGroupsRequest::default()).await.unwrap();
         // This request modifies state, so it must not be sent to a broker that may be down.
         client.groups().delete_group(pb::DeleteGroupRequest::default()).await.unwrap();
     }
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
-async fn one_address_that_answers_is_enough() {
+async fn one_reachable_bootstrap_address_is_enough() {
     let cluster = Cluster::start(3, "t", 1);
     cluster.kill(1);
     cluster.kill(2);
     for seed in 0..60 {
         let config = altair_client::ClientConfig { random_seed: Some(seed), ..cluster.config() };
         let client = Client::connect(config).await.unwrap();
-        let called = timeout(Duration::from_secs(2), client.admin().metadata(Vec::new())).await;
-        called.unwrap_or_else(|_| panic!("seed {seed}")).unwrap();
+        let result = timeout(Duration::from_secs(2), client.admin().metadata(Vec::new())).await;
+        result.unwrap_or_else(|_| panic!("seed {seed}")).unwrap();
     }
 }
 
 #[tokio::test]
-async fn partitions_that_a_client_adds_are_known_to_it_at_once() {
+async fn client_sees_its_added_partitions_immediately() {
     let cluster = Cluster::start(1, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     assert_eq!(client.partitions("t").await.unwrap(), 1);
@@ -59,9 +59,9 @@ async fn partitions_that_a_client_adds_are_known_to_it_at_once() {
 /// If the request were hedged, the second broker would respond first and report that there is nothing left to
 /// finalize.
 #[tokio::test]
-async fn an_upgrade_is_finalized_by_one_broker_however_long_it_takes() {
+async fn slow_finalize_upgrade_is_sent_to_only_one_broker() {
     let cluster = Cluster::start(3, "t", 1);
-    cluster.world.lock().unwrap().level = 1;
+    cluster.state.lock().unwrap().feature_level = 1;
     let client = Client::connect(cluster.config()).await.unwrap();
     let request = pb::FinalizeUpgradeRequest { dry_run: false };
     let finalized = client.admin().finalize_upgrade(request).await.unwrap();

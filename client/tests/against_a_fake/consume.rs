@@ -16,7 +16,7 @@ use wire::record::RecordBatchBuilder;
 
 use crate::fake::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn batch(from: u64, count: u64) -> Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::Lz4);
@@ -28,9 +28,9 @@ pub(crate) fn batch(from: u64, count: u64) -> Bytes {
 
 /// Writes `batches` batches of ten records.
 pub(crate) fn fill(cluster: &Cluster, partition: usize, batches: u64) {
-    cluster.with("t", partition, |partition| {
+    cluster.with_partition("t", partition, |partition| {
         for _ in 0..batches {
-            partition.append(&batch(partition.next, 10)).unwrap();
+            partition.append(&batch(partition.log_end, 10)).unwrap();
         }
     });
 }
@@ -41,14 +41,14 @@ pub(crate) async fn consumer(cluster: &Cluster, config: ConsumerConfig) -> Consu
 
 /// Polls until exactly `count` records have arrived.
 pub(crate) async fn read(consumer: &mut Consumer, count: usize) -> Vec<ConsumedRecord> {
-    let mut out = Vec::new();
-    let until = Instant::now() + PATIENCE;
-    while out.len() < count {
-        assert!(Instant::now() < until, "received only {} of {count} records", out.len());
-        out.extend(consumer.poll(Duration::from_millis(200)).await.unwrap());
+    let mut records = Vec::new();
+    let deadline = Instant::now() + TIMEOUT;
+    while records.len() < count {
+        assert!(Instant::now() < deadline, "received only {} of {count} records", records.len());
+        records.extend(consumer.poll(Duration::from_millis(200)).await.unwrap());
     }
-    assert_eq!(out.len(), count);
-    out
+    assert_eq!(records.len(), count);
+    records
 }
 
 pub(crate) fn offsets(records: &[ConsumedRecord], partition: u32) -> Vec<u64> {
@@ -56,7 +56,7 @@ pub(crate) fn offsets(records: &[ConsumedRecord], partition: u32) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn all_partitions_are_read_once_in_order_through_leader_changes() {
+async fn partitions_are_read_once_in_order_across_leader_changes() {
     let cluster = Cluster::start(3, "t", 3);
     (0..3).for_each(|partition| fill(&cluster, partition, 20));
     // Small buffers force many fetches.
@@ -85,7 +85,7 @@ async fn all_partitions_are_read_once_in_order_through_leader_changes() {
 }
 
 #[tokio::test]
-async fn a_position_inside_a_batch_skips_what_lies_before_it() {
+async fn seek_into_batch_skips_earlier_records() {
     let cluster = Cluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
@@ -102,11 +102,11 @@ async fn a_position_inside_a_batch_skips_what_lies_before_it() {
 }
 
 #[tokio::test]
-async fn an_offset_that_is_gone_follows_the_reset_policy() {
+async fn out_of_range_offset_follows_reset_policy() {
     for reset in [OffsetReset::Earliest, OffsetReset::Latest, OffsetReset::Error] {
         let cluster = Cluster::start(1, "t", 1);
         fill(&cluster, 0, 3);
-        cluster.with("t", 0, |partition| partition.log_start = 20);
+        cluster.with_partition("t", 0, |partition| partition.log_start = 20);
         let mut consumer =
             consumer(&cluster, ConsumerConfig { offset_reset: reset, ..ConsumerConfig::default() }).await;
         consumer.assign([("t", 0)]).await.unwrap();
@@ -114,15 +114,15 @@ async fn an_offset_that_is_gone_follows_the_reset_policy() {
         match reset {
             OffsetReset::Earliest => assert_eq!(read(&mut consumer, 10).await[0].offset, 20),
             OffsetReset::Latest => {
-                let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-                let until = Instant::now() + PATIENCE;
-                while consumer.positions()[&at] != Some(30) {
+                let partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+                let deadline = Instant::now() + TIMEOUT;
+                while consumer.positions()[&partition] != Some(30) {
                     assert!(consumer.poll(Duration::from_millis(20)).await.unwrap().is_empty());
-                    assert!(Instant::now() < until);
+                    assert!(Instant::now() < deadline);
                 }
             }
             OffsetReset::Error => {
-                let error = timeout(PATIENCE, consumer.poll(PATIENCE)).await.unwrap().unwrap_err();
+                let error = timeout(TIMEOUT, consumer.poll(TIMEOUT)).await.unwrap().unwrap_err();
                 assert_eq!(error.code(), ErrorCode::OffsetOutOfRange);
                 consumer.seek("t", 0, Position::Offset(20)).unwrap();
                 assert_eq!(read(&mut consumer, 10).await[0].offset, 20);
@@ -132,19 +132,19 @@ async fn an_offset_that_is_gone_follows_the_reset_policy() {
 }
 
 #[tokio::test]
-async fn a_damaged_batch_is_reported_after_what_came_before_it() {
+async fn corrupt_batch_is_reported_after_preceding_records() {
     let cluster = Cluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
-    cluster.with("t", 0, |partition| {
-        partition.unknown_read.push_back(ErrorCode::NotReady);
-        let mut damaged = partition.batches[1].to_vec();
-        *damaged.last_mut().unwrap() ^= 1;
-        partition.batches[1] = damaged.into();
+    cluster.with_partition("t", 0, |partition| {
+        partition.fetch_errors.push_back(ErrorCode::NotReady);
+        let mut corrupt = partition.batches[1].to_vec();
+        *corrupt.last_mut().unwrap() ^= 1;
+        partition.batches[1] = corrupt.into();
     });
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign([("t", 0)]).await.unwrap();
     assert_eq!(offsets(&read(&mut consumer, 10).await, 0), (0..10).collect::<Vec<u64>>());
-    let error = timeout(PATIENCE, consumer.poll(PATIENCE)).await.unwrap().unwrap_err();
+    let error = timeout(TIMEOUT, consumer.poll(TIMEOUT)).await.unwrap().unwrap_err();
     assert_eq!(error.code(), ErrorCode::CorruptBatch);
     assert!(consumer.poll(Duration::from_millis(50)).await.unwrap().is_empty());
     consumer.seek("t", 0, Position::Offset(20)).unwrap();
@@ -152,13 +152,13 @@ async fn a_damaged_batch_is_reported_after_what_came_before_it() {
 }
 
 #[tokio::test]
-async fn nothing_behind_a_damaged_batch_is_returned_before_a_seek() {
+async fn records_after_corrupt_batch_are_withheld_until_seek() {
     let cluster = Cluster::start(1, "t", 1);
     fill(&cluster, 0, 100);
-    cluster.with("t", 0, |partition| {
-        let mut damaged = partition.batches[20].to_vec();
-        *damaged.last_mut().unwrap() ^= 1;
-        partition.batches[20] = damaged.into();
+    cluster.with_partition("t", 0, |partition| {
+        let mut corrupt = partition.batches[20].to_vec();
+        *corrupt.last_mut().unwrap() ^= 1;
+        partition.batches[20] = corrupt.into();
     });
     let config =
         ConsumerConfig { partition_fetch_bytes: 1_024, max_poll_records: 10, ..ConsumerConfig::default() };
@@ -166,14 +166,14 @@ async fn nothing_behind_a_damaged_batch_is_returned_before_a_seek() {
     consumer.assign([("t", 0)]).await.unwrap();
     // Once the consumer fetches at the log end offset, it has prefetched all batches, including the corrupt
     // one.
-    let until = Instant::now() + PATIENCE;
-    while cluster.with("t", 0, |partition| partition.asked) < 1_000 {
-        assert!(Instant::now() < until);
+    let deadline = Instant::now() + TIMEOUT;
+    while cluster.with_partition("t", 0, |partition| partition.max_fetch_offset) < 1_000 {
+        assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let mut next = 0;
     let error = loop {
-        match timeout(PATIENCE, consumer.poll(PATIENCE)).await.unwrap() {
+        match timeout(TIMEOUT, consumer.poll(TIMEOUT)).await.unwrap() {
             Ok(records) => {
                 for record in records {
                     assert_eq!(record.offset, next);
@@ -190,32 +190,34 @@ async fn nothing_behind_a_damaged_batch_is_returned_before_a_seek() {
 /// A consumer that temporarily lacks permission gets errors while access is denied, and resumes reading
 /// afterwards.
 #[tokio::test]
-async fn a_refusal_that_ends_costs_nothing() {
+async fn temporary_denial_loses_no_records() {
     let cluster = Cluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     for partition in 0..2 {
-        cluster.with("t", partition, |partition| partition.unknown_read = [ErrorCode::Denied; 2].into());
+        cluster.with_partition("t", partition, |partition| {
+            partition.fetch_errors = [ErrorCode::Denied; 2].into()
+        });
     }
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
-    let (mut refusals, mut records) = (0, Vec::new());
-    let until = Instant::now() + PATIENCE;
+    let (mut denials, mut records) = (0, Vec::new());
+    let deadline = Instant::now() + TIMEOUT;
     while records.len() < 20 {
-        assert!(Instant::now() < until, "timed out after {refusals} denials and {} records", records.len());
+        assert!(Instant::now() < deadline, "timed out after {denials} denials and {} records", records.len());
         match consumer.poll(Duration::from_millis(200)).await {
-            Ok(some) => records.extend(some),
+            Ok(polled) => records.extend(polled),
             Err(error) => {
                 assert_eq!(error.code(), ErrorCode::Denied);
-                refusals += 1;
+                denials += 1;
             }
         }
     }
-    assert!(refusals >= 2, "the error should repeat while access is denied: {refusals}");
+    assert!(denials >= 2, "the error should repeat while access is denied: {denials}");
     assert_eq!([0, 1].map(|partition| offsets(&records, partition).len()), [10, 10]);
 }
 
 #[tokio::test]
-async fn a_paused_partition_waits_and_the_others_go_on() {
+async fn paused_partition_does_not_block_others() {
     let cluster = Cluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 5));
     let mut consumer =
@@ -233,13 +235,13 @@ async fn a_paused_partition_waits_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_stream_gives_records_one_by_one() {
+async fn stream_yields_individual_records() {
     let cluster = Cluster::start(2, "t", 1);
     fill(&cluster, 0, 3);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
     let records: Vec<u64> = timeout(
-        PATIENCE,
+        TIMEOUT,
         std::pin::pin!(consumer.stream()).take(30).map(|record| record.unwrap().offset).collect::<Vec<u64>>(),
     )
     .await
@@ -248,28 +250,28 @@ async fn a_stream_gives_records_one_by_one() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_takes_nothing_with_it() {
+async fn dropped_stream_loses_no_records() {
     let cluster = Cluster::start(1, "t", 1);
     fill(&cluster, 0, 5);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
     let mut seen = Vec::new();
     for count in [15, 1, 1] {
-        let some = consumer.stream().take(count).map(|record| record.unwrap().offset);
-        seen.extend(timeout(PATIENCE, some.collect::<Vec<u64>>()).await.unwrap());
+        let offset_stream = consumer.stream().take(count).map(|record| record.unwrap().offset);
+        seen.extend(timeout(TIMEOUT, offset_stream.collect::<Vec<u64>>()).await.unwrap());
     }
-    let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-    assert_eq!(consumer.positions()[&at], Some(17));
+    let partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+    assert_eq!(consumer.positions()[&partition], Some(17));
     // `Duration::MAX` is a valid poll timeout.
     seen.extend(offsets(&consumer.poll(Duration::MAX).await.unwrap(), 0));
     assert_eq!(seen, (0..50).collect::<Vec<u64>>());
 }
 
 #[tokio::test]
-async fn offsets_of_beginning_and_end_are_known_without_reading() {
+async fn beginning_and_end_offsets_are_available_without_fetching() {
     let cluster = Cluster::start(2, "t", 2);
     fill(&cluster, 1, 3);
-    cluster.with("t", 1, |partition| partition.log_start = 10);
+    cluster.with_partition("t", 1, |partition| partition.log_start = 10);
     let consumer = consumer(&cluster, ConsumerConfig::default()).await;
     let all: Vec<TopicPartition> =
         (0..2).map(|index| TopicPartition { topic: "t".into(), partition: PartitionIndex(index) }).collect();
@@ -280,12 +282,13 @@ async fn offsets_of_beginning_and_end_are_known_without_reading() {
 }
 
 #[tokio::test]
-async fn no_answer_is_asked_for_that_the_client_would_not_accept() {
+async fn fetch_size_is_capped_at_client_message_limit() {
     let cluster = Cluster::start(1, "t", 1);
     // Several times the client's maximum message size.
     fill(&cluster, 0, 4_000);
     assert!(
-        cluster.with("t", 0, |partition| partition.batches.iter().map(Bytes::len).sum::<usize>()) > 300_000
+        cluster.with_partition("t", 0, |partition| partition.batches.iter().map(Bytes::len).sum::<usize>())
+            > 300_000
     );
     let config = ClientConfig { message_bytes_max: 64 << 10, ..cluster.config() };
     let mut consumer = Client::connect(config).await.unwrap().consumer(ConsumerConfig::default()).unwrap();
@@ -294,7 +297,7 @@ async fn no_answer_is_asked_for_that_the_client_would_not_accept() {
 }
 
 #[tokio::test]
-async fn health_tells_which_brokers_answer() {
+async fn health_reports_reachable_brokers() {
     let cluster = Cluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     assert!(client.health().await.healthy);

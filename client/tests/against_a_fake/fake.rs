@@ -29,7 +29,7 @@ use crate::fake_groups::{FakeGroups, SharedGroup};
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
     /// Moves leadership to another broker and responds with `NotLeader`, with or without a leader hint.
-    Move { hint: bool },
+    MoveLeader { hint: bool },
     /// Writes the batch, then breaks the stream.
     DropAfterAppend,
     /// Breaks the stream without writing.
@@ -41,33 +41,33 @@ pub(crate) enum Fault {
     /// Discards the batch and reports an unknown outcome.
     LoseThenUnknown,
     /// Rejects the batch with this error.
-    Refuse(ErrorCode),
+    Reject(ErrorCode),
     /// Writes the batch and delays the response.
     Delay(Duration),
     /// Discards the batch and never responds.
-    Swallow,
+    Hang,
     /// Discards all producer state before handling the batch.
-    Forget,
+    ForgetProducers,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Partition {
+pub(crate) struct FakePartition {
     pub(crate) leader: u32,
     pub(crate) epoch: u32,
     pub(crate) log_start: u64,
     pub(crate) batches: Vec<Bytes>,
-    pub(crate) next: u64,
+    pub(crate) log_end: u64,
     producers: BTreeMap<u64, VecDeque<(u32, u32, u64)>>,
     pub(crate) faults: VecDeque<Fault>,
     /// Number of times to report an unknown outcome for a batch although it was written, keyed by the batch's
     /// first value.
-    pub(crate) unsure: BTreeMap<String, u32>,
+    pub(crate) unknown_outcomes: BTreeMap<String, u32>,
     /// Highest offset that a consumer has requested.
-    pub(crate) asked: u64,
-    pub(crate) unknown_read: VecDeque<ErrorCode>,
+    pub(crate) max_fetch_offset: u64,
+    pub(crate) fetch_errors: VecDeque<ErrorCode>,
 }
 
-impl Partition {
+impl FakePartition {
     /// Values of all records, in log order.
     pub(crate) fn values(&self) -> Vec<String> {
         let records = self.batches.iter().flat_map(|batch| decode_records(batch, 16 << 20).unwrap());
@@ -79,35 +79,35 @@ impl Partition {
     pub(crate) fn append(&mut self, batch: &Bytes) -> Result<(u64, bool), ErrorCode> {
         let header = validate_batch(batch).map_err(|_| ErrorCode::CorruptBatch)?;
         if let Some(producer) = header.producer() {
-            let known = self.producers.get(&producer.id.0);
+            let history = self.producers.get(&producer.id.0);
             let (first, last) = (producer.first_sequence, producer.last_sequence);
-            if let Some(found) =
-                known.and_then(|known| known.iter().find(|seen| (seen.0, seen.1) == (first, last)))
+            if let Some(duplicate) =
+                history.and_then(|history| history.iter().find(|seen| (seen.0, seen.1) == (first, last)))
             {
-                return Ok((found.2, true));
+                return Ok((duplicate.2, true));
             }
-            match known.and_then(|known| known.back()) {
+            match history.and_then(|history| history.back()) {
                 None if first != 0 => return Err(ErrorCode::UnknownProducer),
                 Some(seen) if first != seen.1 + 1 => return Err(ErrorCode::OutOfOrderSequence),
                 _ => {}
             }
             let seen = self.producers.entry(producer.id.0).or_default();
-            seen.push_back((first, last, self.next));
+            seen.push_back((first, last, self.log_end));
             if seen.len() > 16 {
                 seen.pop_front();
             }
         }
-        let base = self.next;
+        let base = self.log_end;
         let mut bytes = BytesMut::from(batch.as_ref());
         stamp(&mut bytes, Offset(base), LeaderEpoch(self.epoch));
-        self.next += u64::from(header.record_count.unsigned_abs());
+        self.log_end += u64::from(header.record_count.unsigned_abs());
         self.batches.push(bytes.freeze());
         Ok((base, false))
     }
 
     /// Returns whether the batch is a producer's first batch or a retry. Real brokers expire a producer only
     /// after a long idle period, so never while such a batch is in flight.
-    fn is_first_or_known(&self, batch: &Bytes) -> bool {
+    fn is_first_or_retry(&self, batch: &Bytes) -> bool {
         let stamp = validate_batch(batch).unwrap().producer();
         stamp.is_none_or(|stamp| {
             let known = self.producers.get(&stamp.id.0).is_some_and(|known| {
@@ -119,11 +119,12 @@ impl Partition {
 
     /// If the batch is listed in `unknown_outcomes` with a count above zero, decrements the count and appends
     /// the batch. Returns whether to report an unknown outcome.
-    fn writes_unsure(&mut self, batch: &Bytes) -> bool {
+    fn append_if_outcome_unknown(&mut self, batch: &Bytes) -> bool {
         let first = decode_records(batch, 16 << 20).unwrap().remove(0).value.unwrap();
-        let left = self.unsure.get_mut(std::str::from_utf8(&first).unwrap());
-        let is_unsure = left.is_some_and(|left| std::mem::replace(left, left.saturating_sub(1)) > 0);
-        is_unsure && self.append(batch).is_ok()
+        let remaining = self.unknown_outcomes.get_mut(std::str::from_utf8(&first).unwrap());
+        let is_unknown =
+            remaining.is_some_and(|remaining| std::mem::replace(remaining, remaining.saturating_sub(1)) > 0);
+        is_unknown && self.append(batch).is_ok()
     }
 
     pub(crate) fn move_leader(&mut self, brokers: u32) {
@@ -133,9 +134,9 @@ impl Partition {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct World {
+pub(crate) struct ClusterState {
     pub(crate) brokers: u32,
-    pub(crate) topics: BTreeMap<String, Vec<Partition>>,
+    pub(crate) topics: BTreeMap<String, Vec<FakePartition>>,
     /// The maximum batch size of all topics, if any, and whether metadata responses advertise it.
     pub(crate) batch_bytes_max: Option<(usize, bool)>,
     next_producer: u64,
@@ -143,46 +144,47 @@ pub(crate) struct World {
     pub(crate) produce_requests: u64,
     pub(crate) metadata_requests: u64,
     /// Topics named in the most recent metadata request.
-    pub(crate) asked_for: BTreeSet<String>,
+    pub(crate) requested_topics: BTreeSet<String>,
     pub(crate) offset_requests: u64,
     /// The cluster's finalized feature level.
-    pub(crate) level: u32,
+    pub(crate) feature_level: u32,
     /// Number of times each topic has been recreated. It is part of the topic id.
-    made_again: BTreeMap<String, u64>,
+    generations: BTreeMap<String, u64>,
     /// Simulates older brokers, whose fetch and offset responses omit the topic id.
-    pub(crate) is_old: bool,
+    pub(crate) is_legacy: bool,
 }
 
-impl World {
-    pub(crate) fn id(&self, topic: &str) -> String {
-        let life = self.made_again.get(topic).copied().unwrap_or(0);
-        if self.topics.contains_key(topic) { format!("{topic}-{life}") } else { String::new() }
+impl ClusterState {
+    pub(crate) fn topic_id(&self, topic: &str) -> String {
+        let generation = self.generations.get(topic).copied().unwrap_or(0);
+        if self.topics.contains_key(topic) { format!("{topic}-{generation}") } else { String::new() }
     }
 
     /// Increases a topic's partition count to `count`.
     pub(crate) fn grow(&mut self, topic: &str, count: u32) {
-        let all = empty(count, self.brokers);
-        let known = self.topics.get_mut(topic).unwrap();
-        known.extend(all.into_iter().skip(known.len()));
+        let all = empty_partitions(count, self.brokers);
+        let existing = self.topics.get_mut(topic).unwrap();
+        existing.extend(all.into_iter().skip(existing.len()));
     }
 
     /// The topic id to include in fetch and offset responses.
-    fn told_id(&self, topic: &str) -> String {
-        if self.is_old { String::new() } else { self.id(topic) }
+    fn reported_id(&self, topic: &str) -> String {
+        if self.is_legacy { String::new() } else { self.topic_id(topic) }
     }
 }
 
-fn empty(count: u32, brokers: u32) -> Vec<Partition> {
-    let partition = |index| Partition { leader: index % brokers + 1, epoch: 1, ..Partition::default() };
+fn empty_partitions(count: u32, brokers: u32) -> Vec<FakePartition> {
+    let partition =
+        |index| FakePartition { leader: index % brokers + 1, epoch: 1, ..FakePartition::default() };
     (0..count).map(partition).collect()
 }
 
-pub(crate) type SharedWorld = Arc<Mutex<World>>;
+pub(crate) type SharedState = Arc<Mutex<ClusterState>>;
 
 /// The fake brokers and the in-memory network that connects clients to them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(crate) world: SharedWorld,
+    pub(crate) state: SharedState,
     pub(crate) group: SharedGroup,
     network: Arc<Network>,
     _servers: JoinSet<()>,
@@ -190,7 +192,7 @@ pub(crate) struct Cluster {
 
 #[derive(Debug, Default)]
 struct Network {
-    doors: Mutex<BTreeMap<String, mpsc::Sender<io::Result<DuplexStream>>>>,
+    listeners: Mutex<BTreeMap<String, mpsc::Sender<io::Result<DuplexStream>>>>,
     down: Mutex<BTreeSet<String>>,
     /// Brokers that accept connections but never respond, with the server ends of those connections, which
     /// are never read.
@@ -213,22 +215,22 @@ impl Connect for FakeConnect {
             if network.down.lock().unwrap().contains(&address) {
                 return Err(refused());
             }
-            let door = network.doors.lock().unwrap().get(&address).cloned().ok_or_else(refused)?;
-            let (near, mut far) = tokio::io::duplex(64 << 10);
+            let listener = network.listeners.lock().unwrap().get(&address).cloned().ok_or_else(refused)?;
+            let (client_end, mut remote_end) = tokio::io::duplex(64 << 10);
             if let Some(ends) = network.frozen.lock().unwrap().get_mut(&address) {
-                ends.push(far);
-                return Ok(Box::new(near) as Box<dyn ByteStream>);
+                ends.push(remote_end);
+                return Ok(Box::new(client_end) as Box<dyn ByteStream>);
             }
             let (mut relay, server) = tokio::io::duplex(64 << 10);
             {
                 let mut relays = network.relays.lock().unwrap();
                 let handle = relays.0.spawn(async move {
-                    let _ended = tokio::io::copy_bidirectional(&mut far, &mut relay).await;
+                    let _result = tokio::io::copy_bidirectional(&mut remote_end, &mut relay).await;
                 });
                 relays.1.entry(address).or_default().push(handle);
             }
-            door.send(Ok(server)).await.map_err(|_| refused())?;
-            Ok(Box::new(near) as Box<dyn ByteStream>)
+            listener.send(Ok(server)).await.map_err(|_| refused())?;
+            Ok(Box::new(client_end) as Box<dyn ByteStream>)
         }
         .boxed()
     }
@@ -236,21 +238,22 @@ impl Connect for FakeConnect {
 
 impl Cluster {
     pub(crate) fn start(brokers: u32, topic: &str, partitions: u32) -> Self {
-        let topics = BTreeMap::from([(topic.to_owned(), empty(partitions, brokers))]);
-        let world: SharedWorld = Arc::new(Mutex::new(World { brokers, topics, ..World::default() }));
+        let topics = BTreeMap::from([(topic.to_owned(), empty_partitions(partitions, brokers))]);
+        let state: SharedState =
+            Arc::new(Mutex::new(ClusterState { brokers, topics, ..ClusterState::default() }));
         let group = SharedGroup::default();
         let network = Arc::new(Network::default());
         let mut servers = JoinSet::new();
         for id in 1..=brokers {
-            let (door, incoming) = mpsc::channel(16);
-            network.doors.lock().unwrap().insert(address(id), door);
-            let service = pb::broker_server::BrokerServer::new(FakeBroker { id, world: Arc::clone(&world) })
+            let (listener, incoming) = mpsc::channel(16);
+            network.listeners.lock().unwrap().insert(address(id), listener);
+            let service = pb::broker_server::BrokerServer::new(FakeBroker { id, state: Arc::clone(&state) })
                 .max_decoding_message_size(16 << 20)
                 .max_encoding_message_size(16 << 20);
             let groups = FakeGroups { id, group: Arc::clone(&group) };
-            let admin = FakeAdmin { world: Arc::clone(&world) };
+            let admin = FakeAdmin { state: Arc::clone(&state) };
             servers.spawn(async move {
-                let _ended = tonic::transport::Server::builder()
+                let _result = tonic::transport::Server::builder()
                     .add_service(service)
                     .add_service(pb::groups_server::GroupsServer::new(groups))
                     .add_service(pb::admin_server::AdminServer::new(admin))
@@ -258,11 +261,11 @@ impl Cluster {
                     .await;
             });
         }
-        Self { world, group, network, _servers: servers }
+        Self { state, group, network, _servers: servers }
     }
 
     pub(crate) fn config(&self) -> ClientConfig {
-        let brokers = self.world.lock().unwrap().brokers;
+        let brokers = self.state.lock().unwrap().brokers;
         ClientConfig {
             connect: Arc::new(FakeConnect(Arc::clone(&self.network))),
             random_seed: Some(1),
@@ -271,44 +274,49 @@ impl Cluster {
     }
 
     pub(crate) fn delete(&self, topic: &str) {
-        self.world.lock().unwrap().topics.remove(topic);
+        self.state.lock().unwrap().topics.remove(topic);
     }
 
     /// Creates a topic, replacing any existing topic with that name.
     pub(crate) fn create(&self, topic: &str, count: u32) {
-        let mut world = self.world.lock().unwrap();
-        *world.made_again.entry(topic.to_owned()).or_default() += 1;
-        let partitions = empty(count, world.brokers);
-        world.topics.insert(topic.to_owned(), partitions);
+        let mut state = self.state.lock().unwrap();
+        *state.generations.entry(topic.to_owned()).or_default() += 1;
+        let partitions = empty_partitions(count, state.brokers);
+        state.topics.insert(topic.to_owned(), partitions);
     }
 
     pub(crate) fn add_partition(&self, topic: &str) {
-        let mut world = self.world.lock().unwrap();
-        let partition = empty(1, world.brokers).remove(0);
-        world.topics.get_mut(topic).unwrap().push(partition);
+        let mut state = self.state.lock().unwrap();
+        let partition = empty_partitions(1, state.brokers).remove(0);
+        state.topics.get_mut(topic).unwrap().push(partition);
     }
 
-    pub(crate) fn fault(&self, topic: &str, partition: usize, fault: Fault) {
-        self.with(topic, partition, |partition| partition.faults.push_back(fault));
+    pub(crate) fn inject(&self, topic: &str, partition: usize, inject: Fault) {
+        self.with_partition(topic, partition, |partition| partition.faults.push_back(inject));
     }
 
-    pub(crate) fn with<T>(&self, topic: &str, partition: usize, f: impl FnOnce(&mut Partition) -> T) -> T {
-        f(&mut self.world.lock().unwrap().topics.get_mut(topic).unwrap()[partition])
+    pub(crate) fn with_partition<T>(
+        &self,
+        topic: &str,
+        partition: usize,
+        f: impl FnOnce(&mut FakePartition) -> T,
+    ) -> T {
+        f(&mut self.state.lock().unwrap().topics.get_mut(topic).unwrap()[partition])
     }
 
     /// Cuts a broker's connections. From then on it accepts new connections but never responds.
     pub(crate) fn freeze(&self, id: u32) {
         self.network.frozen.lock().unwrap().insert(address(id), Vec::new());
-        let cut = self.network.relays.lock().unwrap().1.remove(&address(id));
-        cut.into_iter().flatten().for_each(|relay| relay.abort());
+        let handles = self.network.relays.lock().unwrap().1.remove(&address(id));
+        handles.into_iter().flatten().for_each(|relay| relay.abort());
     }
 
     /// Cuts all connections to a broker and refuses new ones. Leadership does not change until
     /// `move_leaders_off` is called.
     pub(crate) fn kill(&self, id: u32) {
         self.network.down.lock().unwrap().insert(address(id));
-        let cut = self.network.relays.lock().unwrap().1.remove(&address(id));
-        cut.into_iter().flatten().for_each(|relay| relay.abort());
+        let handles = self.network.relays.lock().unwrap().1.remove(&address(id));
+        handles.into_iter().flatten().for_each(|relay| relay.abort());
     }
 
     pub(crate) fn revive(&self, id: u32) {
@@ -316,9 +324,9 @@ impl Cluster {
     }
 
     pub(crate) fn move_leaders_off(&self, id: u32) {
-        let mut world = self.world.lock().unwrap();
-        let brokers = world.brokers;
-        for partition in world.topics.values_mut().flatten() {
+        let mut state = self.state.lock().unwrap();
+        let brokers = state.brokers;
+        for partition in state.topics.values_mut().flatten() {
             if partition.leader == id {
                 partition.move_leader(brokers);
             }
@@ -333,89 +341,89 @@ fn address(id: u32) -> String {
 #[derive(Debug, Clone)]
 struct FakeBroker {
     id: u32,
-    world: SharedWorld,
+    state: SharedState,
 }
 
-enum Answer {
-    Result(Box<pb::ProduceResult>),
-    Break,
-    Silence,
+enum ProduceAction {
+    Respond(Box<pb::ProduceResult>),
+    BreakStream,
+    Hang,
 }
 
 impl FakeBroker {
     /// Handles one partition of a produce request. Returns the action to take and the delay before taking it.
-    fn produce_one(&self, part: &pb::PartitionProduce, acks: i32) -> (Answer, Duration) {
-        let mut world = self.world.lock().unwrap();
-        let brokers = world.brokers;
-        let refuse = |error: ApiError| {
+    fn produce_one(&self, part: &pb::PartitionProduce, acks: i32) -> (ProduceAction, Duration) {
+        let mut state = self.state.lock().unwrap();
+        let brokers = state.brokers;
+        let reject = |error: ApiError| {
             let mut result = self.result(part);
             result.error = Some(error.into());
-            Answer::Result(Box::new(result))
+            ProduceAction::Respond(Box::new(result))
         };
-        let code = |code| ApiError::new(code, "injected fault");
-        let too_large = world.batch_bytes_max.is_some_and(|(most, _)| part.batches.len() > most);
+        let injected_error = |injected_error| ApiError::new(injected_error, "injected fault");
+        let too_large = state.batch_bytes_max.is_some_and(|(limit, _)| part.batches.len() > limit);
         // A request without a partition asks whether the topic is auto-created on first write.
         let index = part.partition.unwrap_or(u32::MAX) as usize;
-        let Some(partition) = world.topics.get_mut(&part.topic).and_then(|topic| topic.get_mut(index)) else {
-            return (refuse(code(ErrorCode::UnknownTopic)), Duration::ZERO);
+        let Some(partition) = state.topics.get_mut(&part.topic).and_then(|topic| topic.get_mut(index)) else {
+            return (reject(injected_error(ErrorCode::UnknownTopic)), Duration::ZERO);
         };
         if partition.leader != self.id {
-            return (refuse(not_leader(partition)), Duration::ZERO);
+            return (reject(not_leader(partition)), Duration::ZERO);
         }
         if too_large {
-            return (refuse(code(ErrorCode::RecordTooLarge)), Duration::ZERO);
+            return (reject(injected_error(ErrorCode::RecordTooLarge)), Duration::ZERO);
         }
-        if partition.writes_unsure(&part.batches) {
-            return (refuse(code(ErrorCode::OutcomeUnknown)), Duration::ZERO);
+        if partition.append_if_outcome_unknown(&part.batches) {
+            return (reject(injected_error(ErrorCode::OutcomeUnknown)), Duration::ZERO);
         }
         let mut delay = Duration::ZERO;
-        let answer = match partition.faults.pop_front() {
-            Some(Fault::Move { hint }) => {
+        let action = match partition.faults.pop_front() {
+            Some(Fault::MoveLeader { hint }) => {
                 partition.move_leader(brokers);
-                refuse(if hint { not_leader(partition) } else { code(ErrorCode::NotLeader) })
+                reject(if hint { not_leader(partition) } else { injected_error(ErrorCode::NotLeader) })
             }
-            Some(Fault::DropBeforeAppend) => Answer::Break,
+            Some(Fault::DropBeforeAppend) => ProduceAction::BreakStream,
             Some(Fault::DropAfterAppend) => {
                 let _written = partition.append(&part.batches);
-                Answer::Break
+                ProduceAction::BreakStream
             }
             Some(Fault::AppendMoveDrop) => {
                 let _written = partition.append(&part.batches);
                 partition.move_leader(brokers);
-                Answer::Break
+                ProduceAction::BreakStream
             }
             Some(Fault::AppendThenUnknown) => {
                 let _written = partition.append(&part.batches);
-                refuse(code(ErrorCode::OutcomeUnknown))
+                reject(injected_error(ErrorCode::OutcomeUnknown))
             }
-            Some(Fault::LoseThenUnknown) => refuse(code(ErrorCode::OutcomeUnknown)),
-            Some(Fault::Refuse(refused)) => refuse(code(refused).retry_after_ms(5)),
-            Some(Fault::Swallow) => Answer::Silence,
+            Some(Fault::LoseThenUnknown) => reject(injected_error(ErrorCode::OutcomeUnknown)),
+            Some(Fault::Reject(error_code)) => reject(injected_error(error_code).retry_after_ms(5)),
+            Some(Fault::Hang) => ProduceAction::Hang,
             other => {
                 match other {
                     Some(Fault::Delay(wait)) => delay = wait,
-                    Some(Fault::Forget) if !partition.is_first_or_known(&part.batches) => {
+                    Some(Fault::ForgetProducers) if !partition.is_first_or_retry(&part.batches) => {
                         partition.producers.clear();
                     }
                     _ => {}
                 }
                 match partition.append(&part.batches) {
                     Ok((base, duplicate)) => {
-                        let all = acks == i32::from(pb::Acks::All);
-                        Answer::Result(Box::new(pb::ProduceResult {
+                        let acks_all = acks == i32::from(pb::Acks::All);
+                        ProduceAction::Respond(Box::new(pb::ProduceResult {
                             level: acks,
-                            base_offset: all.then_some(base),
+                            base_offset: acks_all.then_some(base),
                             leader_epoch: partition.epoch,
-                            provisional: !all,
+                            provisional: !acks_all,
                             duplicate,
                             ..self.result(part)
                         }))
                     }
-                    Err(refused) => refuse(code(refused)),
+                    Err(error_code) => reject(injected_error(error_code)),
                 }
             }
         };
-        (answer, delay)
+        (action, delay)
     }
 
     fn result(&self, part: &pb::PartitionProduce) -> pb::ProduceResult {
@@ -428,23 +436,23 @@ impl FakeBroker {
 
     /// Handles a produce request. `None` means that the stream should be broken.
     async fn produce_all(&self, request: pb::ProduceRequest) -> Option<pb::ProduceResponse> {
-        self.world.lock().unwrap().produce_requests += 1;
+        self.state.lock().unwrap().produce_requests += 1;
         let mut response =
             pb::ProduceResponse { correlation_id: request.correlation_id, results: Vec::new() };
         for part in &request.partitions {
-            let (answer, delay) = self.produce_one(part, request.acks);
+            let (action, delay) = self.produce_one(part, request.acks);
             tokio::time::sleep(delay).await;
-            match answer {
-                Answer::Result(result) => response.results.push(*result),
-                Answer::Break => return None,
-                Answer::Silence => std::future::pending().await,
+            match action {
+                ProduceAction::Respond(result) => response.results.push(*result),
+                ProduceAction::BreakStream => return None,
+                ProduceAction::Hang => std::future::pending().await,
             }
         }
         Some(response)
     }
 }
 
-fn not_leader(partition: &Partition) -> ApiError {
+fn not_leader(partition: &FakePartition) -> ApiError {
     ApiError::new(ErrorCode::NotLeader, "this broker is not the leader").leader(LeaderHint {
         broker: BrokerId(partition.leader),
         address: address(partition.leader),
@@ -452,7 +460,7 @@ fn not_leader(partition: &Partition) -> ApiError {
     })
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl pb::broker_server::Broker for FakeBroker {
@@ -460,45 +468,45 @@ impl pb::broker_server::Broker for FakeBroker {
         &self,
         request: Request<pb::ProduceRequest>,
     ) -> Result<Response<pb::ProduceResponse>, Status> {
-        let answer = self.produce_all(request.into_inner()).await;
-        answer.map(Response::new).ok_or_else(|| Status::unavailable("injected stream failure"))
+        let response = self.produce_all(request.into_inner()).await;
+        response.map(Response::new).ok_or_else(|| Status::unavailable("injected stream failure"))
     }
 
-    type ProduceStreamStream = Answers<pb::ProduceResponse>;
+    type ProduceStreamStream = ResponseStream<pb::ProduceResponse>;
 
     async fn produce_stream(
         &self,
         request: Request<Streaming<pb::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStreamStream>, Status> {
         let broker = self.clone();
-        let answers = futures::stream::unfold(Some(request.into_inner()), move |requests| {
+        let responses = futures::stream::unfold(Some(request.into_inner()), move |requests| {
             let broker = broker.clone();
             async move {
                 let mut requests = requests?;
                 let request = requests.next().await?.ok()?;
                 match broker.produce_all(request).await {
-                    Some(answer) => Some((Ok(answer), Some(requests))),
+                    Some(response) => Some((Ok(response), Some(requests))),
                     None => Some((Err(Status::unavailable("injected stream failure")), None)),
                 }
             }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn fetch(&self, request: Request<pb::FetchRequest>) -> Result<Response<pb::FetchResponse>, Status> {
         let request = request.into_inner();
-        let until = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.max_wait_ms));
+        let deadline = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.max_wait_ms));
         loop {
-            let answer: Vec<_> = request.partitions.iter().map(|wanted| self.fetch_one(wanted)).collect();
-            let any = answer.iter().any(|part| part.error.is_some() || !part.batches.is_empty());
-            if any || tokio::time::Instant::now() >= until {
-                return Ok(Response::new(pb::FetchResponse { partitions: answer }));
+            let response: Vec<_> = request.partitions.iter().map(|fetch| self.fetch_one(fetch)).collect();
+            let is_ready = response.iter().any(|part| part.error.is_some() || !part.batches.is_empty());
+            if is_ready || tokio::time::Instant::now() >= deadline {
+                return Ok(Response::new(pb::FetchResponse { partitions: response }));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    type FetchStreamStream = Answers<pb::FetchResponse>;
+    type FetchStreamStream = ResponseStream<pb::FetchResponse>;
 
     async fn fetch_stream(
         &self,
@@ -511,64 +519,64 @@ impl pb::broker_server::Broker for FakeBroker {
         &self,
         request: Request<pb::ListOffsetsRequest>,
     ) -> Result<Response<pb::ListOffsetsResponse>, Status> {
-        let mut world = self.world.lock().unwrap();
-        world.offset_requests += 1;
+        let mut state = self.state.lock().unwrap();
+        state.offset_requests += 1;
         let queries = request.into_inner().partitions;
-        let answers = queries.into_iter().map(|query| {
-            let found = world.topics.get(&query.topic).and_then(|topic| topic.get(query.partition as usize));
-            let topic_id = world.told_id(&query.topic);
-            let mut answer = pb::PartitionOffset {
+        let responses = queries.into_iter().map(|query| {
+            let found = state.topics.get(&query.topic).and_then(|topic| topic.get(query.partition as usize));
+            let topic_id = state.reported_id(&query.topic);
+            let mut response = pb::PartitionOffset {
                 topic: query.topic,
                 partition: query.partition,
                 topic_id,
                 ..Default::default()
             };
             let Some(partition) = found else {
-                answer.error =
+                response.error =
                     Some(ApiError::new(ErrorCode::UnknownTopic, "topic or partition does not exist").into());
-                return answer;
+                return response;
             };
             if partition.leader == self.id {
-                answer.offset = match query.at {
+                response.offset = match query.at {
                     Some(pb::partition_offset_query::At::Earliest(_)) => partition.log_start,
-                    _ => partition.next,
+                    _ => partition.log_end,
                 };
             } else {
-                answer.error = Some(not_leader(partition).into());
+                response.error = Some(not_leader(partition).into());
             }
-            answer
+            response
         });
-        Ok(Response::new(pb::ListOffsetsResponse { partitions: answers.collect() }))
+        Ok(Response::new(pb::ListOffsetsResponse { partitions: responses.collect() }))
     }
 
     async fn get_metadata(
         &self,
         request: Request<pb::GetMetadataRequest>,
     ) -> Result<Response<pb::GetMetadataResponse>, Status> {
-        let mut world = self.world.lock().unwrap();
-        world.metadata_requests += 1;
-        world.version += 1;
-        let asked = request.into_inner().topics;
-        world.asked_for = asked.iter().cloned().collect();
+        let mut state = self.state.lock().unwrap();
+        state.metadata_requests += 1;
+        state.version += 1;
+        let requested = request.into_inner().topics;
+        state.requested_topics = requested.iter().cloned().collect();
         let names: Vec<String> =
-            if asked.is_empty() { world.topics.keys().cloned().collect() } else { asked };
+            if requested.is_empty() { state.topics.keys().cloned().collect() } else { requested };
         let topics = names.into_iter().map(|name| {
             let mut info =
-                pb::TopicInfo { name: name.clone(), topic_id: world.id(&name), ..Default::default() };
-            if let Some((most, true)) = world.batch_bytes_max {
-                info.config.insert("max_batch_bytes".into(), most.to_string());
+                pb::TopicInfo { name: name.clone(), topic_id: state.topic_id(&name), ..Default::default() };
+            if let Some((limit, true)) = state.batch_bytes_max {
+                info.config.insert("max_batch_bytes".into(), limit.to_string());
             }
-            match world.topics.get(&name) {
+            match state.topics.get(&name) {
                 None => {
                     info.error = Some(ApiError::new(ErrorCode::UnknownTopic, "topic does not exist").into())
                 }
                 Some(topic) => {
                     info.partitions = (0..)
                         .zip(topic)
-                        .map(|(partition, state)| pb::PartitionInfo {
+                        .map(|(partition, entry)| pb::PartitionInfo {
                             partition,
-                            leader: Some(state.leader).filter(|leader| *leader != 0),
-                            leader_epoch: state.epoch,
+                            leader: Some(entry.leader).filter(|leader| *leader != 0),
+                            leader_epoch: entry.epoch,
                             ..Default::default()
                         })
                         .collect();
@@ -580,8 +588,8 @@ impl pb::broker_server::Broker for FakeBroker {
         let broker = |id| pb::BrokerInfo { id, grpc_address: address(id), ..Default::default() };
         Ok(Response::new(pb::GetMetadataResponse {
             cluster_id: "fake".into(),
-            version: world.version,
-            brokers: (1..=world.brokers).map(broker).collect(),
+            version: state.version,
+            brokers: (1..=state.brokers).map(broker).collect(),
             topics,
             ..Default::default()
         }))
@@ -591,50 +599,51 @@ impl pb::broker_server::Broker for FakeBroker {
         &self,
         _request: Request<pb::InitProducerRequest>,
     ) -> Result<Response<pb::InitProducerResponse>, Status> {
-        let mut world = self.world.lock().unwrap();
-        world.next_producer += 1;
-        let ProducerId(producer_id) = ProducerId(world.next_producer);
+        let mut state = self.state.lock().unwrap();
+        state.next_producer += 1;
+        let ProducerId(producer_id) = ProducerId(state.next_producer);
         Ok(Response::new(pb::InitProducerResponse { producer_id, epoch: 0 }))
     }
 }
 
 impl FakeBroker {
-    fn fetch_one(&self, wanted: &pb::PartitionFetch) -> pb::PartitionFetched {
-        let mut world = self.world.lock().unwrap();
-        let count = world.topics.get(&wanted.topic).map_or(0, Vec::len);
-        let mut answer = pb::PartitionFetched {
-            topic: wanted.topic.clone(),
-            partition: wanted.partition,
-            topic_id: world.told_id(&wanted.topic),
-            topic_partitions: if world.is_old { 0 } else { count.try_into().unwrap() },
+    fn fetch_one(&self, fetch: &pb::PartitionFetch) -> pb::PartitionFetched {
+        let mut state = self.state.lock().unwrap();
+        let count = state.topics.get(&fetch.topic).map_or(0, Vec::len);
+        let mut response = pb::PartitionFetched {
+            topic: fetch.topic.clone(),
+            partition: fetch.partition,
+            topic_id: state.reported_id(&fetch.topic),
+            topic_partitions: if state.is_legacy { 0 } else { count.try_into().unwrap() },
             ..Default::default()
         };
-        let found = world.topics.get_mut(&wanted.topic);
-        let Some(partition) = found.and_then(|topic| topic.get_mut(wanted.partition as usize)) else {
-            answer.error =
+        let found = state.topics.get_mut(&fetch.topic);
+        let Some(partition) = found.and_then(|topic| topic.get_mut(fetch.partition as usize)) else {
+            response.error =
                 Some(ApiError::new(ErrorCode::UnknownTopic, "topic or partition does not exist").into());
-            return answer;
+            return response;
         };
         if partition.leader != self.id {
-            answer.error = Some(not_leader(partition).into());
-        } else if let Some(code) = partition.unknown_read.pop_front() {
-            answer.error = Some(ApiError::new(code, "injected fault").into());
-        } else if wanted.offset < partition.log_start || wanted.offset > partition.next {
-            answer.error = Some(ApiError::new(ErrorCode::OffsetOutOfRange, "offset is out of range").into());
+            response.error = Some(not_leader(partition).into());
+        } else if let Some(code) = partition.fetch_errors.pop_front() {
+            response.error = Some(ApiError::new(code, "injected fault").into());
+        } else if fetch.offset < partition.log_start || fetch.offset > partition.log_end {
+            response.error =
+                Some(ApiError::new(ErrorCode::OffsetOutOfRange, "offset is out of range").into());
         } else {
-            partition.asked = partition.asked.max(wanted.offset);
-            answer.high_watermark = partition.next;
+            partition.max_fetch_offset = partition.max_fetch_offset.max(fetch.offset);
+            response.high_watermark = partition.log_end;
             let mut bytes = BytesMut::new();
             for batch in &partition.batches {
                 // Batches are served without checksum validation, as a real broker serves them from disk.
                 let header = BatchHeader::parse(batch).unwrap();
-                let fits = bytes.is_empty() || bytes.len() + batch.len() <= wanted.max_bytes as usize;
-                if header.next_offset().0 > wanted.offset && fits {
+                let fits = bytes.is_empty() || bytes.len() + batch.len() <= fetch.max_bytes as usize;
+                if header.next_offset().0 > fetch.offset && fits {
                     bytes.extend_from_slice(batch);
                 }
             }
-            answer.batches = bytes.freeze();
+            response.batches = bytes.freeze();
         }
-        answer
+        response
     }
 }

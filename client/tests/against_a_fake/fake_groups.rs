@@ -11,7 +11,7 @@ use wire::pb;
 
 /// The kind of group request that a broker received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum GroupCall {
     Join,
     Heartbeat,
     Commit,
@@ -20,7 +20,7 @@ pub(crate) enum Call {
 
 /// The state of the fake consumer group.
 #[derive(Debug)]
-pub(crate) struct GroupWorld {
+pub(crate) struct GroupState {
     /// The broker that all brokers report as the coordinator.
     pub(crate) coordinator: Option<u32>,
     pub(crate) epoch: u64,
@@ -29,16 +29,16 @@ pub(crate) struct GroupWorld {
     /// How long a join or heartbeat response extends the member's lease, in milliseconds.
     pub(crate) valid_ms: u32,
     /// While true, commit requests block.
-    pub(crate) holds_commits: bool,
+    pub(crate) block_commits: bool,
     /// Number of upcoming commits to reject.
-    pub(crate) refused_commits: u32,
+    pub(crate) commits_to_reject: u32,
     /// Every request received, with the id of the broker that received it.
-    pub(crate) calls: Vec<(u32, Call)>,
+    pub(crate) calls: Vec<(u32, GroupCall)>,
     pub(crate) committed: Vec<pb::PartitionCommit>,
     pub(crate) released: Vec<pb::PartitionRef>,
 }
 
-impl Default for GroupWorld {
+impl Default for GroupState {
     fn default() -> Self {
         Self {
             coordinator: None,
@@ -46,8 +46,8 @@ impl Default for GroupWorld {
             assignment: pb::Assignment::default(),
             heartbeat_ms: 50,
             valid_ms: 9_000,
-            holds_commits: false,
-            refused_commits: 0,
+            block_commits: false,
+            commits_to_reject: 0,
             calls: Vec::new(),
             committed: Vec::new(),
             released: Vec::new(),
@@ -55,7 +55,7 @@ impl Default for GroupWorld {
     }
 }
 
-pub(crate) type SharedGroup = Arc<Mutex<GroupWorld>>;
+pub(crate) type SharedGroup = Arc<Mutex<GroupState>>;
 
 /// The `Groups` service of one fake broker.
 #[derive(Debug, Clone)]
@@ -65,15 +65,15 @@ pub(crate) struct FakeGroups {
 }
 
 /// Interval at which a blocked request rechecks the group state.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl FakeGroups {
-    fn note(&self, call: Call) {
+    fn record_call(&self, call: GroupCall) {
         self.group.lock().unwrap().calls.push((self.id, call));
     }
 }
 
-fn not_here<T>() -> Result<Response<T>, Status> {
+fn unsupported<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("not implemented by the fake broker"))
 }
 
@@ -83,7 +83,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         request: Request<pb::JoinGroupRequest>,
     ) -> Result<Response<pb::JoinGroupResponse>, Status> {
-        self.note(Call::Join);
+        self.record_call(GroupCall::Join);
         let group = self.group.lock().unwrap();
         Ok(Response::new(pb::JoinGroupResponse {
             member_id: request.into_inner().member_id,
@@ -101,25 +101,25 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         request: Request<pb::HeartbeatRequest>,
     ) -> Result<Response<pb::HeartbeatResponse>, Status> {
-        self.note(Call::Heartbeat);
+        self.record_call(GroupCall::Heartbeat);
         let request = request.into_inner();
         self.group.lock().unwrap().released.extend(request.released);
-        let until = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
+        let deadline = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
         loop {
             {
                 let group = self.group.lock().unwrap();
-                let is_news = group.epoch > request.member_epoch;
-                if is_news || tokio::time::Instant::now() >= until {
+                let has_changed = group.epoch > request.member_epoch;
+                if has_changed || tokio::time::Instant::now() >= deadline {
                     return Ok(Response::new(pb::HeartbeatResponse {
                         member_epoch: group.epoch,
                         valid_ms: group.valid_ms,
-                        assignment: is_news.then(|| group.assignment.clone()),
+                        assignment: has_changed.then(|| group.assignment.clone()),
                         coordinator_id: group.coordinator,
                         ..Default::default()
                     }));
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -127,7 +127,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         _request: Request<pb::LeaveGroupRequest>,
     ) -> Result<Response<pb::LeaveGroupResponse>, Status> {
-        self.note(Call::Leave);
+        self.record_call(GroupCall::Leave);
         Ok(Response::new(pb::LeaveGroupResponse {}))
     }
 
@@ -135,13 +135,13 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         request: Request<pb::CommitOffsetsRequest>,
     ) -> Result<Response<pb::CommitOffsetsResponse>, Status> {
-        self.note(Call::Commit);
-        while self.group.lock().unwrap().holds_commits {
-            tokio::time::sleep(LOOK).await;
+        self.record_call(GroupCall::Commit);
+        while self.group.lock().unwrap().block_commits {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let mut group = self.group.lock().unwrap();
-        if group.refused_commits > 0 {
-            group.refused_commits -= 1;
+        if group.commits_to_reject > 0 {
+            group.commits_to_reject -= 1;
             return Err(ApiError::new(ErrorCode::InvalidRequest, "injected fault").into());
         }
         group.committed.extend(request.into_inner().partitions);
@@ -152,21 +152,21 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         _request: Request<pb::FetchOffsetsRequest>,
     ) -> Result<Response<pb::FetchOffsetsResponse>, Status> {
-        not_here()
+        unsupported()
     }
 
     async fn delete_offsets(
         &self,
         _request: Request<pb::DeleteOffsetsRequest>,
     ) -> Result<Response<pb::DeleteOffsetsResponse>, Status> {
-        not_here()
+        unsupported()
     }
 
     async fn reset_offsets(
         &self,
         _request: Request<pb::ResetOffsetsRequest>,
     ) -> Result<Response<pb::ResetOffsetsResponse>, Status> {
-        not_here()
+        unsupported()
     }
 
     async fn list_groups(
@@ -180,7 +180,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         _request: Request<pb::DescribeGroupsRequest>,
     ) -> Result<Response<pb::DescribeGroupsResponse>, Status> {
-        not_here()
+        unsupported()
     }
 
     async fn delete_group(
@@ -194,6 +194,6 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         _request: Request<pb::PauseGroupRequest>,
     ) -> Result<Response<pb::PauseGroupResponse>, Status> {
-        not_here()
+        unsupported()
     }
 }

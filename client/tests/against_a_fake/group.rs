@@ -13,17 +13,17 @@ use wire::pb;
 
 use crate::consume::fill;
 use crate::fake::Cluster;
-use crate::fake_groups::{Call, GroupWorld};
+use crate::fake_groups::{GroupCall, GroupState};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll timeout for one iteration of a wait loop.
-const TURN: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
 fn assigned(partition: u32) -> pb::AssignedPartition {
     pb::AssignedPartition { topic: "t".into(), partition, since: 1, ..Default::default() }
 }
 
-fn at(partition: u32) -> pb::PartitionRef {
+fn partition_ref(partition: u32) -> pb::PartitionRef {
     pb::PartitionRef { topic: "t".into(), partition }
 }
 
@@ -44,32 +44,32 @@ async fn member_with(cluster: &Cluster, config: GroupConfig) -> GroupConsumer {
 }
 
 /// Polls the consumer until the group state satisfies `condition`.
-async fn until(
+async fn poll_until(
     cluster: &Cluster,
     consumer: &mut GroupConsumer,
-    what: &str,
-    wanted: impl Fn(&GroupWorld) -> bool,
+    description: &str,
+    condition: impl Fn(&GroupState) -> bool,
 ) {
-    let deadline = Instant::now() + PATIENCE;
-    while !wanted(&cluster.group.lock().unwrap()) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition(&cluster.group.lock().unwrap()) {
         assert!(
             Instant::now() < deadline,
-            "timed out waiting for {what}: {:?}",
+            "timed out waiting for {description}: {:?}",
             cluster.group.lock().unwrap()
         );
-        consumer.poll(TURN).await.unwrap();
+        consumer.poll(POLL_TIMEOUT).await.unwrap();
     }
 }
 
 /// Polls until at least `count` records have arrived.
 async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord> {
-    let deadline = Instant::now() + PATIENCE;
-    let mut out = Vec::new();
-    while out.len() < count {
-        assert!(Instant::now() < deadline, "received only {} of {count} records", out.len());
-        out.extend(consumer.poll(TURN).await.unwrap());
+    let deadline = Instant::now() + TIMEOUT;
+    let mut records = Vec::new();
+    while records.len() < count {
+        assert!(Instant::now() < deadline, "received only {} of {count} records", records.len());
+        records.extend(consumer.poll(POLL_TIMEOUT).await.unwrap());
     }
-    out
+    records
 }
 
 /// Starts a single broker with `partitions` partitions of topic `t`, all assigned to the member.
@@ -84,26 +84,26 @@ fn cluster(partitions: u32) -> Cluster {
 }
 
 fn commit(partition: u32, offset: u64) -> OffsetCommit {
-    let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(partition) };
-    OffsetCommit { at, offset, metadata: String::new() }
+    let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(partition) };
+    OffsetCommit { at: topic_partition, offset, metadata: String::new() }
 }
 
 /// Returns the committed `(partition, offset)` pairs, in commit order.
 fn committed(cluster: &Cluster) -> Vec<(u32, u64)> {
-    cluster.group.lock().unwrap().committed.iter().map(|at| (at.partition, at.offset)).collect()
+    cluster.group.lock().unwrap().committed.iter().map(|entry| (entry.partition, entry.offset)).collect()
 }
 
 /// Waits until any broker has received a request of this kind.
-async fn asked(cluster: &Cluster, wanted: Call) {
-    let deadline = Instant::now() + PATIENCE;
-    while !cluster.group.lock().unwrap().calls.iter().any(|(_, call)| *call == wanted) {
-        assert!(Instant::now() < deadline, "timed out waiting for a {wanted:?} request");
+async fn wait_for_call(cluster: &Cluster, expected: GroupCall) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !cluster.group.lock().unwrap().calls.iter().any(|(_, call)| *call == expected) {
+        assert!(Instant::now() < deadline, "timed out waiting for a {expected:?} request");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// Returns whether there have been at least ten requests and the last ten all went to `broker`.
-fn all_at(group: &GroupWorld, broker: u32) -> bool {
+fn all_sent_to(group: &GroupState, broker: u32) -> bool {
     let last = group.calls.iter().rev().take(10);
     group.calls.len() >= 10 && last.clone().all(|(id, _)| *id == broker)
 }
@@ -111,7 +111,7 @@ fn all_at(group: &GroupWorld, broker: u32) -> bool {
 /// A member sends its requests directly to the coordinator and falls back to other brokers when the
 /// coordinator dies. The brokers report a new coordinator only some time after the failure.
 #[tokio::test]
-async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
+async fn group_requests_go_to_coordinator_and_fail_over() {
     let cluster = Cluster::start(3, "t", 3);
     {
         let mut group = cluster.group.lock().unwrap();
@@ -119,21 +119,25 @@ async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
         group.assignment.partitions = (0..3).map(assigned).collect();
     }
     let mut consumer = member(&cluster, 20).await;
-    until(&cluster, &mut consumer, "requests to the coordinator", |group| all_at(group, 2)).await;
+    poll_until(&cluster, &mut consumer, "requests to the coordinator", |group| all_sent_to(group, 2)).await;
     fill(&cluster, 0, 1);
-    until(&cluster, &mut consumer, "a commit to the coordinator", |group| {
-        group.calls.contains(&(2, Call::Commit))
+    poll_until(&cluster, &mut consumer, "a commit to the coordinator", |group| {
+        group.calls.contains(&(2, GroupCall::Commit))
     })
     .await;
 
     cluster.kill(2);
     cluster.move_leaders_off(2);
     let before = cluster.group.lock().unwrap().calls.len();
-    until(&cluster, &mut consumer, "requests to other brokers", |group| group.calls.len() >= before + 10)
-        .await;
+    poll_until(&cluster, &mut consumer, "requests to other brokers", |group| {
+        group.calls.len() >= before + 10
+    })
+    .await;
     cluster.group.lock().unwrap().coordinator = Some(3);
-    until(&cluster, &mut consumer, "requests to the new coordinator", |group| all_at(group, 3)).await;
-    let joins = cluster.group.lock().unwrap().calls.iter().filter(|(_, call)| *call == Call::Join).count();
+    poll_until(&cluster, &mut consumer, "requests to the new coordinator", |group| all_sent_to(group, 3))
+        .await;
+    let joins =
+        cluster.group.lock().unwrap().calls.iter().filter(|(_, call)| *call == GroupCall::Join).count();
     assert_eq!(joins, 1, "the member should not have rejoined");
     assert_eq!(consumer.assignment().len(), 3);
 }
@@ -141,7 +145,7 @@ async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
 /// While one partition is being revoked, the member keeps consuming the other. The final commit of the
 /// revoked partition is blocked, and the partition is released only after that commit completes.
 #[tokio::test]
-async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
+async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
     let cluster = Cluster::start(1, "t", 2);
     {
         let mut group = cluster.group.lock().unwrap();
@@ -150,9 +154,9 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
     }
     // The interval is long enough that no auto-commit happens.
     let mut consumer = member(&cluster, 600_000).await;
-    let (told, mut changes) = tokio::sync::mpsc::channel(16);
+    let (sender, mut changes) = tokio::sync::mpsc::channel(16);
     consumer.on_rebalance(move |change| {
-        told.try_send(change).unwrap();
+        sender.try_send(change).unwrap();
         std::future::ready(())
     });
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
@@ -161,13 +165,16 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
 
     {
         let mut group = cluster.group.lock().unwrap();
-        (group.epoch, group.holds_commits) = (2, true);
-        group.assignment =
-            pb::Assignment { partitions: vec![assigned(0)], revoked: vec![at(1)], ..Default::default() };
+        (group.epoch, group.block_commits) = (2, true);
+        group.assignment = pb::Assignment {
+            partitions: vec![assigned(0)],
+            revoked: vec![partition_ref(1)],
+            ..Default::default()
+        };
     }
-    let is_asked = |group: &GroupWorld| group.calls.iter().any(|(_, call)| *call == Call::Commit);
-    until(&cluster, &mut consumer, "the final commit", is_asked).await;
-    assert!(matches!(changes.try_recv(), Ok(Rebalance::Revoked(gone)) if gone.len() == 1));
+    let has_commit = |group: &GroupState| group.calls.iter().any(|(_, call)| *call == GroupCall::Commit);
+    poll_until(&cluster, &mut consumer, "the final commit", has_commit).await;
+    assert!(matches!(changes.try_recv(), Ok(Rebalance::Revoked(revoked)) if revoked.len() == 1));
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     let more = read(&mut consumer, 10).await;
     assert!(more.iter().all(|record| record.partition == 0), "{more:?}");
@@ -177,10 +184,13 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
         "the partition should not be released before its commit completes"
     );
 
-    cluster.group.lock().unwrap().holds_commits = false;
-    until(&cluster, &mut consumer, "the partition release", |group| group.released.contains(&at(1))).await;
+    cluster.group.lock().unwrap().block_commits = false;
+    poll_until(&cluster, &mut consumer, "the partition release", |group| {
+        group.released.contains(&partition_ref(1))
+    })
+    .await;
     let committed = cluster.group.lock().unwrap().committed.clone();
-    assert_eq!(committed.iter().map(|at| (at.partition, at.offset)).collect::<Vec<_>>(), [(1, 10)]);
+    assert_eq!(committed.iter().map(|entry| (entry.partition, entry.offset)).collect::<Vec<_>>(), [(1, 10)]);
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 3;
@@ -194,7 +204,7 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
 /// A consumer that cannot determine the outcome of its records calls `abandon`, which leaves the group
 /// without committing.
 #[tokio::test]
-async fn a_member_that_gives_up_leaves_and_commits_nothing() {
+async fn abandon_leaves_group_without_committing() {
     let cluster = Cluster::start(1, "t", 1);
     {
         let mut group = cluster.group.lock().unwrap();
@@ -204,28 +214,28 @@ async fn a_member_that_gives_up_leaves_and_commits_nothing() {
     let mut consumer = member(&cluster, 600_000).await;
     fill(&cluster, 0, 1);
     assert_eq!(read(&mut consumer, 10).await.len(), 10);
-    consumer.poll(TURN).await.unwrap();
+    consumer.poll(POLL_TIMEOUT).await.unwrap();
     consumer.abandon().await.unwrap();
     let group = cluster.group.lock().unwrap();
     assert_eq!(group.committed, []);
-    assert_eq!(group.calls.last().map(|(_, call)| *call), Some(Call::Leave));
+    assert_eq!(group.calls.last().map(|(_, call)| *call), Some(GroupCall::Leave));
 }
 
 /// A record counts as processed only when its handler returns `Ok`. The handler of the second record never
 /// returns and is dropped, so with at-least-once delivery that record is redelivered instead of committed.
 #[tokio::test]
-async fn a_record_whose_handler_was_dropped_is_not_done() {
+async fn record_is_not_marked_processed_when_handler_is_dropped() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
-    for (guarantee, next, done) in [(Guarantee::AtLeastOnce, 1, 2), (Guarantee::AtMostOnce, 2, 10)] {
+    for (guarantee, next, commit_offset) in [(Guarantee::AtLeastOnce, 1, 2), (Guarantee::AtMostOnce, 2, 10)] {
         cluster.group.lock().unwrap().committed.clear();
         let mut consumer = idle_member(&cluster, guarantee).await;
-        let (begun, mut is_begun) = tokio::sync::mpsc::channel(1);
+        let (started_tx, mut started_rx) = tokio::sync::mpsc::channel(1);
         let handler = |record: ConsumedRecord| {
-            let begun = begun.clone();
+            let started_tx = started_tx.clone();
             async move {
                 if record.offset == 1 {
-                    begun.send(()).await.unwrap();
+                    started_tx.send(()).await.unwrap();
                     std::future::pending::<()>().await;
                 }
                 Ok::<(), ()>(())
@@ -233,17 +243,17 @@ async fn a_record_whose_handler_was_dropped_is_not_done() {
         };
         tokio::select! {
             _ = consumer.on_message(handler, |_| AfterError::Stop, std::future::pending()) => unreachable!(),
-            () = async { is_begun.recv().await.unwrap() } => {}
+            () = async { started_rx.recv().await.unwrap() } => {}
         }
         assert_eq!(consumer.position("t", 0), Some(next));
         assert_eq!(consumer.next(Duration::MAX).await.unwrap().unwrap().offset, next);
         consumer.close().await.unwrap();
-        assert_eq!(committed(&cluster), [(0, done)], "{guarantee:?}");
+        assert_eq!(committed(&cluster), [(0, commit_offset)], "{guarantee:?}");
     }
     let mut consumer = idle_member(&cluster, Guarantee::AtLeastOnce).await;
     let never = |_| std::future::pending::<Result<(), ()>>();
-    let ended = consumer.on_message(never, |_| AfterError::Stop, std::future::pending());
-    assert!(timeout(Duration::from_millis(300), ended).await.is_err());
+    let running = consumer.on_message(never, |_| AfterError::Stop, std::future::pending());
+    assert!(timeout(Duration::from_millis(300), running).await.is_err());
     cluster.group.lock().unwrap().committed.clear();
     consumer.close().await.unwrap();
     assert_eq!(committed(&cluster), [], "no handler completed, so nothing should be committed");
@@ -252,59 +262,65 @@ async fn a_record_whose_handler_was_dropped_is_not_done() {
 /// A commit that is not awaited completes before the consumer leaves the group. The commit is blocked while
 /// the consumer closes.
 #[tokio::test]
-async fn a_commit_that_nobody_awaits_is_made_before_the_consumer_leaves() {
+async fn unawaited_commit_completes_before_leaving_group() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
     let mut consumer = idle_member(&cluster, Guarantee::Manual).await;
     read(&mut consumer, 10).await;
-    cluster.group.lock().unwrap().holds_commits = true;
+    cluster.group.lock().unwrap().block_commits = true;
     drop(consumer.commit());
     let mut closing = tokio::task::JoinSet::new();
     closing.spawn(consumer.close());
-    asked(&cluster, Call::Commit).await;
-    assert!(!cluster.group.lock().unwrap().calls.contains(&(1, Call::Leave)));
-    cluster.group.lock().unwrap().holds_commits = false;
+    wait_for_call(&cluster, GroupCall::Commit).await;
+    assert!(!cluster.group.lock().unwrap().calls.contains(&(1, GroupCall::Leave)));
+    cluster.group.lock().unwrap().block_commits = false;
     closing.join_next().await.unwrap().unwrap().unwrap();
     assert_eq!(committed(&cluster), [(0, 10)]);
-    assert!(cluster.group.lock().unwrap().calls.contains(&(1, Call::Leave)));
+    assert!(cluster.group.lock().unwrap().calls.contains(&(1, GroupCall::Leave)));
 }
 
 /// A commit that is not awaited completes before its partition is released, so the next owner starts at the
 /// committed offset. The commit is blocked during the revocation.
 #[tokio::test]
-async fn a_commit_that_nobody_awaits_is_made_before_its_partition_is_given_back() {
+async fn unawaited_commit_completes_before_partition_is_released() {
     let cluster = cluster(2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     let mut consumer = idle_member(&cluster, Guarantee::Manual).await;
-    let (told, mut changes) = tokio::sync::mpsc::channel(16);
+    let (sender, mut changes) = tokio::sync::mpsc::channel(16);
     consumer.on_rebalance(move |change| {
-        told.try_send(change).unwrap();
+        sender.try_send(change).unwrap();
         std::future::ready(())
     });
     read(&mut consumer, 20).await;
-    cluster.group.lock().unwrap().holds_commits = true;
+    cluster.group.lock().unwrap().block_commits = true;
     drop(consumer.commit());
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 2;
-        group.assignment =
-            pb::Assignment { partitions: vec![assigned(0)], revoked: vec![at(1)], ..Default::default() };
+        group.assignment = pb::Assignment {
+            partitions: vec![assigned(0)],
+            revoked: vec![partition_ref(1)],
+            ..Default::default()
+        };
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !matches!(changes.try_recv(), Ok(Rebalance::Revoked(_))) {
         assert!(Instant::now() < deadline);
-        consumer.poll(TURN).await.unwrap();
+        consumer.poll(POLL_TIMEOUT).await.unwrap();
     }
     // Allow time for a premature release to show up.
-    consumer.poll(TURN * 5).await.unwrap();
+    consumer.poll(POLL_TIMEOUT * 5).await.unwrap();
     assert_eq!(cluster.group.lock().unwrap().released, []);
-    cluster.group.lock().unwrap().holds_commits = false;
-    until(&cluster, &mut consumer, "the partition release", |group| group.released.contains(&at(1))).await;
+    cluster.group.lock().unwrap().block_commits = false;
+    poll_until(&cluster, &mut consumer, "the partition release", |group| {
+        group.released.contains(&partition_ref(1))
+    })
+    .await;
     assert_eq!(committed(&cluster), [(0, 10), (1, 10)]);
 }
 
 #[tokio::test]
-async fn where_a_seek_leads_is_what_gets_committed() {
+async fn seek_target_is_committed() {
     let cluster = cluster(1);
     fill(&cluster, 0, 3);
     let seeks = [
@@ -316,7 +332,7 @@ async fn where_a_seek_leads_is_what_gets_committed() {
     ];
     for (guarantee, to, offset) in seeks {
         let mut consumer = idle_member(&cluster, guarantee).await;
-        consumer.next(PATIENCE).await.unwrap().unwrap();
+        consumer.next(TIMEOUT).await.unwrap().unwrap();
         cluster.group.lock().unwrap().committed.clear();
         consumer.seek("t", 0, to).unwrap();
         if guarantee == Guarantee::Manual {
@@ -329,7 +345,7 @@ async fn where_a_seek_leads_is_what_gets_committed() {
 }
 
 #[tokio::test]
-async fn a_commit_of_what_is_somebody_elses_does_not_hold_up_the_consumers_own() {
+async fn commit_of_unowned_partition_does_not_block_owned_ones() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
     let mut consumer = idle_member(&cluster, Guarantee::Manual).await;
@@ -342,7 +358,7 @@ async fn a_commit_of_what_is_somebody_elses_does_not_hold_up_the_consumers_own()
 /// After an outage, a member resumes as soon as a broker responds. The brokers hold heartbeats for a long
 /// time, and the outage lasts longer than the member's lease.
 #[tokio::test]
-async fn a_member_that_is_not_sure_of_its_lease_does_not_wait_for_news() {
+async fn member_with_expired_lease_does_not_long_poll_heartbeat() {
     let cluster = cluster(1);
     {
         let mut group = cluster.group.lock().unwrap();
@@ -355,22 +371,22 @@ async fn a_member_that_is_not_sure_of_its_lease_does_not_wait_for_news() {
     assert_eq!(consumer.poll(Duration::from_millis(1_600)).await.unwrap(), []);
     cluster.revive(1);
     fill(&cluster, 0, 1);
-    let since = Instant::now();
+    let started = Instant::now();
     read(&mut consumer, 10).await;
-    assert!(since.elapsed() < Duration::from_secs(5), "{:?}", since.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }
 
 /// Resolved positions are committed even if others are unresolved. Three partitions seek to the log end,
 /// which cannot be resolved because they have no leader.
 #[tokio::test]
-async fn a_seek_that_leads_nowhere_yet_costs_no_other_commit() {
+async fn unresolved_seek_does_not_block_other_commits() {
     for guarantee in [Guarantee::Manual, Guarantee::AtLeastOnce] {
         let cluster = cluster(4);
         fill(&cluster, 0, 1);
         let mut consumer = idle_member(&cluster, guarantee).await;
         read(&mut consumer, 10).await;
         for partition in 1..4 {
-            cluster.with("t", partition, |partition| partition.leader = 0);
+            cluster.with_partition("t", partition, |partition| partition.leader = 0);
             consumer.seek("t", partition.try_into().unwrap(), Position::Latest).unwrap();
         }
         if guarantee == Guarantee::Manual {
@@ -384,51 +400,52 @@ async fn a_seek_that_leads_nowhere_yet_costs_no_other_commit() {
 /// `close` fails only if offsets remain uncommitted. An unawaited commit is rejected. Its offsets are then
 /// committed by an awaited commit, by the final commit on close, only in part, or not at all.
 #[tokio::test]
-async fn a_commit_that_was_made_up_for_is_not_reported() {
-    enum Later {
+async fn failed_commit_is_not_reported_once_superseded() {
+    enum Retry {
         All,
-        Last,
-        Part,
+        OnClose,
+        Partial,
         Nothing,
     }
-    for (later, is_fine) in
-        [(Later::All, true), (Later::Last, true), (Later::Part, false), (Later::Nothing, false)]
+    for (retry, expect_ok) in
+        [(Retry::All, true), (Retry::OnClose, true), (Retry::Partial, false), (Retry::Nothing, false)]
     {
         let cluster = cluster(2);
         (0..2).for_each(|partition| fill(&cluster, partition, 1));
-        let guarantee = if matches!(later, Later::Last) { Guarantee::AtLeastOnce } else { Guarantee::Manual };
+        let guarantee =
+            if matches!(retry, Retry::OnClose) { Guarantee::AtLeastOnce } else { Guarantee::Manual };
         let mut consumer = idle_member(&cluster, guarantee).await;
         read(&mut consumer, 20).await;
-        cluster.group.lock().unwrap().refused_commits = 1;
+        cluster.group.lock().unwrap().commits_to_reject = 1;
         drop(consumer.commit());
-        asked(&cluster, Call::Commit).await;
-        match later {
-            Later::All => consumer.commit().await.unwrap(),
-            Later::Part => consumer.committer().commit([commit(0, 10)]).await.unwrap(),
-            Later::Last | Later::Nothing => {}
+        wait_for_call(&cluster, GroupCall::Commit).await;
+        match retry {
+            Retry::All => consumer.commit().await.unwrap(),
+            Retry::Partial => consumer.committer().commit([commit(0, 10)]).await.unwrap(),
+            Retry::OnClose | Retry::Nothing => {}
         }
         let closed = consumer.close().await;
-        assert_eq!(closed.is_ok(), is_fine, "{closed:?}");
+        assert_eq!(closed.is_ok(), expect_ok, "{closed:?}");
     }
 }
 
 /// With the `Latest` reset policy, a partition that was added after the group was created is still read from
 /// its first record.
 #[tokio::test]
-async fn a_partition_that_came_after_the_group_is_read_from_its_first_record() {
+async fn partition_added_after_group_creation_is_read_from_first_record() {
     let cluster = Cluster::start(1, "t", 2);
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 1;
-        let later = pb::AssignedPartition { later: true, ..assigned(1) };
-        group.assignment.partitions = vec![assigned(0), later];
+        let added = pb::AssignedPartition { later: true, ..assigned(1) };
+        group.assignment.partitions = vec![assigned(0), added];
     }
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     let consumer = ConsumerConfig { offset_reset: OffsetReset::Latest, ..ConsumerConfig::default() };
     let mut consumer = member_with(&cluster, GroupConfig { consumer, ..GroupConfig::new("g") }).await;
     let first = read(&mut consumer, 10).await;
     assert!(first.iter().all(|record| record.partition == 1), "{first:?}");
-    until(&cluster, &mut consumer, "the other partition's start offset to be committed", |group| {
+    poll_until(&cluster, &mut consumer, "the other partition's start offset to be committed", |group| {
         !group.committed.is_empty()
     })
     .await;
@@ -440,21 +457,21 @@ async fn a_partition_that_came_after_the_group_is_read_from_its_first_record() {
 /// A missing (for example, misspelled) topic is reported once instead of being silently ignored, and the
 /// subscription stays in place.
 #[tokio::test]
-async fn a_topic_that_is_not_there_is_told_once_and_waited_for() {
+async fn missing_topic_is_reported_once_and_awaited() {
     let cluster = cluster(1);
     let mut consumer = member(&cluster, 20).await;
     consumer.subscribe(["t", "ordesr"]).unwrap();
     fill(&cluster, 0, 1);
-    let (mut told, mut records) = (Vec::new(), 0);
-    let deadline = Instant::now() + PATIENCE;
-    while told.is_empty() || records < 10 {
+    let (mut errors, mut records) = (Vec::new(), 0);
+    let deadline = Instant::now() + TIMEOUT;
+    while errors.is_empty() || records < 10 {
         assert!(Instant::now() < deadline);
-        match consumer.poll(TURN).await {
-            Ok(some) => records += some.len(),
-            Err(error) => told.push(error.to_string()),
+        match consumer.poll(POLL_TIMEOUT).await {
+            Ok(polled) => records += polled.len(),
+            Err(error) => errors.push(error.to_string()),
         }
     }
-    assert!(told[0].contains("there is no topic \"ordesr\""), "{told:?}");
+    assert!(errors[0].contains("there is no topic \"ordesr\""), "{errors:?}");
     assert!(
         consumer.poll(Duration::from_secs(1)).await.unwrap().is_empty(),
         "the error should be reported only once"
@@ -464,7 +481,7 @@ async fn a_topic_that_is_not_there_is_told_once_and_waited_for() {
 /// Consumers that share a client do not starve each other. The test uses more consumers than one connection
 /// has concurrent streams for, each with a pending heartbeat and fetch.
 #[tokio::test]
-async fn many_members_of_one_client_share_more_than_one_connection() {
+async fn client_with_many_members_opens_additional_connections() {
     let cluster = cluster(1);
     cluster.group.lock().unwrap().heartbeat_ms = 3_000;
     let client = Client::connect(cluster.config()).await.unwrap();
@@ -474,7 +491,7 @@ async fn many_members_of_one_client_share_more_than_one_connection() {
         consumer
     };
     let mut members: Vec<GroupConsumer> = (0..60).map(member).collect();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while client.metrics().connections < 2 {
         assert!(Instant::now() < deadline, "{:?}", client.metrics());
         for member in &mut members {

@@ -11,14 +11,14 @@ use wire::error_code::ErrorCode;
 
 use crate::fake::{Cluster, Fault};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn producer(cluster: &Cluster, config: ProducerConfig) -> Producer {
     Client::connect(cluster.config()).await.unwrap().producer(config).unwrap()
 }
 
 /// One batch per record, so that each injected fault affects a single record.
-fn single() -> ProducerConfig {
+fn unbatched() -> ProducerConfig {
     ProducerConfig { batch_size: 1, linger_ms: 0, ..ProducerConfig::default() }
 }
 
@@ -29,86 +29,86 @@ async fn send(producer: &Producer, count: usize) -> Vec<Result<RecordMetadata, D
         let record = ProducerRecord::new("t", number.to_string()).partition(0);
         deliveries.push(producer.send(record).await.unwrap());
     }
-    timeout(PATIENCE, futures::future::join_all(deliveries)).await.unwrap()
+    timeout(TIMEOUT, futures::future::join_all(deliveries)).await.unwrap()
 }
 
 fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
 
-async fn all_written_once_in_order(faults: &[Fault]) {
+async fn assert_written_once_in_order(faults: &[Fault]) {
     let cluster = Cluster::start(3, "t", 1);
     for fault in faults {
-        cluster.fault("t", 0, fault.clone());
+        cluster.inject("t", 0, fault.clone());
     }
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     for (number, outcome) in send(&producer, 40).await.into_iter().enumerate() {
         let receipt = outcome.unwrap_or_else(|error| panic!("{faults:?}: record {number}: {error}"));
         assert_eq!(receipt.offset, Some(number as u64), "{faults:?}");
     }
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), numbers(40), "{faults:?}");
+    assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(40), "{faults:?}");
 }
 
 #[tokio::test]
-async fn a_batch_carries_many_records_and_each_gets_its_own_offset() {
+async fn batched_records_get_individual_offsets() {
     let cluster = Cluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig { linger_ms: 20, ..ProducerConfig::default() }).await;
     let outcomes = send(&producer, 100).await;
     for (number, outcome) in outcomes.into_iter().enumerate() {
         assert_eq!(outcome.unwrap().offset, Some(number as u64));
     }
-    assert!(cluster.with("t", 0, |partition| partition.batches.len()) < 10);
+    assert!(cluster.with_partition("t", 0, |partition| partition.batches.len()) < 10);
     producer.close().await.unwrap();
     assert!(matches!(producer.send(ProducerRecord::new("t", "x")).await, Err(SendError::Closed)));
 }
 
 #[tokio::test]
-async fn a_request_takes_along_what_lingers_for_the_same_broker() {
+async fn request_includes_lingering_batches_for_same_broker() {
     let cluster = Cluster::start(1, "t", 2);
     let config = ProducerConfig { batch_size: 1000, linger_ms: 30_000, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
-    let lingers = producer.send(ProducerRecord::new("t", "a").partition(0)).await.unwrap();
+    let lingering = producer.send(ProducerRecord::new("t", "a").partition(0)).await.unwrap();
     // The second record does not fit into the batch of the first, so that batch is sent.
     for _ in 0..2 {
         drop(producer.send(ProducerRecord::new("t", "b".repeat(600)).partition(1)).await.unwrap());
     }
-    timeout(PATIENCE, lingers)
+    timeout(TIMEOUT, lingering)
         .await
         .expect("the lingering batch should be sent with the other partition's batch")
         .unwrap();
 }
 
 #[tokio::test]
-async fn retries_neither_duplicate_nor_reorder_nor_lose() {
+async fn retries_do_not_duplicate_reorder_or_lose_records() {
     let cases = [
-        vec![Fault::Move { hint: true }],
-        vec![Fault::Move { hint: false }, Fault::Move { hint: false }],
+        vec![Fault::MoveLeader { hint: true }],
+        vec![Fault::MoveLeader { hint: false }, Fault::MoveLeader { hint: false }],
         vec![Fault::DropAfterAppend],
         vec![Fault::DropBeforeAppend, Fault::DropAfterAppend, Fault::DropAfterAppend],
         vec![Fault::AppendMoveDrop],
         vec![Fault::AppendThenUnknown, Fault::LoseThenUnknown],
-        vec![Fault::Refuse(ErrorCode::Overloaded), Fault::Refuse(ErrorCode::NotEnoughReplicas)],
-        vec![Fault::Refuse(ErrorCode::NoLeader), Fault::AppendMoveDrop, Fault::Move { hint: true }],
-        vec![Fault::Refuse(ErrorCode::UnknownTopic)],
+        vec![Fault::Reject(ErrorCode::Overloaded), Fault::Reject(ErrorCode::NotEnoughReplicas)],
+        vec![Fault::Reject(ErrorCode::NoLeader), Fault::AppendMoveDrop, Fault::MoveLeader { hint: true }],
+        vec![Fault::Reject(ErrorCode::UnknownTopic)],
         vec![Fault::Delay(Duration::from_millis(100)), Fault::DropAfterAppend],
     ];
     for faults in &cases {
-        all_written_once_in_order(faults).await;
+        assert_written_once_in_order(faults).await;
     }
 }
 
 #[tokio::test]
-async fn what_was_tried_again_is_counted() {
+async fn metrics_count_retries_and_errors() {
     let cluster = Cluster::start(1, "t", 1);
     for _ in 0..2 {
-        cluster.fault("t", 0, Fault::Refuse(ErrorCode::Overloaded));
+        cluster.inject("t", 0, Fault::Reject(ErrorCode::Overloaded));
     }
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
     let metrics = producer.metrics();
     assert_eq!((metrics.batches_sent, metrics.retries, metrics.errors), (3, 2, 2), "{metrics:?}");
     assert_eq!((metrics.records_written, metrics.latency.count), (1, 1), "{metrics:?}");
-    cluster.fault("t", 0, Fault::Refuse(ErrorCode::InvalidRecord));
+    cluster.inject("t", 0, Fault::Reject(ErrorCode::InvalidRecord));
     send(&producer, 1).await.remove(0).unwrap_err();
     let metrics = producer.metrics();
     assert_eq!((metrics.records_failed, metrics.errors, metrics.retries), (1, 3, 2), "{metrics:?}");
@@ -117,16 +117,16 @@ async fn what_was_tried_again_is_counted() {
 /// The producer exposes the error that is delaying its records. When a record expires, its error includes
 /// that cause and is definite (the record was not written).
 #[tokio::test]
-async fn a_producer_says_what_its_records_wait_for() {
+async fn producer_reports_why_records_are_delayed() {
     let cluster = Cluster::start(1, "t", 1);
     for _ in 0..10_000 {
-        cluster.fault("t", 0, Fault::Refuse(ErrorCode::StorageFull));
+        cluster.inject("t", 0, Fault::Reject(ErrorCode::StorageFull));
     }
-    let config = ProducerConfig { delivery_timeout_ms: 1_500, ..single() };
+    let config = ProducerConfig { delivery_timeout_ms: 1_500, ..unbatched() };
     let producer = producer(&cluster, config).await;
     assert!(producer.waits_for().is_none());
     let delivery = producer.send(ProducerRecord::new("t", "x")).await.unwrap();
-    let held_up = async {
+    let blocking_error = async {
         loop {
             if let Some(cause) = producer.waits_for() {
                 return cause.code;
@@ -135,7 +135,7 @@ async fn a_producer_says_what_its_records_wait_for() {
         }
     };
     assert_eq!(
-        timeout(PATIENCE, held_up).await.expect("timed out waiting for the rejection"),
+        timeout(TIMEOUT, blocking_error).await.expect("timed out waiting for the rejection"),
         ErrorCode::StorageFull
     );
     let error = delivery.await.unwrap_err();
@@ -144,12 +144,12 @@ async fn a_producer_says_what_its_records_wait_for() {
 }
 
 #[tokio::test]
-async fn a_leader_that_goes_silent_is_left_for_its_successor() {
+async fn producer_fails_over_from_unresponsive_leader() {
     let cluster = Cluster::start(3, "t", 1);
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
-    cluster.fault("t", 0, Fault::Swallow);
-    let began = Instant::now();
+    cluster.inject("t", 0, Fault::Hang);
+    let started = Instant::now();
     let sending = send(&producer, 5);
     let moving = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -157,21 +157,24 @@ async fn a_leader_that_goes_silent_is_left_for_its_successor() {
     };
     let (outcomes, ()) = tokio::join!(sending, moving);
     outcomes.into_iter().for_each(|outcome| drop(outcome.unwrap()));
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), ["0", "0", "1", "2", "3", "4"]);
+    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    assert_eq!(
+        cluster.with_partition("t", 0, |partition| partition.values()),
+        ["0", "0", "1", "2", "3", "4"]
+    );
 }
 
 /// The retry backoff is longer than the test's timeout, and the new leader is elected only after the first
 /// metadata refresh.
 #[tokio::test(start_paused = true)]
-async fn the_successor_of_a_leader_that_dies_or_steps_down_is_looked_for() {
-    for fault in [Fault::DropBeforeAppend, Fault::Refuse(ErrorCode::NoLeader)] {
+async fn producer_discovers_new_leader_during_retry_backoff() {
+    for fault in [Fault::DropBeforeAppend, Fault::Reject(ErrorCode::NoLeader)] {
         let cluster = Cluster::start(3, "t", 1);
         let mut config = cluster.config();
         (config.retry.backoff_ms, config.retry.backoff_max_ms) = (60_000, 60_000);
-        let producer = Client::connect(config).await.unwrap().producer(single()).unwrap();
+        let producer = Client::connect(config).await.unwrap().producer(unbatched()).unwrap();
         send(&producer, 1).await.remove(0).unwrap();
-        cluster.fault("t", 0, fault.clone());
+        cluster.inject("t", 0, fault.clone());
         let elected = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             cluster.move_leaders_off(1);
@@ -182,27 +185,27 @@ async fn the_successor_of_a_leader_that_dies_or_steps_down_is_looked_for() {
 }
 
 #[tokio::test]
-async fn a_killed_broker_costs_no_record() {
+async fn broker_crash_loses_no_records() {
     let cluster = Cluster::start(3, "t", 3);
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     send(&producer, 3).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
     cluster.kill(1);
-    let later = async {
+    let failover = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.move_leaders_off(1);
     };
-    let (outcomes, ()) = tokio::join!(send(&producer, 20), later);
+    let (outcomes, ()) = tokio::join!(send(&producer, 20), failover);
     outcomes.into_iter().for_each(|outcome| drop(outcome.unwrap()));
-    assert_eq!(cluster.with("t", 0, |partition| partition.next), 23);
+    assert_eq!(cluster.with_partition("t", 0, |partition| partition.log_end), 23);
     cluster.revive(1);
 }
 
 #[tokio::test]
-async fn a_batch_that_is_refused_for_good_fails_alone() {
+async fn permanently_rejected_batch_does_not_fail_others() {
     let cluster = Cluster::start(1, "t", 1);
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
-    cluster.fault("t", 0, Fault::Refuse(ErrorCode::RecordTooLarge));
+    cluster.inject("t", 0, Fault::Reject(ErrorCode::RecordTooLarge));
     let outcomes = send(&producer, 10).await;
     assert!(
         matches!(&outcomes[0], Err(DeliveryError::Failed(error)) if error.code == ErrorCode::RecordTooLarge)
@@ -210,107 +213,110 @@ async fn a_batch_that_is_refused_for_good_fails_alone() {
     outcomes.iter().skip(1).for_each(|outcome| assert!(outcome.is_ok(), "{outcome:?}"));
     let expected: Vec<String> =
         std::iter::once("0".to_owned()).chain(numbers(10).into_iter().skip(1)).collect();
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), expected);
+    assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), expected);
 }
 
 #[tokio::test]
-async fn a_producer_that_brokers_forgot_goes_on_under_a_new_id() {
+async fn expired_producer_continues_with_new_id() {
     let cluster = Cluster::start(1, "t", 1);
-    let producer = producer(&cluster, single()).await;
+    let producer = producer(&cluster, unbatched()).await;
     send(&producer, 3).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
-    cluster.fault("t", 0, Fault::Forget);
+    cluster.inject("t", 0, Fault::ForgetProducers);
     send(&producer, 10).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), [numbers(3), numbers(10)].concat());
+    assert_eq!(
+        cluster.with_partition("t", 0, |partition| partition.values()),
+        [numbers(3), numbers(10)].concat()
+    );
 }
 
 /// Uses a paused clock, which advances only when all tasks are idle, so that no attempt is in flight at the
 /// deadline.
 #[tokio::test(start_paused = true)]
-async fn the_deadline_ends_in_failed_or_unknown_as_it_was() {
+async fn delivery_timeout_distinguishes_failed_from_unknown() {
     for (fault, unknown) in
-        [(Fault::Refuse(ErrorCode::NotEnoughReplicas), false), (Fault::LoseThenUnknown, true)]
+        [(Fault::Reject(ErrorCode::NotEnoughReplicas), false), (Fault::LoseThenUnknown, true)]
     {
         let cluster = Cluster::start(1, "t", 1);
         for _ in 0..1_000 {
-            cluster.fault("t", 0, fault.clone());
+            cluster.inject("t", 0, fault.clone());
         }
-        let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 400, ..single() }).await;
-        let began = Instant::now();
+        let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 400, ..unbatched() }).await;
+        let started = Instant::now();
         let outcome = send(&producer, 1).await.remove(0).unwrap_err();
-        let took = began.elapsed();
-        assert!(took >= Duration::from_millis(395) && took < Duration::from_secs(10), "{took:?}");
+        let elapsed = started.elapsed();
+        assert!(elapsed >= Duration::from_millis(395) && elapsed < Duration::from_secs(10), "{elapsed:?}");
         assert_eq!(matches!(outcome, DeliveryError::Unknown(_)), unknown, "{outcome}");
         assert_eq!(outcome.definite(), outcome.api().code.definite(), "{outcome}");
-        cluster.with("t", 0, |partition| partition.faults.clear());
+        cluster.with_partition("t", 0, |partition| partition.faults.clear());
         send(&producer, 3).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
     }
 }
 
 #[tokio::test]
-async fn a_silent_broker_ends_in_unknown_at_the_deadline() {
+async fn unresponsive_broker_causes_unknown_outcome_at_timeout() {
     let cluster = Cluster::start(1, "t", 1);
-    cluster.fault("t", 0, Fault::Swallow);
-    let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 300, ..single() }).await;
+    cluster.inject("t", 0, Fault::Hang);
+    let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 300, ..unbatched() }).await;
     let outcome = send(&producer, 1).await.remove(0);
     assert!(matches!(outcome, Err(DeliveryError::Unknown(_))), "{outcome:?}");
 }
 
 #[tokio::test]
-async fn without_idempotence_a_lost_answer_is_unknown_and_not_repeated() {
+async fn lost_response_is_unknown_and_not_retried_without_idempotence() {
     let cluster = Cluster::start(1, "t", 1);
-    let config = ProducerConfig { idempotent: Some(false), ..single() };
+    let config = ProducerConfig { idempotent: Some(false), ..unbatched() };
     let producer = producer(&cluster, config).await;
-    cluster.fault("t", 0, Fault::DropAfterAppend);
+    cluster.inject("t", 0, Fault::DropAfterAppend);
     let outcomes = send(&producer, 5).await;
     assert!(matches!(outcomes[0], Err(DeliveryError::Unknown(_))), "{:?}", outcomes[0]);
     outcomes.iter().skip(1).for_each(|outcome| assert!(outcome.is_ok(), "{outcome:?}"));
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), numbers(5));
+    assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(5));
 }
 
 #[tokio::test]
 async fn weaker_acks_give_provisional_receipts_without_offsets_and_keep_order() {
     for acks in [Acks::None, Acks::Leader] {
         let cluster = Cluster::start(3, "t", 1);
-        cluster.fault("t", 0, Fault::Refuse(ErrorCode::Overloaded));
-        cluster.fault("t", 0, Fault::Move { hint: true });
-        let producer = producer(&cluster, ProducerConfig { acks, ..single() }).await;
+        cluster.inject("t", 0, Fault::Reject(ErrorCode::Overloaded));
+        cluster.inject("t", 0, Fault::MoveLeader { hint: true });
+        let producer = producer(&cluster, ProducerConfig { acks, ..unbatched() }).await;
         for outcome in send(&producer, 10).await {
             let receipt = outcome.unwrap();
             assert_eq!((receipt.offset, receipt.provisional, receipt.level), (None, true, acks));
         }
-        assert_eq!(cluster.with("t", 0, |partition| partition.values()), numbers(10));
+        assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(10));
     }
 }
 
 #[tokio::test]
-async fn a_full_buffer_fails_fast_or_waits_as_configured() {
+async fn full_buffer_fails_fast_or_blocks_as_configured() {
     let cluster = Cluster::start(1, "t", 1);
-    cluster.fault("t", 0, Fault::Delay(Duration::from_millis(400)));
+    cluster.inject("t", 0, Fault::Delay(Duration::from_millis(400)));
     let config = ProducerConfig { buffer_bytes: 1_024, max_block_ms: 0, ..ProducerConfig::default() };
-    let fast = producer(&cluster, config.clone()).await;
+    let fail_fast = producer(&cluster, config.clone()).await;
     let record = || ProducerRecord::new("t", vec![b'x'; 400]).partition(0);
-    let mut taken = Vec::new();
-    let refused = loop {
-        match fast.send(record()).await {
-            Ok(delivery) => taken.push(delivery),
+    let mut accepted = Vec::new();
+    let rejection = loop {
+        match fail_fast.send(record()).await {
+            Ok(delivery) => accepted.push(delivery),
             Err(error) => break error,
         }
-        assert!(taken.len() < 4 && fast.buffered_bytes() <= 1_024);
+        assert!(accepted.len() < 4 && fail_fast.buffered_bytes() <= 1_024);
     };
-    assert!(matches!(refused, SendError::BufferFull { .. }), "{refused}");
-    assert_eq!(taken.len(), 2);
-    let too_large = fast.send(ProducerRecord::new("t", vec![0; 2_000])).await;
+    assert!(matches!(rejection, SendError::BufferFull { .. }), "{rejection}");
+    assert_eq!(accepted.len(), 2);
+    let too_large = fail_fast.send(ProducerRecord::new("t", vec![0; 2_000])).await;
     assert!(matches!(too_large, Err(SendError::RecordTooLarge { .. })));
-    futures::future::try_join_all(taken).await.unwrap();
-    assert_eq!(fast.buffered_bytes(), 0);
+    futures::future::try_join_all(accepted).await.unwrap();
+    assert_eq!(fail_fast.buffered_bytes(), 0);
 
-    let patient = producer(&cluster, ProducerConfig { max_block_ms: 5_000, ..config }).await;
+    let blocking = producer(&cluster, ProducerConfig { max_block_ms: 5_000, ..config }).await;
     for _ in 0..20 {
-        drop(timeout(PATIENCE, patient.send(record())).await.unwrap().unwrap());
-        assert!(patient.buffered_bytes() <= 1_024);
+        drop(timeout(TIMEOUT, blocking.send(record())).await.unwrap().unwrap());
+        assert!(blocking.buffered_bytes() <= 1_024);
     }
-    patient.flush().await.unwrap();
-    assert_eq!(patient.buffered_bytes(), 0);
+    blocking.flush().await.unwrap();
+    assert_eq!(blocking.buffered_bytes(), 0);
 }
 
 #[tokio::test]
@@ -321,46 +327,48 @@ async fn flush_does_not_linger_and_waits_for_receipts() {
     for number in 0..40_u32 {
         drop(producer.send(ProducerRecord::new("t", "v").partition(number % 4)).await.unwrap());
     }
-    timeout(PATIENCE, producer.flush()).await.unwrap().unwrap();
-    let written: u64 = (0..4).map(|partition| cluster.with("t", partition, |partition| partition.next)).sum();
+    timeout(TIMEOUT, producer.flush()).await.unwrap().unwrap();
+    let written: u64 =
+        (0..4).map(|partition| cluster.with_partition("t", partition, |partition| partition.log_end)).sum();
     assert_eq!(written, 40);
     // Batches for all partitions with the same leader share a request.
-    assert!(cluster.world.lock().unwrap().produce_requests <= 8);
+    assert!(cluster.state.lock().unwrap().produce_requests <= 8);
 }
 
 #[tokio::test]
-async fn unknown_topics_and_partitions_are_refused_by_send() {
+async fn send_rejects_unknown_topics_and_partitions() {
     let cluster = Cluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { max_block_ms: 5_000, ..ProducerConfig::default() }).await;
     let unknown = producer.send(ProducerRecord::new("nope", "x")).await.unwrap_err().into_api();
     assert_eq!(unknown.code, ErrorCode::UnknownTopic);
-    let outside = producer.send(ProducerRecord::new("t", "x").partition(1)).await.unwrap_err().into_api();
-    assert_eq!(outside.code, ErrorCode::UnknownPartition);
+    let out_of_range =
+        producer.send(ProducerRecord::new("t", "x").partition(1)).await.unwrap_err().into_api();
+    assert_eq!(out_of_range.code, ErrorCode::UnknownPartition);
 }
 
 #[tokio::test]
-async fn the_rate_limit_spaces_records() {
+async fn rate_limit_throttles_sends() {
     let cluster = Cluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { rate_limit_per_s: 100, ..ProducerConfig::default() }).await;
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..30 {
         drop(producer.send(ProducerRecord::new("t", "x")).await.unwrap());
     }
-    assert!(began.elapsed() >= Duration::from_millis(180), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(180), "{:?}", started.elapsed());
 }
 
 /// With `halt_on_failure`, the log has no gaps. The fifth of forty batches is permanently rejected while
 /// later batches are in flight.
 #[tokio::test]
-async fn nothing_is_written_behind_a_record_that_failed_if_the_producer_halts() {
+async fn halt_on_failure_writes_nothing_after_failed_record() {
     let cluster = Cluster::start(3, "t", 1);
     for _ in 0..4 {
-        cluster.fault("t", 0, Fault::Delay(Duration::ZERO));
+        cluster.inject("t", 0, Fault::Delay(Duration::ZERO));
     }
-    cluster.fault("t", 0, Fault::Refuse(ErrorCode::RecordTooLarge));
-    let producer = producer(&cluster, ProducerConfig { halt_on_failure: true, ..single() }).await;
+    cluster.inject("t", 0, Fault::Reject(ErrorCode::RecordTooLarge));
+    let producer = producer(&cluster, ProducerConfig { halt_on_failure: true, ..unbatched() }).await;
     let mut deliveries = Vec::new();
     for number in 0..40 {
         match producer.send(ProducerRecord::new("t", number.to_string()).partition(0)).await {
@@ -368,11 +376,11 @@ async fn nothing_is_written_behind_a_record_that_failed_if_the_producer_halts() 
             Err(error) => assert!(matches!(error, SendError::Closed), "{error}"),
         }
     }
-    let outcomes = timeout(PATIENCE, futures::future::join_all(deliveries)).await.unwrap();
+    let outcomes = timeout(TIMEOUT, futures::future::join_all(deliveries)).await.unwrap();
     assert!(outcomes[..4].iter().all(Result::is_ok), "{outcomes:?}");
     assert!(
         outcomes[4..].iter().all(|outcome| matches!(outcome, Err(DeliveryError::Failed(_)))),
         "{outcomes:?}"
     );
-    assert_eq!(cluster.with("t", 0, |partition| partition.values()), numbers(4));
+    assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(4));
 }

@@ -13,46 +13,46 @@ use crate::fake::{Cluster, Fault};
 const RECORDS: usize = 300;
 const PARTITIONS: usize = 3;
 
-struct Dice(u64);
+struct XorShiftRng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl XorShiftRng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        self.0 % sides
+        self.0 % bound
     }
 
     fn fault(&mut self) -> Fault {
-        match self.roll(12) {
-            0 => Fault::Move { hint: true },
-            1 => Fault::Move { hint: false },
+        match self.below(12) {
+            0 => Fault::MoveLeader { hint: true },
+            1 => Fault::MoveLeader { hint: false },
             2 => Fault::DropAfterAppend,
             3 => Fault::DropBeforeAppend,
             4 => Fault::AppendMoveDrop,
             5 => Fault::AppendThenUnknown,
             6 => Fault::LoseThenUnknown,
-            7 => Fault::Refuse(ErrorCode::Overloaded),
-            8 => Fault::Refuse(ErrorCode::NotEnoughReplicas),
-            9 => Fault::Refuse(ErrorCode::RecordTooLarge),
-            10 => Fault::Forget,
-            _ => Fault::Delay(Duration::from_millis(self.roll(20))),
+            7 => Fault::Reject(ErrorCode::Overloaded),
+            8 => Fault::Reject(ErrorCode::NotEnoughReplicas),
+            9 => Fault::Reject(ErrorCode::RecordTooLarge),
+            10 => Fault::ForgetProducers,
+            _ => Fault::Delay(Duration::from_millis(self.below(20))),
         }
     }
 }
 
 /// Runs the test for one seed and returns the number of records per outcome.
-async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
+async fn run_seed(seed: u64) -> BTreeMap<&'static str, usize> {
     let cluster = Cluster::start(3, "t", u32::try_from(PARTITIONS).unwrap());
-    let mut dice = Dice(seed * 2 + 1);
+    let mut rng = XorShiftRng(seed * 2 + 1);
     for partition in 0..PARTITIONS {
         for _ in 0..40 {
             // Zero delays between the faults let the window of in-flight batches fill up.
-            for _ in 0..dice.roll(4) {
-                cluster.fault("t", partition, Fault::Delay(Duration::ZERO));
+            for _ in 0..rng.below(4) {
+                cluster.inject("t", partition, Fault::Delay(Duration::ZERO));
             }
-            let fault = dice.fault();
-            cluster.fault("t", partition, fault);
+            let fault = rng.fault();
+            cluster.inject("t", partition, fault);
         }
     }
     let client = Client::connect(cluster.config()).await.unwrap();
@@ -69,9 +69,9 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
 
     let mut logs: Vec<Vec<String>> = Vec::new();
     for partition in 0..PARTITIONS {
-        logs.push(cluster.with("t", partition, |partition| partition.values()));
+        logs.push(cluster.with_partition("t", partition, |partition| partition.values()));
     }
-    let mut fates: BTreeMap<&'static str, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<&'static str, usize> = BTreeMap::new();
     for (number, outcome) in outcomes.iter().enumerate() {
         let (log, value) = (&logs[number % PARTITIONS], format!("{number:04}"));
         let written = log.iter().filter(|found| **found == value).count();
@@ -83,18 +83,18 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
                 );
                 let offset = usize::try_from(receipt.offset.unwrap()).unwrap();
                 assert_eq!(log[offset], value, "seed {seed}: the receipt's offset holds a different record");
-                *fates.entry("written").or_default() += 1;
+                *counts.entry("written").or_default() += 1;
             }
             Err(DeliveryError::Failed(error)) => {
                 assert_eq!(
                     written, 0,
                     "seed {seed}: {value} was written despite a definite failure: {error}"
                 );
-                *fates.entry("failed").or_default() += 1;
+                *counts.entry("failed").or_default() += 1;
             }
             Err(DeliveryError::Unknown(_)) => {
                 assert!(written <= 1, "seed {seed}: {value} was duplicated");
-                *fates.entry("unknown").or_default() += 1;
+                *counts.entry("unknown").or_default() += 1;
             }
         }
     }
@@ -107,14 +107,14 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
         assert!(log.is_sorted(), "seed {seed}: records were reordered: {log:?}");
     }
     // The number of records written before their deadline depends on the machine, but is never zero.
-    assert!(fates.contains_key("written"), "seed {seed}: {fates:?}");
-    fates
+    assert!(counts.contains_key("written"), "seed {seed}: {counts:?}");
+    counts
 }
 
 #[tokio::test]
-async fn receipts_tell_the_truth_in_any_weather() {
-    let fates = futures::future::join_all((1..=24).map(storm)).await;
-    let total = |fate: &str| fates.iter().filter_map(|seed| seed.get(fate)).sum::<usize>();
+async fn delivery_results_match_log_under_random_faults() {
+    let counts = futures::future::join_all((1..=24).map(run_seed)).await;
+    let total = |outcome: &str| counts.iter().filter_map(|seed| seed.get(outcome)).sum::<usize>();
     // The test would prove nothing if no record ever failed.
-    assert!(total("failed") + total("unknown") > 0, "{fates:?}");
+    assert!(total("failed") + total("unknown") > 0, "{counts:?}");
 }

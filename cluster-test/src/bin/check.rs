@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use verify::history::{Expectations, History, files_of};
+use verify::history::{Expectations, History, find_history_files};
 use verify::report::Report;
 
 /// Check recorded histories for acknowledged records that were lost, duplicated or reordered, and for
@@ -42,7 +42,7 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    match judge(&args) {
+    match check_histories(&args) {
         Ok(report) => {
             // A closed pipe is not an error.
             let _ = writeln!(std::io::stdout(), "{report}\n{}", report.json_line());
@@ -55,20 +55,20 @@ fn main() -> ExitCode {
     }
 }
 
-fn judge(args: &Args) -> Result<Report> {
-    let history = History::read(&files_of(&args.paths)?)?;
-    Ok(Report::judge(&history, &args.expectations(&history)))
+fn check_histories(args: &Args) -> Result<Report> {
+    let history = History::read(&find_history_files(&args.paths)?)?;
+    Ok(Report::from_history(&history, &args.expectations(&history)))
 }
 
 impl Args {
     /// Returns the expectations recorded in the history, overridden by the command-line flags.
     fn expectations(&self, history: &History) -> Expectations {
-        let own = history.expectations.unwrap_or_default();
+        let recorded = history.expectations.unwrap_or_default();
         Expectations {
-            retention: own.retention || self.retention,
-            replicas: self.replicas.unwrap_or(own.replicas),
-            dense: own.dense && !self.sparse,
-            grows: own.grows || self.grows,
+            retention: recorded.retention || self.retention,
+            replicas: self.replicas.unwrap_or(recorded.replicas),
+            dense: recorded.dense && !self.sparse,
+            grows: recorded.grows || self.grows,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 /// Paths at which Debian and related distributions install `libfaketime`.
-const LIBRARIES: &[&str] = &[
+const LIBFAKETIME_PATHS: &[&str] = &[
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib64/faketime/libfaketimeMT.so.1",
@@ -19,12 +19,14 @@ const LIBRARIES: &[&str] = &[
 const CACHE_SECONDS: &str = "1";
 
 /// Checks that this machine can change the clock of a single broker. The error says what is missing.
-pub(super) fn check() -> Result<(), String> {
-    library().map(|_| ()).ok_or_else(|| "libfaketime is not installed (package libfaketime)".to_owned())
+pub(super) fn check_supported() -> Result<(), String> {
+    find_libfaketime()
+        .map(|_| ())
+        .ok_or_else(|| "libfaketime is not installed (package libfaketime)".to_owned())
 }
 
-fn library() -> Option<&'static str> {
-    LIBRARIES.iter().copied().find(|path| Path::new(path).is_file())
+fn find_libfaketime() -> Option<&'static str> {
+    LIBFAKETIME_PATHS.iter().copied().find(|path| Path::new(path).is_file())
 }
 
 /// The adjustable wall clock of one broker.
@@ -35,16 +37,16 @@ pub(super) struct BrokerClock {
 
 impl BrokerClock {
     /// Creates a clock with offset 0. The offset is stored in a file in `dir`, which must exist.
-    pub(super) fn make(folder: &Path, broker: u32) -> Result<Self> {
-        let clock = Self { file: folder.join(format!("clock-{broker}")) };
-        clock.set(0)?;
+    pub(super) fn create(dir: &Path, broker: u32) -> Result<Self> {
+        let clock = Self { file: dir.join(format!("clock-{broker}")) };
+        clock.set_offset(0)?;
         Ok(clock)
     }
 
     /// Returns the environment variables that make a process use this clock. Empty if `libfaketime` is not
     /// installed.
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
-        let Some(library) = library() else { return BTreeMap::new() };
+        let Some(library) = find_libfaketime() else { return BTreeMap::new() };
         let file = self.file.to_string_lossy().into_owned();
         let pairs = [
             ("LD_PRELOAD", library.to_owned()),
@@ -56,12 +58,12 @@ impl BrokerClock {
     }
 
     /// Sets the clock offset in seconds. The broker picks it up within a second or two.
-    pub(super) fn set(&self, seconds: i64) -> Result<()> {
+    pub(super) fn set_offset(&self, seconds: i64) -> Result<()> {
         // Write a temporary file and rename it, so that a broker never reads a partial file.
-        let fresh = self.file.with_extension("new");
-        std::fs::write(&fresh, format!("{seconds:+}\n"))
-            .with_context(|| format!("failed to write {}", fresh.display()))?;
-        std::fs::rename(&fresh, &self.file)
+        let temp_path = self.file.with_extension("new");
+        std::fs::write(&temp_path, format!("{seconds:+}\n"))
+            .with_context(|| format!("failed to write {}", temp_path.display()))?;
+        std::fs::rename(&temp_path, &self.file)
             .with_context(|| format!("failed to write {}", self.file.display()))
     }
 }
@@ -73,24 +75,24 @@ mod tests {
     use super::*;
 
     /// Returns the Unix time in seconds as seen by a process with this environment.
-    fn seconds(environment: &BTreeMap<String, String>) -> i64 {
+    fn unix_time_with_env(environment: &BTreeMap<String, String>) -> i64 {
         let output = Command::new("date").arg("+%s").envs(environment).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().parse().unwrap()
     }
 
     #[test]
-    fn a_program_sees_the_clock_that_was_set() {
-        if let Err(missing) = check() {
+    fn child_process_sees_the_clock_offset() {
+        if let Err(missing) = check_supported() {
             eprintln!("skipped: {missing}");
             return;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let clock = BrokerClock::make(folder.path(), 1).unwrap();
-        let truth = seconds(&BTreeMap::new());
-        assert!((seconds(&clock.environment()) - truth).abs() < 60);
-        clock.set(7_200).unwrap();
-        assert!((seconds(&clock.environment()) - truth - 7_200).abs() < 60);
-        clock.set(-3_600).unwrap();
-        assert!((seconds(&clock.environment()) - truth + 3_600).abs() < 60);
+        let dir = tempfile::tempdir().unwrap();
+        let clock = BrokerClock::create(dir.path(), 1).unwrap();
+        let real_time = unix_time_with_env(&BTreeMap::new());
+        assert!((unix_time_with_env(&clock.environment()) - real_time).abs() < 60);
+        clock.set_offset(7_200).unwrap();
+        assert!((unix_time_with_env(&clock.environment()) - real_time - 7_200).abs() < 60);
+        clock.set_offset(-3_600).unwrap();
+        assert!((unix_time_with_env(&clock.environment()) - real_time + 3_600).abs() < 60);
     }
 }

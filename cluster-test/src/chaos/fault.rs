@@ -1,10 +1,10 @@
 //! Definitions of the faults and of the brokers that they target.
 
-use super::fabric::{Ability, LinkState, Shape};
+use super::fabric::{Capability, LinkShaping, LinkState};
 
 /// The role of the broker that a fault targets. It is resolved to a broker ID when the fault is injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Victim {
+pub enum FaultTarget {
     /// The leader of this partition of the workload's topic.
     Leader(u32),
     /// A follower of this partition.
@@ -19,14 +19,14 @@ pub struct Fault {
     /// Name of the fault in histories and reports.
     pub kind: &'static str,
     /// The targeted broker, or `None` for all brokers.
-    pub victim: Option<Victim>,
+    pub target: Option<FaultTarget>,
     /// The action that is applied to the targeted brokers.
-    pub act: Act,
+    pub action: FaultAction,
 }
 
 /// The action that a fault performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub enum FaultAction {
     /// Kills the broker with SIGKILL, and restarts it when the fault ends.
     Kill,
     /// Suspends the broker with SIGSTOP, and resumes it with SIGCONT when the fault ends.
@@ -34,7 +34,7 @@ pub enum Act {
     /// Restarts the brokers one at a time, waiting for each to become ready.
     RollingRestart,
     /// Puts the links that the network partition selects into the given state.
-    Links(Cut, LinkState),
+    Links(NetworkPartition, LinkState),
     /// Takes the broker's network interface down, which isolates it from all brokers and clients.
     Unplug,
     /// Makes the next disk sync fail with EIO. The broker must exit, and is restarted when the fault ends.
@@ -59,18 +59,18 @@ pub enum Act {
 
 /// The shape of a network partition: which links a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
+pub enum NetworkPartition {
     /// All links of the target broker, including those from clients.
-    Off,
+    Isolate,
     /// The links between the target and the other brokers. Clients can still reach the target.
-    OffBrokers,
+    IsolateFromBrokers,
     /// The links between the largest minority that includes the target and the remaining brokers. Clients can
     /// reach both sides.
     Minority,
     /// Other brokers cannot connect to the target, but the target can connect to them.
-    Inward,
+    Inbound,
     /// The target cannot connect to other brokers, but they can connect to it.
-    Outward,
+    Outbound,
     /// Two halves of the cluster cannot reach each other. Only the target can reach both.
     Bridge,
     /// Clients cannot reach the target.
@@ -79,21 +79,23 @@ pub enum Cut {
 
 impl Fault {
     /// Returns the capability that the fabric must have to inject this fault, if any.
-    pub fn needs(&self) -> Option<Ability> {
-        match self.act {
-            Act::Links(_, LinkState::Shaped(Shape { loss_permille: 1.., .. })) => Some(Ability::Loss),
-            Act::Links(_, LinkState::Shaped(_) | LinkState::Held) => Some(Ability::Delay),
-            Act::Unplug => Some(Ability::Unplug),
-            Act::SyncError | Act::SlowSync(_) => Some(Ability::Trace),
-            Act::ClockJump(_) => Some(Ability::Clock),
-            Act::DiskFull(_) | Act::PowerCut => Some(Ability::Disk),
+    pub fn required_capability(&self) -> Option<Capability> {
+        match self.action {
+            FaultAction::Links(_, LinkState::Shaped(LinkShaping { loss_permille: 1.., .. })) => {
+                Some(Capability::PacketLoss)
+            }
+            FaultAction::Links(_, LinkState::Shaped(_) | LinkState::Held) => Some(Capability::Delay),
+            FaultAction::Unplug => Some(Capability::Unplug),
+            FaultAction::SyncError | FaultAction::SlowSync(_) => Some(Capability::Strace),
+            FaultAction::ClockJump(_) => Some(Capability::Clock),
+            FaultAction::DiskFull(_) | FaultAction::PowerCut => Some(Capability::Disk),
             _ => None,
         }
     }
 
     /// Returns whether a majority of brokers stays running, connected and reachable by clients during this
     /// fault.
-    pub fn leaves_a_quorum(&self) -> bool {
-        self.victim.is_some() || self.act == Act::RollingRestart
+    pub fn preserves_quorum(&self) -> bool {
+        self.target.is_some() || self.action == FaultAction::RollingRestart
     }
 }

@@ -9,70 +9,82 @@ use std::time::Duration;
 
 use engine::runtime::Random;
 
-use super::fabric::{Ability, LinkState, Shape};
-use super::fault::{Act, Cut, Fault, Victim};
+use super::fabric::{Capability, LinkShaping, LinkState};
+use super::fault::{Fault, FaultAction, FaultTarget, NetworkPartition};
 
 /// Time allotted to one fault, including the quiet period before it. With less time, the cluster would not
 /// recover from one fault before the next.
-const SLOT: Duration = Duration::from_secs(5);
+const STEP_DURATION: Duration = Duration::from_secs(5);
 /// Size of a disk image that supports disk-full and power-cut faults. The image is sparse, so only written
 /// blocks use memory.
 const DISK_BYTES: u64 = 768 << 20;
 const MIB: u64 = 1 << 20;
 /// The fault family that can delay heartbeats by seconds, and the salt of the seed that decides when it does.
 const SLOW_LINK: &str = "slow-link";
-const LATE_BEATS: u64 = 0x1A7E;
+const LATE_HEARTBEATS_SALT: u64 = 0x1A7E;
 
 /// A fault family: its name, whether it targets a single broker (otherwise all), and a function that
 /// generates a random action.
-type Family = (&'static str, bool, fn(&Draw<'_>) -> Act);
+type FaultFamily = (&'static str, bool, fn(&FaultSampler<'_>) -> FaultAction);
 
 /// The fault families that are injected by default. A new fault only needs a row here and a match arm in
 /// `nemesis`.
-const FAMILIES: &[Family] = &[
-    ("kill", true, |_| Act::Kill),
-    ("kill-all", false, |_| Act::Kill),
-    ("pause", true, |_| Act::Pause),
-    ("isolate", true, |draw| Act::Links(Cut::Off, draw.cut())),
-    ("isolate-from-brokers", true, |draw| Act::Links(Cut::OffBrokers, draw.cut())),
-    ("minority", true, |draw| Act::Links(Cut::Minority, draw.cut())),
-    ("one-way-in", true, |draw| Act::Links(Cut::Inward, draw.cut())),
-    ("one-way-out", true, |draw| Act::Links(Cut::Outward, draw.cut())),
-    ("bridge", true, |draw| Act::Links(Cut::Bridge, draw.cut())),
-    (SLOW_LINK, true, |draw| Act::Links(Cut::Off, LinkState::Shaped(draw.slow()))),
-    ("loss", true, |draw| Act::Links(Cut::Off, LinkState::Shaped(draw.lossy()))),
-    ("hold", true, |_| Act::Links(Cut::Inward, LinkState::Held)),
-    ("unplug", true, |_| Act::Unplug),
-    ("no-clients", true, |draw| Act::Links(Cut::Clients, draw.cut())),
-    ("sync-error", true, |_| Act::SyncError),
-    ("slow-sync", true, |draw| Act::SlowSync(draw.one_of(&[20, 100, 400]))),
-    ("disk-full", true, |draw| Act::DiskFull(draw.one_of(&[0, 8 * MIB, 45 * MIB]))),
-    ("clock-jump", true, |draw| Act::ClockJump(draw.one_of(&[-3_600, -60, 60, 3_600, 86_400]))),
-    ("rolling-restart", false, |_| Act::RollingRestart),
-    ("power-cut", true, |_| Act::PowerCut),
-    ("power-cut-all", false, |_| Act::PowerCut),
-    ("bit-flip", true, |_| Act::BitFlip),
-    ("bit-flip-live", true, |_| Act::BitFlipLive),
+const FAMILIES: &[FaultFamily] = &[
+    ("kill", true, |_| FaultAction::Kill),
+    ("kill-all", false, |_| FaultAction::Kill),
+    ("pause", true, |_| FaultAction::Pause),
+    ("isolate", true, |sampler| FaultAction::Links(NetworkPartition::Isolate, sampler.broken_link_state())),
+    ("isolate-from-brokers", true, |sampler| {
+        FaultAction::Links(NetworkPartition::IsolateFromBrokers, sampler.broken_link_state())
+    }),
+    ("minority", true, |sampler| FaultAction::Links(NetworkPartition::Minority, sampler.broken_link_state())),
+    ("one-way-in", true, |sampler| {
+        FaultAction::Links(NetworkPartition::Inbound, sampler.broken_link_state())
+    }),
+    ("one-way-out", true, |sampler| {
+        FaultAction::Links(NetworkPartition::Outbound, sampler.broken_link_state())
+    }),
+    ("bridge", true, |sampler| FaultAction::Links(NetworkPartition::Bridge, sampler.broken_link_state())),
+    (SLOW_LINK, true, |sampler| {
+        FaultAction::Links(NetworkPartition::Isolate, LinkState::Shaped(sampler.slow_link()))
+    }),
+    ("loss", true, |sampler| {
+        FaultAction::Links(NetworkPartition::Isolate, LinkState::Shaped(sampler.lossy_link()))
+    }),
+    ("hold", true, |_| FaultAction::Links(NetworkPartition::Inbound, LinkState::Held)),
+    ("unplug", true, |_| FaultAction::Unplug),
+    ("no-clients", true, |sampler| {
+        FaultAction::Links(NetworkPartition::Clients, sampler.broken_link_state())
+    }),
+    ("sync-error", true, |_| FaultAction::SyncError),
+    ("slow-sync", true, |sampler| FaultAction::SlowSync(sampler.one_of(&[20, 100, 400]))),
+    ("disk-full", true, |sampler| FaultAction::DiskFull(sampler.one_of(&[0, 8 * MIB, 45 * MIB]))),
+    ("clock-jump", true, |sampler| FaultAction::ClockJump(sampler.one_of(&[-3_600, -60, 60, 3_600, 86_400]))),
+    ("rolling-restart", false, |_| FaultAction::RollingRestart),
+    ("power-cut", true, |_| FaultAction::PowerCut),
+    ("power-cut-all", false, |_| FaultAction::PowerCut),
+    ("bit-flip", true, |_| FaultAction::BitFlip),
+    ("bit-flip-live", true, |_| FaultAction::BitFlipLive),
 ];
 
 /// Faults that no cluster can survive, which verify that the harness detects violations. They are injected
 /// only when requested by name.
-const PLANTED: &[Family] = &[("roll-back", false, |_| Act::RollBack)];
+const SELF_TEST_FAMILIES: &[FaultFamily] = &[("roll-back", false, |_| FaultAction::RollBack)];
 
 /// Returns the names of all fault families, in no particular order.
-pub fn families() -> impl Iterator<Item = &'static str> {
-    FAMILIES.iter().chain(PLANTED).map(|(name, ..)| *name)
+pub fn fault_family_names() -> impl Iterator<Item = &'static str> {
+    FAMILIES.iter().chain(SELF_TEST_FAMILIES).map(|(name, ..)| *name)
 }
 
 /// One step of a round: a quiet period followed by a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct FaultStep {
     /// Time before the fault during which no fault is injected.
-    pub calm: Duration,
+    pub quiet_period: Duration,
     /// The fault to inject after the quiet period.
     pub fault: Fault,
     /// How long the fault stays active.
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
 /// The plan of one round, which runs on its own cluster.
@@ -89,7 +101,7 @@ pub struct RoundPlan {
     /// Configuration settings that apply to all brokers.
     pub settings: BTreeMap<String, String>,
     /// Whether the brokers run with adjustable wall clocks.
-    pub clocks: bool,
+    pub adjustable_clocks: bool,
     /// Number of partitions of the workload's topic.
     pub partitions: u32,
     /// Replication factor of the workload's topic.
@@ -99,110 +111,123 @@ pub struct RoundPlan {
     /// Size of each record value in bytes.
     pub value_bytes: u32,
     /// The faults, in the order in which they are injected.
-    pub steps: Vec<Step>,
+    pub steps: Vec<FaultStep>,
 }
 
 /// The parameters of a chaos run, from which the plan of each round is derived.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct RunPlan {
     /// Seed that determines every random choice.
     pub seed: u64,
     /// Number of brokers in each cluster.
     pub brokers: u32,
     /// Duration of the fault injection phase of each round.
-    pub length: Duration,
+    pub round_duration: Duration,
     /// Names of the fault families to inject. If empty, all default families are used.
-    pub only: Vec<String>,
+    pub families: Vec<String>,
 }
 
-impl Plan {
+impl RunPlan {
     /// Returns the plan of the round with this number, starting at 1.
     pub fn round(&self, number: u32) -> RoundPlan {
-        let seed = mix(self.seed, u64::from(number));
+        let seed = derive_seed(self.seed, u64::from(number));
         let random = Random::from_seed(seed);
-        let draw = Draw { random: &random, partitions: 3 + 3 * u32::from(self.brokers > 3) };
-        let steps = self.steps(number, &draw);
-        let needs: Vec<Ability> = steps.iter().filter_map(|step| step.fault.needs()).collect();
+        let sampler = FaultSampler { random: &random, partitions: 3 + 3 * u32::from(self.brokers > 3) };
+        let steps = self.steps(number, &sampler);
+        let capabilities: Vec<Capability> =
+            steps.iter().filter_map(|step| step.fault.required_capability()).collect();
         RoundPlan {
             number,
             seed,
             brokers: self.brokers,
             // If no fault needs a disk image, half of the rounds use the machine's own disk.
-            disk_bytes: (!draw.one_of(&[true, false]) || needs.contains(&Ability::Disk))
+            disk_bytes: (!sampler.one_of(&[true, false]) || capabilities.contains(&Capability::Disk))
                 .then_some(DISK_BYTES),
-            settings: settings(self.brokers, &draw).into_iter().chain(security(seed)).collect(),
-            clocks: needs.contains(&Ability::Clock),
-            partitions: draw.partitions,
-            replicas: if self.brokers > 3 { draw.one_of(&[3, 5]) } else { 3 },
-            min_in_sync: draw.one_of(&[1, 2]),
-            value_bytes: draw.one_of(&[16, 64, 1_000, 8_000]),
+            settings: broker_settings(self.brokers, &sampler)
+                .into_iter()
+                .chain(security_settings(seed))
+                .collect(),
+            adjustable_clocks: capabilities.contains(&Capability::Clock),
+            partitions: sampler.partitions,
+            replicas: if self.brokers > 3 { sampler.one_of(&[3, 5]) } else { 3 },
+            min_in_sync: sampler.one_of(&[1, 2]),
+            value_bytes: sampler.one_of(&[16, 64, 1_000, 8_000]),
             steps,
         }
     }
 
-    fn steps(&self, number: u32, draw: &Draw<'_>) -> Vec<Step> {
-        let count = self.length.as_secs().div_euclid(SLOT.as_secs()).max(1);
-        let slot = self.length / u32::try_from(count).unwrap_or(1);
+    fn steps(&self, number: u32, sampler: &FaultSampler<'_>) -> Vec<FaultStep> {
+        let count = self.round_duration.as_secs().div_euclid(STEP_DURATION.as_secs()).max(1);
+        let step_duration = self.round_duration / u32::try_from(count).unwrap_or(1);
         let first = u64::from(number.saturating_sub(1)) * count;
-        let step = |place| {
-            let calm = slot * u32::try_from(draw.random.range(20..45)).unwrap_or(30) / 100;
-            let (kind, hits_one, act) = self.card(place);
-            let victim = hits_one.then(|| draw.victim());
-            let act = with_late_beats(kind, act(draw), mix(self.seed ^ LATE_BEATS, place));
-            let fault = Fault { kind, victim, act };
-            Step { calm, fault, lasts: slot.saturating_sub(calm) }
+        let step = |position| {
+            let quiet_period =
+                step_duration * u32::try_from(sampler.random.range(20..45)).unwrap_or(30) / 100;
+            let (kind, single_target, action) = self.family_at(position);
+            let target = single_target.then(|| sampler.fault_target());
+            let action = maybe_delay_heartbeats(
+                kind,
+                action(sampler),
+                derive_seed(self.seed ^ LATE_HEARTBEATS_SALT, position),
+            );
+            let fault = Fault { kind, target, action };
+            FaultStep { quiet_period, fault, duration: step_duration.saturating_sub(quiet_period) }
         };
         (first..first + count).map(step).collect()
     }
 
     /// Returns the fault family at this position in the endless sequence of shuffled family lists.
-    fn card(&self, place: u64) -> Family {
-        let asked = |(name, ..): &&Family| self.only.iter().any(|only| only == name);
-        let mut deck: Vec<Family> = match self.only.is_empty() {
+    fn family_at(&self, position: u64) -> FaultFamily {
+        let is_requested =
+            |(name, ..): &&FaultFamily| self.families.iter().any(|requested| requested == name);
+        let mut shuffled: Vec<FaultFamily> = match self.families.is_empty() {
             true => FAMILIES.to_vec(),
-            false => FAMILIES.iter().chain(PLANTED).filter(asked).copied().collect(),
+            false => FAMILIES.iter().chain(SELF_TEST_FAMILIES).filter(is_requested).copied().collect(),
         };
-        let cards = deck.len().max(1) as u64;
-        let random = Random::from_seed(mix(self.seed, u64::MAX - place / cards));
-        for last in (1..deck.len()).rev() {
-            deck.swap(last, usize::try_from(random.range(0..last as u64 + 1)).unwrap_or(0));
+        let family_count = shuffled.len().max(1) as u64;
+        let random = Random::from_seed(derive_seed(self.seed, u64::MAX - position / family_count));
+        for last in (1..shuffled.len()).rev() {
+            shuffled.swap(last, usize::try_from(random.range(0..last as u64 + 1)).unwrap_or(0));
         }
-        deck.get(usize::try_from(place % cards).unwrap_or(0)).copied().unwrap_or(FAMILIES[0])
+        shuffled.get(usize::try_from(position % family_count).unwrap_or(0)).copied().unwrap_or(FAMILIES[0])
     }
 }
 
 /// Makes one in three `slow-link` faults so slow that the broker receives heartbeats seconds late. The
 /// decision uses a separate seed, so that it does not affect any other random choice.
-fn with_late_beats(kind: &str, act: Act, seed: u64) -> Act {
+fn maybe_delay_heartbeats(kind: &str, action: FaultAction, seed: u64) -> FaultAction {
     if kind != SLOW_LINK || !seed.is_multiple_of(3) {
-        return act;
+        return action;
     }
-    Act::Links(Cut::Off, LinkState::Shaped(Shape { delay_ms: 1_500, jitter_ms: 1_400, loss_permille: 0 }))
+    FaultAction::Links(
+        NetworkPartition::Isolate,
+        LinkState::Shaped(LinkShaping { delay_ms: 1_500, jitter_ms: 1_400, loss_permille: 0 }),
+    )
 }
 
 /// Password of the initial admin user in rounds that enable authentication.
-pub const PASSWORD: &str = "chaos";
+pub const ADMIN_PASSWORD: &str = "chaos";
 
 /// Returns the settings that enable authentication in half of the rounds.
-fn security(seed: u64) -> Vec<(String, String)> {
+fn security_settings(seed: u64) -> Vec<(String, String)> {
     if !seed.is_multiple_of(2) {
         return Vec::new();
     }
-    let settings = [("security.enabled", "true"), ("security.admin.password", PASSWORD)];
+    let settings = [("security.enabled", "true"), ("security.admin.password", ADMIN_PASSWORD)];
     settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
 }
 
 /// Returns broker settings with small sizes and short intervals, so that files roll over and snapshots are
 /// taken within seconds.
-fn settings(brokers: u32, draw: &Draw<'_>) -> BTreeMap<String, String> {
-    let voters = if brokers > 3 { draw.one_of(&["3", "5"]) } else { "3" };
+fn broker_settings(brokers: u32, sampler: &FaultSampler<'_>) -> BTreeMap<String, String> {
+    let voters = if brokers > 3 { sampler.one_of(&["3", "5"]) } else { "3" };
     [
         ("cluster.metadata_voters", voters),
         ("storage.wal_file_bytes", "32MiB"),
         ("storage.wal_pool_files", "2"),
-        ("storage.segment_bytes", draw.one_of(&["64KiB", "1MiB", "64MiB"])),
-        ("storage.flush_interval_ms", draw.one_of(&["50ms", "200ms", "1s"])),
-        ("storage.write_once_bytes", draw.one_of(&["0", "0", "16KiB"])),
+        ("storage.segment_bytes", sampler.one_of(&["64KiB", "1MiB", "64MiB"])),
+        ("storage.flush_interval_ms", sampler.one_of(&["50ms", "200ms", "1s"])),
+        ("storage.write_once_bytes", sampler.one_of(&["0", "0", "16KiB"])),
         ("limits.tail_cache_bytes", "8MiB"),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -210,54 +235,54 @@ fn settings(brokers: u32, draw: &Draw<'_>) -> BTreeMap<String, String> {
 }
 
 /// Samples the random parameters of faults.
-struct Draw<'a> {
+struct FaultSampler<'a> {
     random: &'a Random,
     partitions: u32,
 }
 
-impl Draw<'_> {
+impl FaultSampler<'_> {
     fn one_of<T: Copy>(&self, choices: &[T]) -> T {
-        let at = usize::try_from(self.random.range(0..choices.len() as u64)).unwrap_or(0);
-        choices[at]
+        let index = usize::try_from(self.random.range(0..choices.len() as u64)).unwrap_or(0);
+        choices[index]
     }
 
-    fn number(&self, least: u32, most: u32) -> u32 {
-        let drawn = self.random.range(u64::from(least)..u64::from(most) + 1);
-        u32::try_from(drawn).unwrap_or(least)
+    fn in_range(&self, min: u32, max: u32) -> u32 {
+        let value = self.random.range(u64::from(min)..u64::from(max) + 1);
+        u32::try_from(value).unwrap_or(min)
     }
 
     /// Picks the target of a fault. Leaders are picked more often, because their failure exercises more code
     /// paths.
-    fn victim(&self) -> Victim {
-        let part = self.number(0, self.partitions - 1);
-        match self.number(0, 3) {
-            0 => Victim::Follower(part),
-            1 => Victim::MetadataLeader,
-            _ => Victim::Leader(part),
+    fn fault_target(&self) -> FaultTarget {
+        let partition = self.in_range(0, self.partitions - 1);
+        match self.in_range(0, 3) {
+            0 => FaultTarget::Follower(partition),
+            1 => FaultTarget::MetadataLeader,
+            _ => FaultTarget::Leader(partition),
         }
     }
 
-    fn cut(&self) -> LinkState {
+    fn broken_link_state(&self) -> LinkState {
         self.one_of(&[LinkState::BlackHole, LinkState::BlackHole, LinkState::Reset])
     }
 
-    fn slow(&self) -> Shape {
+    fn slow_link(&self) -> LinkShaping {
         let delay_ms = self.one_of(&[5, 20, 80, 250]);
-        Shape { delay_ms, jitter_ms: self.number(0, delay_ms / 2), loss_permille: 0 }
+        LinkShaping { delay_ms, jitter_ms: self.in_range(0, delay_ms / 2), loss_permille: 0 }
     }
 
-    fn lossy(&self) -> Shape {
-        Shape {
-            delay_ms: self.number(1, 10),
-            jitter_ms: self.number(0, 8),
+    fn lossy_link(&self) -> LinkShaping {
+        LinkShaping {
+            delay_ms: self.in_range(1, 10),
+            jitter_ms: self.in_range(0, 8),
             loss_permille: self.one_of(&[10, 50, 200]),
         }
     }
 }
 
 /// Derives the seed for one part of a run from the run's seed.
-fn mix(seed: u64, part: u64) -> u64 {
-    Random::from_seed(seed ^ part.rotate_left(32)).u64()
+fn derive_seed(seed: u64, salt: u64) -> u64 {
+    Random::from_seed(seed ^ salt.rotate_left(32)).u64()
 }
 
 #[cfg(test)]
@@ -266,30 +291,30 @@ mod tests {
 
     use super::*;
 
-    fn plan(seed: u64, only: &[&str]) -> Plan {
-        let only = only.iter().map(|name| (*name).to_owned()).collect();
-        Plan { seed, brokers: 3, length: Duration::from_secs(30), only }
+    fn plan(seed: u64, families: &[&str]) -> RunPlan {
+        let families = families.iter().map(|name| (*name).to_owned()).collect();
+        RunPlan { seed, brokers: 3, round_duration: Duration::from_secs(30), families }
     }
 
-    fn kinds(plan: &Plan, rounds: u32) -> Vec<&'static str> {
+    fn fault_kinds(plan: &RunPlan, rounds: u32) -> Vec<&'static str> {
         (1..=rounds).flat_map(|number| plan.round(number).steps).map(|step| step.fault.kind).collect()
     }
 
     #[test]
-    fn one_run_meets_every_family_before_any_twice() {
-        let all = FAMILIES.len();
-        let met = kinds(&plan(7, &[]), 10);
-        let first: BTreeSet<_> = met.iter().take(all).collect();
-        assert_eq!(first.len(), all);
-        assert_ne!(met[..all], met[all..2 * all]);
+    fn every_family_is_injected_before_any_repeats() {
+        let family_count = FAMILIES.len();
+        let injected = fault_kinds(&plan(7, &[]), 10);
+        let first: BTreeSet<_> = injected.iter().take(family_count).collect();
+        assert_eq!(first.len(), family_count);
+        assert_ne!(injected[..family_count], injected[family_count..2 * family_count]);
     }
 
     #[test]
-    fn some_slow_brokers_hear_beats_seconds_late() {
+    fn some_slow_links_delay_heartbeats_by_seconds() {
         let steps = (1..20).flat_map(|number| plan(7, &["slow-link"]).round(number).steps);
         let delays: BTreeSet<u32> = steps
-            .filter_map(|step| match step.fault.act {
-                Act::Links(_, LinkState::Shaped(shape)) => Some(shape.delay_ms),
+            .filter_map(|step| match step.fault.action {
+                FaultAction::Links(_, LinkState::Shaped(shape)) => Some(shape.delay_ms),
                 _ => None,
             })
             .collect();
@@ -297,33 +322,36 @@ mod tests {
     }
 
     #[test]
-    fn what_no_cluster_survives_is_drawn_by_name_only() {
-        assert!(!kinds(&plan(7, &[]), 20).contains(&"roll-back"));
-        assert_eq!(kinds(&plan(7, &["roll-back"]), 1), ["roll-back"; 6]);
-        assert!(families().any(|name| name == "roll-back"));
+    fn self_test_faults_are_injected_only_on_request() {
+        assert!(!fault_kinds(&plan(7, &[]), 20).contains(&"roll-back"));
+        assert_eq!(fault_kinds(&plan(7, &["roll-back"]), 1), ["roll-back"; 6]);
+        assert!(fault_family_names().any(|name| name == "roll-back"));
     }
 
     #[test]
-    fn a_round_is_the_same_whoever_asks_and_other_seeds_have_others() {
+    fn round_plan_is_determined_by_seed_and_round_number() {
         assert_eq!(plan(7, &[]).round(4), plan(7, &[]).round(4));
         assert_ne!(plan(7, &[]).round(4), plan(8, &[]).round(4));
         assert_ne!(plan(7, &[]).round(4), plan(7, &[]).round(5));
     }
 
     #[test]
-    fn a_round_lasts_as_long_as_was_asked_for() {
+    fn steps_add_up_to_the_round_duration() {
         for secs in [1, 5, 15, 30, 61] {
-            let length = Duration::from_secs(secs);
-            let round = Plan { length, ..plan(3, &[]) }.round(2);
-            let sum: Duration = round.steps.iter().map(|step| step.calm + step.lasts).sum();
-            assert!(sum <= length && sum + Duration::from_millis(10) > length, "{sum:?} of {length:?}");
+            let round_duration = Duration::from_secs(secs);
+            let round = RunPlan { round_duration, ..plan(3, &[]) }.round(2);
+            let sum: Duration = round.steps.iter().map(|step| step.quiet_period + step.duration).sum();
+            assert!(
+                sum <= round_duration && sum + Duration::from_millis(10) > round_duration,
+                "{sum:?} of {round_duration:?}"
+            );
         }
     }
 
     #[test]
-    fn only_what_was_asked_for_is_drawn_and_its_disks_are_there() {
+    fn only_requested_families_are_injected_and_get_disk_images() {
         let plan = plan(5, &["power-cut", "kill"]);
-        assert!(kinds(&plan, 5).iter().all(|kind| ["power-cut", "kill"].contains(kind)));
+        assert!(fault_kinds(&plan, 5).iter().all(|kind| ["power-cut", "kill"].contains(kind)));
         assert!((1..20).all(|number| plan.round(number).disk_bytes == Some(DISK_BYTES)));
     }
 }

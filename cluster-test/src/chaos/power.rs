@@ -18,42 +18,43 @@ use tokio::time::Instant;
 use super::tool;
 
 /// Maximum time for the kernel to release a filesystem after its last user was killed.
-const RELEASE: Duration = Duration::from_secs(20);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time for the threads of a process to stop after SIGSTOP, apart from those that are blocked in a
 /// sync.
-const FREEZE: Duration = Duration::from_secs(5);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a condition is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Script that shuts down the filesystems at the given paths, using `EXT4_IOC_SHUTDOWN` with
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`. It is written in Python because calling `ioctl` from Rust requires
 /// `unsafe`, which this workspace forbids.
-const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
+const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
     fds = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]\n\
     for fd in fds: fcntl.ioctl(fd, 0x8004587D, struct.pack('I', 2))\n";
 /// The required executables and the packages that provide them.
-const NEEDED: &[(&str, &str)] =
+const REQUIRED_TOOLS: &[(&str, &str)] =
     &[("python3", "python3"), ("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("losetup", "mount")];
 
 /// The mounted disk image of one broker. Dropping it unmounts and deletes the image.
 #[derive(Debug)]
 pub(super) struct ImageDisk {
-    at: PathBuf,
+    mount_point: PathBuf,
     image: PathBuf,
 }
 
 impl ImageDisk {
     /// Creates a filesystem of size `bytes` in the file `image`, which should be in memory, and mounts it at
     /// the empty directory `mount_point`.
-    pub(super) fn make(at: &Path, image: PathBuf, bytes: u64) -> Result<Self> {
-        tool::needs(NEEDED).map_err(anyhow::Error::msg)?;
-        std::fs::create_dir_all(at).with_context(|| format!("failed to create {}", at.display()))?;
-        let disk = Self { at: at.to_owned(), image };
+    pub(super) fn create(mount_point: &Path, image: PathBuf, bytes: u64) -> Result<Self> {
+        tool::check_installed(REQUIRED_TOOLS).map_err(anyhow::Error::msg)?;
+        std::fs::create_dir_all(mount_point)
+            .with_context(|| format!("failed to create {}", mount_point.display()))?;
+        let disk = Self { mount_point: mount_point.to_owned(), image };
         let size = format!("{}k", bytes >> 10);
-        tool::run("mkfs.ext4", &["-q", "-F", "-m", "0", &text(&disk.image), &size], "")
+        tool::run("mkfs.ext4", &["-q", "-F", "-m", "0", &path_to_string(&disk.image), &size], "")
             .context("failed to create the filesystem of a disk image")?;
         disk.mount()?;
         // Brokers inspect every entry of their data directory, so remove the one that the filesystem created.
-        std::fs::remove_dir(at.join("lost+found"))
+        std::fs::remove_dir(mount_point.join("lost+found"))
             .context("failed to remove lost+found from the new disk image")?;
         Ok(disk)
     }
@@ -61,9 +62,9 @@ impl ImageDisk {
     /// Mounts the image on a new loop device. A namespace that was created in the meantime still holds the
     /// old device with the shut-down filesystem, and `-o loop` would reuse that device.
     fn mount(&self) -> Result<()> {
-        let device = tool::run("losetup", &["--find", "--show", &text(&self.image)], "")?;
+        let device = tool::run("losetup", &["--find", "--show", &path_to_string(&self.image)], "")?;
         let device = device.trim();
-        let mounted = tool::run("mount", &["-o", "noatime", device, &text(&self.at)], "");
+        let mounted = tool::run("mount", &["-o", "noatime", device, &path_to_string(&self.mount_point)], "");
         // Detaching is deferred while the device is mounted, so the device is removed together with the
         // mount.
         tool::run("losetup", &["-d", device], "")?;
@@ -72,13 +73,13 @@ impl ImageDisk {
     }
 
     /// Unmounts the disk as soon as no process uses it, and mounts it again.
-    pub(super) async fn come_back(&self) -> Result<()> {
-        let until = Instant::now() + RELEASE;
+    pub(super) async fn remount(&self) -> Result<()> {
+        let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         loop {
-            match tool::run("umount", &[&text(&self.at)], "") {
+            match tool::run("umount", &[&path_to_string(&self.mount_point)], "") {
                 Ok(_) => return self.mount(),
-                Err(error) if Instant::now() >= until => return Err(error),
-                Err(_) => tokio::time::sleep(LOOK_EVERY * 5).await,
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL * 5).await,
             }
         }
     }
@@ -88,16 +89,16 @@ impl Drop for ImageDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a process that is being killed may still have a file open. The loop device
         // is removed when the last file is closed.
-        let _ = tool::run("umount", &["-l", &text(&self.at)], "");
+        let _ = tool::run("umount", &["-l", &path_to_string(&self.mount_point)], "");
         let _ = std::fs::remove_file(&self.image);
     }
 }
 
 /// Shuts down the filesystems of these disks simultaneously, discarding unsynced data. The processes that
 /// write to them must be frozen first, so that they cannot acknowledge anything: see [`wait_until_frozen`].
-pub(super) fn shut_down(disks: &[&ImageDisk]) -> Result<()> {
-    let paths: Vec<String> = disks.iter().map(|disk| text(&disk.at)).collect();
-    let mut args = vec!["-c", SHUTDOWN];
+pub(super) fn shut_down_filesystems(disks: &[&ImageDisk]) -> Result<()> {
+    let paths: Vec<String> = disks.iter().map(|disk| path_to_string(&disk.mount_point)).collect();
+    let mut args = vec!["-c", SHUTDOWN_SCRIPT];
     args.extend(paths.iter().map(String::as_str));
     tool::run("python3", &args, "failed to shut down the filesystems")
         .context("shutting the filesystems down")?;
@@ -106,17 +107,17 @@ pub(super) fn shut_down(disks: &[&ImageDisk]) -> Result<()> {
 
 /// Waits until a process that received SIGSTOP no longer runs: each of its threads is either stopped, or
 /// blocked on disk I/O and will stop before it returns to user space.
-pub(super) async fn frozen(pid: u32) -> Result<()> {
-    let until = Instant::now() + FREEZE;
+pub(super) async fn wait_until_frozen(pid: u32) -> Result<()> {
+    let deadline = Instant::now() + FREEZE_TIMEOUT;
     loop {
-        let Some(running) = running_thread(pid) else { return Ok(()) };
-        ensure!(Instant::now() < until, "thread {running} of process {pid} did not stop in time");
-        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(running) = find_running_thread(pid) else { return Ok(()) };
+        ensure!(Instant::now() < deadline, "thread {running} of process {pid} did not stop in time");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the ID of a thread of the process that is neither stopped nor blocked on disk I/O.
-fn running_thread(pid: u32) -> Option<String> {
+fn find_running_thread(pid: u32) -> Option<String> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     tasks.flatten().find_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
@@ -127,7 +128,7 @@ fn running_thread(pid: u32) -> Option<String> {
     })
 }
 
-fn text(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
@@ -139,9 +140,9 @@ mod tests {
 
     #[tokio::test]
     #[expect(clippy::disallowed_types, reason = "the test exercises the real filesystem")]
-    async fn what_was_synced_survives_a_cut_and_what_was_not_is_gone() {
+    async fn power_cut_keeps_synced_data_and_loses_unsynced_data() {
         let (dir, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let disk = match ImageDisk::make(dir.path(), memory.path().join("image"), 64 << 20) {
+        let disk = match ImageDisk::create(dir.path(), memory.path().join("image"), 64 << 20) {
             Ok(disk) => disk,
             // Mounting is not permitted on this machine.
             Err(error) => return eprintln!("skipped: {error:#}"),
@@ -156,12 +157,12 @@ mod tests {
         };
         write("kept", true);
         write("lost", false);
-        shut_down(&[&disk]).unwrap();
+        shut_down_filesystems(&[&disk]).unwrap();
         assert!(
             std::fs::File::create(dir.path().join("late")).is_err(),
             "a disk that was shut down must reject writes"
         );
-        disk.come_back().await.unwrap();
+        disk.remount().await.unwrap();
         assert_eq!(std::fs::read(dir.path().join("kept")).unwrap(), b"kept");
         assert!(!dir.path().join("lost").exists());
         // The disk accepts writes again.
@@ -169,17 +170,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_counts_as_frozen_once_it_got_its_stop() {
+    async fn process_is_frozen_after_sigstop() {
         let mut child = std::process::Command::new("sh").args(["-c", "while :; do :; done"]).spawn().unwrap();
         // The process may initially be blocked on disk I/O while its executable is loaded.
-        let begun = Instant::now();
-        while running_thread(child.id()).is_none() {
-            assert!(begun.elapsed() < Duration::from_secs(30), "the child process never started running");
+        let started_at = Instant::now();
+        while find_running_thread(child.id()).is_none() {
+            assert!(
+                started_at.elapsed() < Duration::from_secs(30),
+                "the child process never started running"
+            );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let pid = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
-        frozen(child.id()).await.unwrap();
+        wait_until_frozen(child.id()).await.unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -16,11 +16,11 @@ use anyhow::{Context, Result, ensure};
 use super::{tool, workdir};
 
 /// Environment variable that tells the child process whether it runs in its own namespaces.
-const WALLS: &str = "ALTAIR_CHAOS_WALLS";
+const SANDBOXED_ENV_VAR: &str = "ALTAIR_CHAOS_WALLS";
 /// Mount point of a tmpfs that is removed together with the namespaces.
-const MEMORY: &str = "/run";
+const TMPFS_DIR: &str = "/run";
 /// The executables that network namespaces require, and the packages that provide them.
-const NEEDED: &[(&str, &str)] = &[
+const REQUIRED_TOOLS: &[(&str, &str)] = &[
     ("unshare", "util-linux"),
     ("nsenter", "util-linux"),
     ("ip", "iproute2"),
@@ -32,18 +32,22 @@ const NEEDED: &[(&str, &str)] = &[
 ///
 /// # Errors
 /// Fails if it does not. The error says what is missing and how to proceed.
-pub fn check() -> Result<()> {
+pub fn check_netns_support() -> Result<()> {
     // Some machines allow namespaces but no firewall rules.
-    let made = || tool::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
-    tool::needs(NEEDED).map_err(anyhow::Error::msg).and_then(|()| made()).map(drop).context(
-        "the netns fabric is not available on this machine: it requires root (not in an unprivileged \
+    let probe = || tool::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
+    tool::check_installed(REQUIRED_TOOLS)
+        .map_err(anyhow::Error::msg)
+        .and_then(|()| probe())
+        .map(drop)
+        .context(
+            "the netns fabric is not available on this machine: it requires root (not in an unprivileged \
              container) and several tools; --fabric proxy requires neither",
-    )
+        )
 }
 
 /// Returns whether this machine allows namespaces at all, which is sufficient for fabrics that need no
 /// firewall rules.
-pub fn possible() -> bool {
+pub fn is_supported() -> bool {
     tool::run("unshare", &[&unshare_args()[..], &["ip", "link"]].concat(), "").is_ok()
 }
 
@@ -53,25 +57,29 @@ pub fn possible() -> bool {
 ///
 /// # Errors
 /// Fails if the child process cannot be started.
-pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) -> Result<ExitStatus> {
-    let own = std::env::current_exe().context("failed to find the current executable")?;
-    let mut command = Command::new(if walled { Path::new("unshare") } else { &own });
-    if walled {
-        command.args(unshare_args()).arg(own);
+pub fn run_child(
+    args: impl Iterator<Item = OsString>,
+    work_dir: &Path,
+    sandboxed: bool,
+) -> Result<ExitStatus> {
+    let current_exe = std::env::current_exe().context("failed to find the current executable")?;
+    let mut command = Command::new(if sandboxed { Path::new("unshare") } else { &current_exe });
+    if sandboxed {
+        command.args(unshare_args()).arg(current_exe);
     }
-    let mut inner = command
+    let mut child = command
         .args(args)
-        .env(WALLS, u8::from(walled).to_string())
-        .env("TMPDIR", work)
+        .env(SANDBOXED_ENV_VAR, u8::from(sandboxed).to_string())
+        .env("TMPDIR", work_dir)
         // Ctrl-C then reaches only this process, which gives the child a chance to clean up.
         .process_group(0)
         // Only this process holds the write end of the pipe, so the pipe closes when this process exits.
         .stdin(Stdio::piped())
         .spawn()
         .context("failed to start the child process that runs the rounds")?;
-    let lifeline = inner.stdin.take();
-    let status = inner.wait().context("failed to wait for the child process that runs the rounds")?;
-    drop(lifeline);
+    let keepalive_pipe = child.stdin.take();
+    let status = child.wait().context("failed to wait for the child process that runs the rounds")?;
+    drop(keepalive_pipe);
     Ok(status)
 }
 
@@ -81,8 +89,8 @@ pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) ->
 ///
 /// # Errors
 /// Fails if the thread cannot be started or the kernel rejects the setup.
-pub fn enter(work: &Path) -> Result<()> {
-    let work = work.to_owned();
+pub fn enter(work_dir: &Path) -> Result<()> {
+    let work_dir = work_dir.to_owned();
     std::thread::Builder::new()
         .name("lifeline".to_owned())
         .spawn(move || {
@@ -90,13 +98,13 @@ pub fn enter(work: &Path) -> Result<()> {
             let _ = std::io::stdin().read(&mut [0]);
             // This can fail, because brokers may still be writing there or have disks mounted there. The next
             // run removes what remains.
-            let _ = workdir::remove(&work);
+            let _ = workdir::remove(&work_dir);
             std::process::exit(1);
         })
         .context("failed to start the thread that monitors the parent process")?;
-    if is_walled() {
+    if is_sandboxed() {
         // `ip netns` and `iptables` also keep their names and locks in this directory.
-        tool::run("mount", &["-t", "tmpfs", "altair-chaos", MEMORY], "")?;
+        tool::run("mount", &["-t", "tmpfs", "altair-chaos", TMPFS_DIR], "")?;
         tool::run("ip", &["link", "set", "lo", "up"], "")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")
             .context("failed to enable IP forwarding in the namespace")?;
@@ -104,15 +112,15 @@ pub fn enter(work: &Path) -> Result<()> {
     Ok(())
 }
 
-fn is_walled() -> bool {
-    std::env::var_os(WALLS).is_some_and(|walls| walls == "1")
+fn is_sandboxed() -> bool {
+    std::env::var_os(SANDBOXED_ENV_VAR).is_some_and(|value| value == "1")
 }
 
 /// Returns an in-memory directory that the kernel removes with this process's namespaces, together with
 /// everything mounted from it.
-pub(super) fn memory() -> Result<&'static Path> {
-    ensure!(is_walled(), "disk images require namespaces, which this machine does not allow");
-    Ok(Path::new(MEMORY))
+pub(super) fn tmpfs_dir() -> Result<&'static Path> {
+    ensure!(is_sandboxed(), "disk images require namespaces, which this machine does not allow");
+    Ok(Path::new(TMPFS_DIR))
 }
 
 /// Returns the `unshare` arguments that create new mount, network and PID namespaces, plus a user namespace

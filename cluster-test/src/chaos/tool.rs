@@ -20,19 +20,19 @@ pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
         let _ = pipe.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().with_context(|| format!("failed to wait for {program}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{program} {}: {}", args.join(" "), said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {}: {}", args.join(" "), stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Checks that the given executables, each paired with its package name, are installed. The error names the
 /// first one that is missing.
-pub(super) fn needs(programs: &[(&str, &str)]) -> Result<(), String> {
+pub(super) fn check_installed(programs: &[(&str, &str)]) -> Result<(), String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Network tools are in sbin, which is not on every user's PATH.
     let sbin = ["/usr/sbin", "/sbin"].map(std::path::PathBuf::from);
-    let folders: Vec<_> = std::env::split_paths(&path).chain(sbin).collect();
-    let installed = |program: &str| folders.iter().any(|folder| folder.join(program).is_file());
+    let dirs: Vec<_> = std::env::split_paths(&path).chain(sbin).collect();
+    let installed = |program: &str| dirs.iter().any(|dir| dir.join(program).is_file());
     match programs.iter().find(|(program, _)| !installed(program)) {
         Some((program, package)) => Err(format!("{program} is not installed (package {package})")),
         None => Ok(()),

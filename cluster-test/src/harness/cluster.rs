@@ -13,14 +13,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::pb;
 
 use super::tools::{altair, eventually};
-use super::usage::Usage;
+use super::usage::ResourceUsage;
 
 /// Maximum time for brokers to become ready. It is far longer than they need, so that only a hang exceeds it.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Allows only one cluster at a time. Two cores are enough for one cluster, and a second one would distort
 /// its measurements.
-static TURN: std::sync::LazyLock<Arc<Semaphore>> = std::sync::LazyLock::new(|| Arc::new(Semaphore::new(1)));
+static CLUSTER_SEMAPHORE: std::sync::LazyLock<Arc<Semaphore>> =
+    std::sync::LazyLock::new(|| Arc::new(Semaphore::new(1)));
 
 /// A cluster of broker processes for tests. Dropping it kills the brokers and removes their data.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub struct TestCluster {
     /// The broker processes.
     pub brokers: LocalCluster,
     dir: tempfile::TempDir,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl TestCluster {
@@ -37,7 +38,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
     pub async fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        Self::prepare_own(brokers, (settings, false), |_| BTreeMap::new()).await
+        Self::prepare_with_specs(brokers, (settings, false), |_| BTreeMap::new()).await
     }
 
     /// Like [`TestCluster::prepare`], but each broker's binary can be replaced with
@@ -45,18 +46,18 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
-    pub async fn prepare_programs(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        let own = |dir: &Path| {
+    pub async fn prepare_upgradable(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
+        let broker_specs = |dir: &Path| {
             let spec = |id| {
-                let program = program_link(dir, id).display().to_string();
+                let binary = binary_link(dir, id).display().to_string();
                 // The first argument is the binary that all brokers share by default; `shift` drops it.
-                let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(String::from).to_vec();
+                let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, &binary].map(String::from).to_vec();
                 (id, BrokerSpec { wrapper, ..BrokerSpec::default() })
             };
             (1..=brokers).map(spec).collect()
         };
-        let cluster = Self::prepare_own(brokers, (settings, false), own).await?;
-        cluster.brokers.ids().try_for_each(|id| cluster.run_program(id, &altair()))?;
+        let cluster = Self::prepare_with_specs(brokers, (settings, false), broker_specs).await?;
+        cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &altair()))?;
         Ok(cluster)
     }
 
@@ -65,20 +66,20 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if the symbolic link to the binary cannot be replaced.
-    pub fn run_program(&self, id: u32, program: &Path) -> Result<()> {
-        let link = program_link(self.dir(), id);
+    pub fn set_binary(&self, id: u32, binary: &Path) -> Result<()> {
+        let link = binary_link(self.dir(), id);
         if link.is_symlink() {
             std::fs::remove_file(&link)?;
         }
-        Ok(std::os::unix::fs::symlink(program, link)?)
+        Ok(std::os::unix::fs::symlink(binary, link)?)
     }
 
-    async fn prepare_own(
+    async fn prepare_with_specs(
         brokers: u32,
         (settings, kafka): (&[(&str, &str)], bool),
-        own: impl FnOnce(&Path) -> BTreeMap<u32, BrokerSpec>,
+        broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, BrokerSpec>,
     ) -> Result<Self> {
-        let turn = TURN.clone().acquire_owned().await?;
+        let permit = CLUSTER_SEMAPHORE.clone().acquire_owned().await?;
         let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
         let settings: BTreeMap<String, String> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -89,9 +90,9 @@ impl TestCluster {
             ports: PortChoice::Free,
             kafka,
             settings,
-            own: own(dir.path()),
+            overrides: broker_specs(dir.path()),
         })?;
-        Ok(Self { brokers, dir, _turn: turn })
+        Ok(Self { brokers, dir, _permit: permit })
     }
 
     /// Starts a cluster with default settings and waits until every broker is ready.
@@ -107,8 +108,8 @@ impl TestCluster {
     /// # Errors
     /// Fails if a broker does not become ready.
     pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
-        let mut cluster = Self::prepare_own(brokers, (&[], true), |_| BTreeMap::new()).await?;
-        cluster.brokers.start_all(READY).await?;
+        let mut cluster = Self::prepare_with_specs(brokers, (&[], true), |_| BTreeMap::new()).await?;
+        cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -118,7 +119,7 @@ impl TestCluster {
     /// Fails if a broker does not become ready.
     pub async fn start_with(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
         let mut cluster = Self::prepare(brokers, settings).await?;
-        cluster.brokers.start_all(READY).await?;
+        cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -136,7 +137,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Returns the broker's error if the topic cannot be created.
-    pub async fn topic(&self, client: &Client, name: &str, partitions: u32, rf: u32) -> Result<()> {
+    pub async fn create_topic(&self, client: &Client, name: &str, partitions: u32, rf: u32) -> Result<()> {
         let request = pb::CreateTopicRequest {
             name: name.to_owned(),
             partitions,
@@ -156,22 +157,27 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if no such leader is elected in time.
-    pub async fn leader(
+    pub async fn wait_for_leader(
         &self,
         client: &Client,
         topic: &str,
         partition: u32,
-        besides: Option<u32>,
+        excluded: Option<u32>,
     ) -> Result<u32> {
-        eventually("a partition leader", READY, || async {
-            let leader = self.describe(client, topic, partition).await?.leader?;
-            (Some(leader) != besides).then_some(leader)
+        eventually("a partition leader", READY_TIMEOUT, || async {
+            let leader = self.describe_partition(client, topic, partition).await?.leader?;
+            (Some(leader) != excluded).then_some(leader)
         })
         .await
     }
 
     /// Returns the current state of a partition, as seen by any one broker.
-    pub async fn describe(&self, client: &Client, topic: &str, partition: u32) -> Option<pb::PartitionInfo> {
+    pub async fn describe_partition(
+        &self,
+        client: &Client,
+        topic: &str,
+        partition: u32,
+    ) -> Option<pb::PartitionInfo> {
         let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
         let topics = client.admin().describe_topics(request).await.ok()?.topics;
         topics.first()?.partitions.iter().find(|info| info.partition == partition).cloned()
@@ -181,8 +187,8 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if the cluster does not become healthy in time.
-    pub async fn healthy(&self, client: &Client) -> Result<()> {
-        eventually("a healthy cluster", READY, || async {
+    pub async fn wait_healthy(&self, client: &Client) -> Result<()> {
+        eventually("a healthy cluster", READY_TIMEOUT, || async {
             let status = client.admin().cluster_status(pb::ClusterStatusRequest {}).await.ok()?;
             (status.verdict == "healthy").then_some(())
         })
@@ -195,18 +201,18 @@ impl TestCluster {
     /// Fails if the broker does not become ready.
     pub async fn restart(&mut self, id: u32) -> Result<()> {
         self.brokers.start(id)?;
-        Ok(self.brokers.wait_ready(id, READY).await?)
+        Ok(self.brokers.wait_ready(id, READY_TIMEOUT).await?)
     }
 
     /// Returns the resources that the running brokers have used so far.
     ///
     /// # Errors
     /// Fails if a broker exits while its usage is being read.
-    pub fn usage(&self) -> Result<Usage> {
-        let mut usage = Usage::default();
+    pub fn usage(&self) -> Result<ResourceUsage> {
+        let mut usage = ResourceUsage::default();
         for id in self.brokers.ids() {
             if let ProcessState::Running { pid } = self.brokers.state(id)? {
-                usage.add(&pid.to_string())?;
+                usage.add_process(&pid.to_string())?;
             }
         }
         Ok(usage)
@@ -219,6 +225,6 @@ impl TestCluster {
 }
 
 /// Returns the path of the symbolic link through which a broker's binary is started.
-fn program_link(dir: &Path, id: u32) -> PathBuf {
+fn binary_link(dir: &Path, id: u32) -> PathBuf {
     dir.join(format!("program-{id}"))
 }

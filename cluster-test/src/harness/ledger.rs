@@ -13,26 +13,26 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 /// Interval between two records of a writer.
-const PACE: Duration = Duration::from_millis(2);
+const SEND_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum time without a new record while the topic is read back.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An acknowledged record: its sequence number, its position and the time of the ack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Receipt {
+struct AckedRecord {
     number: u64,
     partition: u32,
     offset: u64,
-    at: Instant,
+    acked_at: Instant,
 }
 
 /// The outcomes of all records that one writer sent.
 #[derive(Debug, Clone)]
-pub struct Ledger {
+pub struct WriteHistory {
     topic: String,
     partitions: u32,
     sent: u64,
-    receipts: Vec<Receipt>,
+    acks: Vec<AckedRecord>,
     unknown: u64,
     failed: u64,
 }
@@ -40,12 +40,12 @@ pub struct Ledger {
 /// A background idempotent producer that sends numbered records to the partitions in round-robin order until
 /// it is stopped.
 #[derive(Debug)]
-pub struct Writer {
+pub struct BackgroundWriter {
     stop: Arc<AtomicBool>,
-    task: JoinHandle<Result<Ledger>>,
+    task: JoinHandle<Result<WriteHistory>>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     /// Starts producing to `topic`.
     ///
     /// # Errors
@@ -60,32 +60,32 @@ impl Writer {
             reason = "this task belongs to the test and is joined by finish"
         )]
         let task = tokio::spawn(async move {
-            let mut ledger =
-                Ledger { topic, partitions, sent: 0, receipts: Vec::new(), unknown: 0, failed: 0 };
-            let mut open = JoinSet::new();
+            let mut history =
+                WriteHistory { topic, partitions, sent: 0, acks: Vec::new(), unknown: 0, failed: 0 };
+            let mut in_flight = JoinSet::new();
             while !stopped.load(Ordering::Relaxed) {
-                let number = ledger.sent;
+                let number = history.sent;
                 let partition = u32::try_from(number % u64::from(partitions))?;
                 let value = Bytes::from(format!("{number:016x}"));
-                let record = ProducerRecord::new(ledger.topic.as_str(), value).partition(partition);
+                let record = ProducerRecord::new(history.topic.as_str(), value).partition(partition);
                 let delivery = producer.send(record).await.context("failed to send a record")?;
-                ledger.sent += 1;
-                open.spawn(async move { (number, delivery.await, Instant::now()) });
-                tokio::time::sleep(PACE).await;
+                history.sent += 1;
+                in_flight.spawn(async move { (number, delivery.await, Instant::now()) });
+                tokio::time::sleep(SEND_INTERVAL).await;
             }
-            for (number, outcome, at) in open.join_all().await {
+            for (number, outcome, acked_at) in in_flight.join_all().await {
                 match outcome {
-                    Ok(metadata) => ledger.receipts.extend(metadata.offset.map(|offset| Receipt {
+                    Ok(metadata) => history.acks.extend(metadata.offset.map(|offset| AckedRecord {
                         number,
                         partition: metadata.partition,
                         offset,
-                        at,
+                        acked_at,
                     })),
-                    Err(error) if error.definite() => ledger.failed += 1,
-                    Err(_) => ledger.unknown += 1,
+                    Err(error) if error.definite() => history.failed += 1,
+                    Err(_) => history.unknown += 1,
                 }
             }
-            Ok(ledger)
+            Ok(history)
         });
         Ok(Self { stop, task })
     }
@@ -94,16 +94,16 @@ impl Writer {
     ///
     /// # Errors
     /// Returns the error with which the writer task failed.
-    pub async fn finish(self) -> Result<Ledger> {
+    pub async fn finish(self) -> Result<WriteHistory> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?
     }
 }
 
-impl Ledger {
+impl WriteHistory {
     /// Returns the number of acknowledged records.
     pub fn acked(&self) -> usize {
-        self.receipts.len()
+        self.acks.len()
     }
 
     /// Returns the number of records that may or may not have been stored.
@@ -112,8 +112,8 @@ impl Ledger {
     }
 
     /// Returns the partition and offset of each acknowledged record.
-    pub fn places(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.receipts.iter().map(|receipt| (receipt.partition, receipt.offset))
+    pub fn acked_offsets(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.acks.iter().map(|ack| (ack.partition, ack.offset))
     }
 
     /// Returns the longest gap between two consecutive acks of one partition, among the gaps that ended after
@@ -121,13 +121,13 @@ impl Ledger {
     pub fn longest_gap(&self, from: Instant) -> Duration {
         let mut last: BTreeMap<u32, Instant> = BTreeMap::new();
         let mut longest = Duration::ZERO;
-        let mut receipts = self.receipts.clone();
-        receipts.sort_by_key(|receipt| receipt.at);
-        for receipt in receipts {
-            if let Some(earlier) = last.insert(receipt.partition, receipt.at)
-                && receipt.at > from
+        let mut acks = self.acks.clone();
+        acks.sort_by_key(|ack| ack.acked_at);
+        for ack in acks {
+            if let Some(previous) = last.insert(ack.partition, ack.acked_at)
+                && ack.acked_at > from
             {
-                longest = longest.max(receipt.at.saturating_duration_since(earlier));
+                longest = longest.max(ack.acked_at.saturating_duration_since(previous));
             }
         }
         longest
@@ -140,28 +140,28 @@ impl Ledger {
     /// Returns the first violation found.
     pub async fn check(&self, client: &Client) -> Result<()> {
         ensure!(self.failed == 0, "{} records were rejected", self.failed);
-        let read = read_all(client, &self.topic, self.partitions).await?;
-        let by_place: BTreeMap<(u32, u64), u64> = read.iter().map(|(p, o, n)| ((*p, *o), *n)).collect();
-        for receipt in &self.receipts {
-            let found = by_place.get(&(receipt.partition, receipt.offset));
+        let stored = read_all(client, &self.topic, self.partitions).await?;
+        let by_position: BTreeMap<(u32, u64), u64> = stored.iter().map(|(p, o, n)| ((*p, *o), *n)).collect();
+        for ack in &self.acks {
+            let found = by_position.get(&(ack.partition, ack.offset));
             ensure!(
-                found == Some(&receipt.number),
+                found == Some(&ack.number),
                 "record {} was acknowledged at {}/{}@{}, but that offset contains {found:?}",
-                receipt.number,
+                ack.number,
                 self.topic,
-                receipt.partition,
-                receipt.offset
+                ack.partition,
+                ack.offset
             );
         }
         let mut seen = BTreeSet::new();
         let mut last: BTreeMap<u32, u64> = BTreeMap::new();
-        for (partition, offset, number) in read {
+        for (partition, offset, number) in stored {
             ensure!(number < self.sent, "record {number} at {partition}@{offset} was never sent");
             ensure!(seen.insert(number), "record {number} is duplicated at {partition}@{offset}");
-            let earlier = last.insert(partition, number);
+            let previous = last.insert(partition, number);
             ensure!(
-                earlier < Some(number),
-                "record {number} is out of order: it follows {earlier:?} in partition {partition}"
+                previous < Some(number),
+                "record {number} is out of order: it follows {previous:?} in partition {partition}"
             );
         }
         Ok(())
@@ -175,23 +175,27 @@ async fn read_all(client: &Client, topic: &str, partitions: u32) -> Result<Vec<(
         .collect();
     let mut consumer = client.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(topic).await?;
-    let ends = consumer.end_offsets(&partitions).await.context("failed to fetch the end offsets")?;
-    let total: u64 = ends.values().sum();
-    let mut read = Vec::new();
-    let mut news = Instant::now();
-    while (read.len() as u64) < total {
+    let end_offsets = consumer.end_offsets(&partitions).await.context("failed to fetch the end offsets")?;
+    let total: u64 = end_offsets.values().sum();
+    let mut stored = Vec::new();
+    let mut last_progress = Instant::now();
+    while (stored.len() as u64) < total {
         let records =
             consumer.poll(Duration::from_millis(200)).await.context("failed to read the records back")?;
         if !records.is_empty() {
-            news = Instant::now();
+            last_progress = Instant::now();
         }
-        ensure!(news.elapsed() < PATIENCE, "timed out after reading {} of {total} records", read.len());
+        ensure!(
+            last_progress.elapsed() < READ_TIMEOUT,
+            "timed out after reading {} of {total} records",
+            stored.len()
+        );
         for record in records {
             let text = record.value.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
             let number = u64::from_str_radix(&text, 16)
                 .with_context(|| format!("record value {text:?} was not produced by this writer"))?;
-            read.push((record.partition, record.offset, number));
+            stored.push((record.partition, record.offset, number));
         }
     }
-    Ok(read)
+    Ok(stored)
 }

@@ -11,28 +11,28 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Timeout of one poll.
-const TURN: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The records and rebalances that a group member has observed so far.
 #[derive(Debug, Default)]
-pub struct Notes {
+pub struct MemberHistory {
     /// The partition, offset and arrival time of each consumed record.
-    pub read: Vec<(u32, u64, Instant)>,
+    pub records: Vec<(u32, u64, Instant)>,
     /// The changes of the member's assignment, in order.
-    pub changes: Vec<Rebalance>,
+    pub rebalances: Vec<Rebalance>,
     /// The partitions that are currently assigned to the member.
     pub assigned: BTreeSet<TopicPartition>,
 }
 
 /// A consumer group member that polls in a background task, with its own client.
 #[derive(Debug)]
-pub struct Member {
-    notes: Arc<Mutex<Notes>>,
+pub struct BackgroundMember {
+    history: Arc<Mutex<MemberHistory>>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<()>>,
 }
 
-impl Member {
+impl BackgroundMember {
     /// Joins a group and consumes `topic` until the member is stopped.
     ///
     /// # Errors
@@ -42,15 +42,15 @@ impl Member {
             .await
             .context("failed to connect the group member")?;
         let mut consumer = client.group_consumer(config)?;
-        let notes = Arc::new(Mutex::new(Notes::default()));
-        let told = Arc::clone(&notes);
+        let history = Arc::new(Mutex::new(MemberHistory::default()));
+        let rebalance_history = Arc::clone(&history);
         consumer.on_rebalance(move |change| {
-            lock(&told).note(change);
+            lock(&rebalance_history).record_rebalance(change);
             std::future::ready(())
         });
         consumer.subscribe([topic])?;
         let (stop, mut stopped) = oneshot::channel();
-        let seen = Arc::clone(&notes);
+        let poll_history = Arc::clone(&history);
         #[expect(
             clippy::disallowed_methods,
             reason = "this task belongs to the test and is joined or aborted by its owner"
@@ -60,61 +60,63 @@ impl Member {
                 let records = tokio::select! {
                     biased;
                     _ = &mut stopped => break,
-                    records = consumer.poll(TURN) => records.context("the group member failed to poll")?,
+                    records = consumer.poll(POLL_TIMEOUT) => records.context("the group member failed to poll")?,
                 };
                 let now = Instant::now();
-                lock(&seen).read.extend(records.iter().map(|record| (record.partition, record.offset, now)));
+                lock(&poll_history)
+                    .records
+                    .extend(records.iter().map(|record| (record.partition, record.offset, now)));
             }
             Ok(consumer.close().await?)
         });
-        Ok(Self { notes, stop, task })
+        Ok(Self { history, stop, task })
     }
 
     /// Locks and returns the member's history. Do not hold the lock for long.
-    pub fn notes(&self) -> MutexGuard<'_, Notes> {
-        lock(&self.notes)
+    pub fn history(&self) -> MutexGuard<'_, MemberHistory> {
+        lock(&self.history)
     }
 
     /// Returns the number of partitions that are currently assigned to the member.
-    pub fn partitions(&self) -> usize {
-        self.notes().assigned.len()
+    pub fn partition_count(&self) -> usize {
+        self.history().assigned.len()
     }
 
     /// Simulates a crash: stops the member without leaving the group, and returns its history.
-    pub async fn die(self) -> Notes {
+    pub async fn crash(self) -> MemberHistory {
         self.task.abort();
         // The task was either aborted or had already failed, and neither matters here.
         let _ = self.task.await;
-        take(&self.notes)
+        take_history(&self.history)
     }
 
     /// Closes the consumer cleanly and returns the member's history.
     ///
     /// # Errors
     /// Fails if the member had already failed or the consumer cannot be closed.
-    pub async fn close(self) -> Result<Notes> {
+    pub async fn close(self) -> Result<MemberHistory> {
         let _ = self.stop.send(());
         self.task.await??;
-        Ok(take(&self.notes))
+        Ok(take_history(&self.history))
     }
 }
 
-impl Notes {
-    fn note(&mut self, change: Rebalance) {
+impl MemberHistory {
+    fn record_rebalance(&mut self, change: Rebalance) {
         match &change {
             Rebalance::Assigned(partitions) => self.assigned.extend(partitions.iter().cloned()),
             Rebalance::Revoked(partitions) | Rebalance::Lost(partitions) => {
-                self.assigned.retain(|at| !partitions.contains(at));
+                self.assigned.retain(|partition| !partitions.contains(partition));
             }
         }
-        self.changes.push(change);
+        self.rebalances.push(change);
     }
 }
 
-fn lock(notes: &Mutex<Notes>) -> MutexGuard<'_, Notes> {
-    notes.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(history: &Mutex<MemberHistory>) -> MutexGuard<'_, MemberHistory> {
+    history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn take(notes: &Mutex<Notes>) -> Notes {
-    std::mem::take(&mut *lock(notes))
+fn take_history(history: &Mutex<MemberHistory>) -> MemberHistory {
+    std::mem::take(&mut *lock(history))
 }

@@ -8,7 +8,7 @@ mod tools;
 mod usage;
 
 pub use cluster::TestCluster;
-pub use ledger::{Ledger, Writer};
-pub use member::{Member, Notes};
-pub use tools::{altair, altair_cli, commit, eventually, print, run, say};
-pub use usage::{Usage, cpu_seconds, rss_bytes};
+pub use ledger::{BackgroundWriter, WriteHistory};
+pub use member::{BackgroundMember, MemberHistory};
+pub use tools::{altair, altair_cli, eventually, git_commit, print, print_err, run};
+pub use usage::{ResourceUsage, cpu_seconds, rss_bytes};

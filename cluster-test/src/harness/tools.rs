@@ -11,14 +11,14 @@ use anyhow::{Context, Result, bail};
 use tokio::time::Instant;
 
 /// Interval at which a condition is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the path of the `altair` server binary of this build.
 ///
 /// # Panics
 /// Panics if the binary has not been built.
 pub fn altair() -> PathBuf {
-    binary("ALTAIR_BIN", "altair")
+    find_binary("ALTAIR_BIN", "altair")
 }
 
 /// Returns the path of the `altair-cli` binary of this build.
@@ -26,24 +26,24 @@ pub fn altair() -> PathBuf {
 /// # Panics
 /// Panics if the binary has not been built.
 pub fn altair_cli() -> PathBuf {
-    binary("ALTAIR_CLI_BIN", "altair-cli")
+    find_binary("ALTAIR_CLI_BIN", "altair-cli")
 }
 
 /// Returns the path in the environment variable `env_var` if it is set, and otherwise looks for the binary in
 /// the target directory of the current executable.
-fn binary(variable: &str, name: &str) -> PathBuf {
-    if let Some(path) = std::env::var_os(variable) {
+fn find_binary(env_var: &str, name: &str) -> PathBuf {
+    if let Some(path) = std::env::var_os(env_var) {
         return PathBuf::from(path);
     }
-    let own = std::env::current_exe().unwrap_or_default();
-    let beside = own.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());
-    beside.unwrap_or_else(|| {
-        panic!("{name} has not been built: run `cargo build --release --workspace` first, or set {variable}")
+    let current_exe = std::env::current_exe().unwrap_or_default();
+    let found = current_exe.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| {
+        panic!("{name} has not been built: run `cargo build --release --workspace` first, or set {env_var}")
     })
 }
 
 /// Returns the Git commit of the source tree, or `unknown` if Git cannot determine it.
-pub fn commit() -> String {
+pub fn git_commit() -> String {
     let git = Command::new("git")
         .args(["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty", "--abbrev=12"])
         .output();
@@ -57,19 +57,23 @@ pub fn commit() -> String {
 ///
 /// # Errors
 /// Fails if the condition returns no value within `timeout`. `description` names the condition in the error.
-pub async fn eventually<T, F>(what: &str, deadline: Duration, mut condition: impl FnMut() -> F) -> Result<T>
+pub async fn eventually<T, F>(
+    description: &str,
+    timeout: Duration,
+    mut condition: impl FnMut() -> F,
+) -> Result<T>
 where
     F: Future<Output = Option<T>>,
 {
-    let until = Instant::now() + deadline;
+    let expires_at = Instant::now() + timeout;
     loop {
         if let Some(value) = condition().await {
             return Ok(value);
         }
-        if Instant::now() >= until {
-            bail!("timed out after {deadline:?} waiting for {what}");
+        if Instant::now() >= expires_at {
+            bail!("timed out after {timeout:?} waiting for {description}");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -84,7 +88,7 @@ pub async fn run<A: AsRef<OsStr>>(
     input: Option<PathBuf>,
 ) -> Result<Output> {
     let args: Vec<_> = args.into_iter().map(|arg| arg.as_ref().to_owned()).collect();
-    let worked = tokio::task::spawn_blocking(move || -> Result<Output> {
+    let task = tokio::task::spawn_blocking(move || -> Result<Output> {
         let mut command = Command::new(&program);
         command.args(&args).stdin(Stdio::null());
         if let Some(path) = input {
@@ -98,7 +102,7 @@ pub async fn run<A: AsRef<OsStr>>(
         }
         command.output().with_context(|| format!("failed to run {}", program.display()))
     });
-    worked.await?
+    task.await?
 }
 
 /// Prints a line to standard output, ignoring a closed pipe.
@@ -107,6 +111,6 @@ pub fn print(line: &str) {
 }
 
 /// Prints a line to standard error, ignoring a closed pipe.
-pub fn say(line: &str) {
+pub fn print_err(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

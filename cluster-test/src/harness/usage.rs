@@ -7,7 +7,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The CPU time and memory used by a set of processes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Usage {
+pub struct ResourceUsage {
     /// Total user and system CPU time of all processes, in seconds.
     pub cpu_seconds: f64,
     /// Highest CPU time of a single process, in seconds.
@@ -18,14 +18,14 @@ pub struct Usage {
     pub memory_bytes: f64,
 }
 
-impl Usage {
+impl ResourceUsage {
     /// Adds the usage of one process.
-    pub(super) fn add(&mut self, pid: &str) -> Result<()> {
+    pub(super) fn add_process(&mut self, pid: &str) -> Result<()> {
         let cpu = cpu_seconds(pid)?;
         self.cpu_seconds += cpu;
         self.cpu_seconds_max = self.cpu_seconds_max.max(cpu);
         self.rss_bytes_max = self.rss_bytes_max.max(rss_bytes(pid)?);
-        self.memory_bytes += kib(pid, "smaps_rollup", "Pss:")?;
+        self.memory_bytes += read_memory_field(pid, "smaps_rollup", "Pss:")?;
         Ok(())
     }
 }
@@ -47,11 +47,11 @@ pub fn cpu_seconds(pid: &str) -> Result<f64> {
 /// # Errors
 /// Fails if the process does not exist.
 pub fn rss_bytes(pid: &str) -> Result<f64> {
-    kib(pid, "status", "VmRSS:")
+    read_memory_field(pid, "status", "VmRSS:")
 }
 
 /// Reads the field `name`, a value in KiB, from a file in `/proc/<pid>` and returns it in bytes.
-fn kib(pid: &str, file: &str, name: &str) -> Result<f64> {
+fn read_memory_field(pid: &str, file: &str, name: &str) -> Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| name.to_owned())?;
     let kib: f64 = line.split_whitespace().next().context("the memory field has no value")?.parse()?;
@@ -63,9 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_runs_has_both_and_one_that_does_not_is_an_error() {
-        let mut usage = Usage::default();
-        usage.add("self").unwrap();
+    fn usage_is_read_for_a_running_process_and_fails_for_a_missing_one() {
+        let mut usage = ResourceUsage::default();
+        usage.add_process("self").unwrap();
         assert!(
             usage.rss_bytes_max > 1e6
                 && usage.memory_bytes > 1e5

@@ -5,23 +5,26 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition};
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct AppliedCommitted {
+pub(super) struct AppliesOnlyCommitted {
     /// For each replica, the broker's boot number and the index of the last applied entry.
-    last: BTreeMap<GroupReplica, (u64, u64)>,
+    last_applied: BTreeMap<GroupReplica, (u64, u64)>,
 }
 
-impl Invariant for AppliedCommitted {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        match seen.event {
-            ProbeEvent::Applied { of, position, .. } => self.applies(logs, seen.life, *of, *position),
-            ProbeEvent::Opened { of, applied: upto, .. } | ProbeEvent::Installed { of, upto, .. } => {
-                match upto {
-                    Some(upto) => self.last.insert(*of, (seen.life, upto.index)),
-                    None => self.last.remove(of),
+impl Invariant for AppliesOnlyCommitted {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        match observed.event {
+            ProbeEvent::Applied { replica, position, .. } => {
+                self.check_apply(logs, observed.boot_number, *replica, *position)
+            }
+            ProbeEvent::Opened { replica, applied: up_to, .. }
+            | ProbeEvent::Installed { replica, last_included: up_to, .. } => {
+                match up_to {
+                    Some(up_to) => self.last_applied.insert(*replica, (observed.boot_number, up_to.index)),
+                    None => self.last_applied.remove(replica),
                 };
                 Ok(())
             }
@@ -30,33 +33,33 @@ impl Invariant for AppliedCommitted {
     }
 }
 
-impl AppliedCommitted {
-    fn applies(
+impl AppliesOnlyCommitted {
+    fn check_apply(
         &mut self,
-        logs: &Logs,
-        life: u64,
-        of: GroupReplica,
+        logs: &ClusterLogs,
+        boot_number: u64,
+        replica: GroupReplica,
         position: LogPosition,
     ) -> Result<(), String> {
-        let before = self.last.insert(of, (life, position.index));
-        if let Some((_, before)) = before.filter(|(known, _)| *known == life)
-            && before + 1 != position.index
+        let previous = self.last_applied.insert(replica, (boot_number, position.index));
+        if let Some((_, previous)) = previous.filter(|(previous_boot, _)| *previous_boot == boot_number)
+            && previous + 1 != position.index
         {
-            return Err(format!("{of} applied entry {position} out of order, after index {before}"));
+            return Err(format!("{replica} applied entry {position} out of order, after index {previous}"));
         }
-        let log = logs.log(of);
+        let log = logs.log(replica);
         let committed = log.and_then(|log| log.committed);
-        if committed.is_none_or(|upto| upto.index < position.index) {
+        if committed.is_none_or(|up_to| up_to.index < position.index) {
             return Err(format!(
-                "{of} applied entry {position}, but its last known committed entry is {committed:?}"
+                "{replica} applied entry {position}, but its last known committed entry is {committed:?}"
             ));
         }
-        let other = log.and_then(|log| log.memory.get(&position.index));
-        match other.filter(|slot| slot.term != position.term) {
+        let log_entry = log.and_then(|log| log.memory.get(&position.index));
+        match log_entry.filter(|entry| entry.term != position.term) {
             None => Ok(()),
-            Some(slot) => Err(format!(
-                "{of} applied entry {position}, but its log contains {}.{}",
-                slot.term, position.index
+            Some(entry) => Err(format!(
+                "{replica} applied entry {position}, but its log contains {}.{}",
+                entry.term, position.index
             )),
         }
     }
@@ -64,42 +67,46 @@ impl AppliedCommitted {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     fn applied(position: (u64, u64)) -> ProbeEvent {
-        Story::applied(1, position, 0)
+        Scenario::applied(1, position, 0)
     }
 
-    fn story() -> Story {
-        let mut story = Story::of(AppliedCommitted::default());
+    fn scenario() -> Scenario {
+        let mut scenario = Scenario::new(AppliesOnlyCommitted::default());
         for index in 1..=3 {
-            story.holds(1, Story::appended(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
         }
-        story.holds(1, Story::committed(1, (1, 2)));
-        story
+        scenario.assert_ok(1, Scenario::committed(1, (1, 2)));
+        scenario
     }
 
     #[test]
-    fn applying_what_is_not_committed_is_found() {
-        let mut story = story();
-        story.holds(1, applied((1, 1)));
-        story.holds(1, applied((1, 2)));
-        story.breaks(1, applied((1, 3)), "applied entry 1.3, but its last known committed entry");
+    fn applying_uncommitted_entry_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, applied((1, 1)));
+        scenario.assert_ok(1, applied((1, 2)));
+        scenario.assert_violation(
+            1,
+            applied((1, 3)),
+            "applied entry 1.3, but its last known committed entry",
+        );
     }
 
     #[test]
-    fn applying_twice_or_with_a_gap_is_found() {
-        let mut story = story();
-        story.holds(1, applied((1, 1)));
-        story.breaks(1, applied((1, 1)), "after index 1");
-        let mut story = self::story();
-        story.holds(1, ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 0 });
-        story.holds(1, applied((1, 2)));
+    fn out_of_order_apply_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, applied((1, 1)));
+        scenario.assert_violation(1, applied((1, 1)), "after index 1");
+        let mut scenario = self::scenario();
+        scenario.assert_ok(1, ProbeEvent::Opened { replica: Scenario::replica(1), applied: None, end: 0 });
+        scenario.assert_ok(1, applied((1, 2)));
     }
 
     #[test]
-    fn applying_another_entry_than_the_one_in_the_log_is_found() {
-        story().breaks(1, applied((2, 1)), "its log contains 1.1");
+    fn applying_entry_that_differs_from_log_is_detected() {
+        scenario().assert_violation(1, applied((2, 1)), "its log contains 1.1");
     }
 }

@@ -4,84 +4,92 @@
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
-use super::Sighting;
-use super::logs::Logs;
+use super::ObservedEvent;
+use super::logs::ClusterLogs;
 
-pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-    match seen.event {
-        ProbeEvent::Wal(WalEvent::Committed { of, upto }) => agrees(logs, *of, *upto),
-        ProbeEvent::Wal(WalEvent::Truncated { of, from }) => keeps(logs, *of, *from),
+pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+    match observed.event {
+        ProbeEvent::Wal(WalEvent::Committed { owner: replica, upto: up_to }) => {
+            check_commit(logs, *replica, *up_to)
+        }
+        ProbeEvent::Wal(WalEvent::Truncated { owner: replica, from }) => {
+            check_truncation(logs, *replica, *from)
+        }
         _ => Ok(()),
     }
 }
 
-fn agrees(logs: &Logs, of: GroupReplica, upto: LogPosition) -> Result<(), String> {
-    let Some(log) = logs.log(of) else { return Ok(()) };
-    if log.memory.get(&upto.index).is_some_and(|slot| slot.term != upto.term) {
-        return Err(format!("{of} marked {upto} as committed, but has a different entry at that index"));
+fn check_commit(logs: &ClusterLogs, replica: GroupReplica, up_to: LogPosition) -> Result<(), String> {
+    let Some(log) = logs.log(replica) else { return Ok(()) };
+    if log.memory.get(&up_to.index).is_some_and(|entry| entry.term != up_to.term) {
+        return Err(format!(
+            "{replica} marked {up_to} as committed, but has a different entry at that index"
+        ));
     }
-    let Some(group) = logs.groups.get(&of.group) else { return Ok(()) };
-    let new = log.committed.map_or(0, |known| known.index)..=upto.index;
-    if new.is_empty() {
+    let Some(group) = logs.groups.get(&replica.group) else { return Ok(()) };
+    let newly_committed = log.committed.map_or(0, |committed| committed.index)..=up_to.index;
+    if newly_committed.is_empty() {
         return Ok(());
     }
-    for (index, slot) in log.memory.range(new) {
-        let Some(known) = group.committed.get(index).filter(|known| known.term != slot.term) else {
+    for (index, entry) in log.memory.range(newly_committed) {
+        let Some(committed) = group.committed.get(index).filter(|committed| committed.term != entry.term)
+        else {
             continue;
         };
         return Err(format!(
-            "{of} committed entry {}.{index}, but another replica committed {}.{index}",
-            slot.term, known.term
+            "{replica} committed entry {}.{index}, but another replica committed {}.{index}",
+            entry.term, committed.term
         ));
     }
     Ok(())
 }
 
-fn keeps(logs: &Logs, of: GroupReplica, from: u64) -> Result<(), String> {
-    let (Some(log), Some(group)) = (logs.log(of), logs.groups.get(&of.group)) else { return Ok(()) };
-    let removed = log
-        .memory
-        .range(from..)
-        .find(|(index, slot)| group.committed.get(index).is_some_and(|known| known.term == slot.term));
+fn check_truncation(logs: &ClusterLogs, replica: GroupReplica, from: u64) -> Result<(), String> {
+    let (Some(log), Some(group)) = (logs.log(replica), logs.groups.get(&replica.group)) else {
+        return Ok(());
+    };
+    let removed = log.memory.range(from..).find(|(index, entry)| {
+        group.committed.get(index).is_some_and(|committed| committed.term == entry.term)
+    });
     match removed {
         None => Ok(()),
-        Some((index, slot)) => Err(format!("{of} truncated committed entry {}.{index}", slot.term)),
+        Some((index, entry)) => Err(format!("{replica} truncated committed entry {}.{index}", entry.term)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     #[test]
-    fn two_committed_entries_at_one_index_are_found() {
-        let mut story = Story::of(see);
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.holds(1, Story::committed(1, (1, 1)));
-        story.holds(2, Story::appended(2, (2, 1), 8));
-        story.breaks(
+    fn conflicting_commits_at_same_index_are_detected() {
+        let mut scenario = Scenario::new(check);
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, Scenario::committed(1, (1, 1)));
+        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 8));
+        scenario.assert_violation(
             2,
-            Story::committed(2, (2, 1)),
+            Scenario::committed(2, (2, 1)),
             "committed entry 2.1, but another replica committed 1.1",
         );
     }
 
     #[test]
-    fn removing_a_committed_entry_is_found() {
-        let mut story = Story::of(see);
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.holds(1, Story::appended(1, (1, 2), 8));
-        story.holds(1, Story::committed(1, (1, 1)));
-        let cut = |from| ProbeEvent::Wal(WalEvent::Truncated { of: Story::replica(1), from });
-        story.holds(1, cut(2));
-        story.breaks(1, cut(1), "truncated committed entry 1.1");
+    fn truncating_committed_entry_is_detected() {
+        let mut scenario = Scenario::new(check);
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, Scenario::appended(1, (1, 2), 8));
+        scenario.assert_ok(1, Scenario::committed(1, (1, 1)));
+        let truncated = |from| ProbeEvent::Wal(WalEvent::Truncated { owner: Scenario::replica(1), from });
+        scenario.assert_ok(1, truncated(2));
+        scenario.assert_violation(1, truncated(1), "truncated committed entry 1.1");
     }
 
     #[test]
-    fn a_commit_of_another_entry_than_the_one_there_is_found() {
-        let mut story = Story::of(see);
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.breaks(1, Story::committed(1, (2, 1)), "has a different entry at that index");
+    fn commit_that_conflicts_with_local_log_is_detected() {
+        let mut scenario = Scenario::new(check);
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.assert_violation(1, Scenario::committed(1, (2, 1)), "has a different entry at that index");
     }
 }

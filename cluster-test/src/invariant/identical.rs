@@ -6,120 +6,127 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition};
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicasIdentical {
-    groups: BTreeMap<u64, Partition>,
+    groups: BTreeMap<u64, ExpectedPartition>,
 }
 
 /// The expected content of a partition, as first reported by any replica.
 #[derive(Debug, Default)]
-struct Partition {
+struct ExpectedPartition {
     /// End offset and digest of each batch, keyed by base offset.
     batches: BTreeMap<u64, (u64, u32)>,
     /// Log end offset after each entry, keyed by Raft index.
-    ends: BTreeMap<u64, u64>,
+    end_offsets: BTreeMap<u64, u64>,
 }
 
 impl Invariant for ReplicasIdentical {
-    fn see(&mut self, _: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        match seen.event {
+    fn check(&mut self, _: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        match observed.event {
             // Ignore data read back from a corrupted disk: readers detect bit rot themselves, and it does not
             // mean that the replicas diverged.
-            ProbeEvent::Stored { read_back: true, .. } if !seen.sound => Ok(()),
-            ProbeEvent::Stored { of, base, next, digest, .. } => {
-                let batches = &mut self.groups.entry(of.group).or_default().batches;
-                compare(batches, *of, *base..*next, *digest)
+            ProbeEvent::Stored { read_back: true, .. } if !observed.disk_intact => Ok(()),
+            ProbeEvent::Stored { replica, base, next, digest, .. } => {
+                let batches = &mut self.groups.entry(replica.group).or_default().batches;
+                check_batch(batches, *replica, *base..*next, *digest)
             }
-            ProbeEvent::Applied { of, position, end }
-            | ProbeEvent::Opened { of, applied: Some(position), end }
-            | ProbeEvent::Installed { of, upto: Some(position), end } => {
-                let ends = &mut self.groups.entry(of.group).or_default().ends;
-                same_end(ends, *of, *position, *end)
+            ProbeEvent::Applied { replica, position, end }
+            | ProbeEvent::Opened { replica, applied: Some(position), end }
+            | ProbeEvent::Installed { replica, last_included: Some(position), end } => {
+                let end_offsets = &mut self.groups.entry(replica.group).or_default().end_offsets;
+                check_end_offset(end_offsets, *replica, *position, *end)
             }
             _ => Ok(()),
         }
     }
 }
 
-fn compare(
+fn check_batch(
     batches: &mut BTreeMap<u64, (u64, u32)>,
-    of: GroupReplica,
+    replica: GroupReplica,
     offsets: std::ops::Range<u64>,
     digest: u32,
 ) -> Result<(), String> {
     let (base, next) = (offsets.start, offsets.end);
-    if let Some(known) = batches.get(&base) {
-        if *known == (next, digest) {
+    if let Some(expected) = batches.get(&base) {
+        if *expected == (next, digest) {
             return Ok(());
         }
         return Err(format!(
-            "{of} has a batch at offset {base} that differs from the one previously seen there"
+            "{replica} has a batch at offset {base} that differs from the one previously seen there"
         ));
     }
-    let before = batches.range(..base).next_back().filter(|(_, (end, _))| *end > base);
-    let after = batches.range(base..).next().filter(|(start, _)| **start < next);
-    if let Some((other, (end, _))) = before.or(after) {
+    let overlaps_previous = batches.range(..base).next_back().filter(|(_, (end, _))| *end > base);
+    let overlaps_next = batches.range(base..).next().filter(|(start, _)| **start < next);
+    if let Some((other_base, (end, _))) = overlaps_previous.or(overlaps_next) {
         return Err(format!(
-            "{of} has a batch at {base}..{next} that overlaps a previously seen batch at {other}..{end}"
+            "{replica} has a batch at {base}..{next} that overlaps a previously seen batch at \
+             {other_base}..{end}"
         ));
     }
     batches.insert(base, (next, digest));
     Ok(())
 }
 
-fn same_end(
-    ends: &mut BTreeMap<u64, u64>,
-    of: GroupReplica,
+fn check_end_offset(
+    end_offsets: &mut BTreeMap<u64, u64>,
+    replica: GroupReplica,
     position: LogPosition,
     end: u64,
 ) -> Result<(), String> {
-    let known = *ends.entry(position.index).or_insert(end);
-    if known == end {
+    let expected = *end_offsets.entry(position.index).or_insert(end);
+    if expected == end {
         return Ok(());
     }
-    Err(format!("{of} has log end offset {end} after entry {position}, but {known} was seen previously"))
+    Err(format!(
+        "{replica} has log end offset {end} after entry {position}, but {expected} was seen previously"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     fn stored(replica: u64, offsets: std::ops::Range<u64>, digest: u32) -> ProbeEvent {
         let (base, next) = (offsets.start, offsets.end);
-        ProbeEvent::Stored { of: Story::replica(replica), base, next, digest, read_back: false }
+        ProbeEvent::Stored { replica: Scenario::replica(replica), base, next, digest, read_back: false }
     }
 
     #[test]
-    fn other_bytes_on_another_replica_are_found() {
-        let mut story = Story::of(ReplicasIdentical::default());
-        story.holds(1, stored(1, 0..5, 7));
-        story.holds(2, stored(2, 0..5, 7));
-        story.breaks(3, stored(3, 0..5, 8), "batch at offset 0 that differs");
+    fn differing_batch_on_another_replica_is_detected() {
+        let mut scenario = Scenario::new(ReplicasIdentical::default());
+        scenario.assert_ok(1, stored(1, 0..5, 7));
+        scenario.assert_ok(2, stored(2, 0..5, 7));
+        scenario.assert_violation(3, stored(3, 0..5, 8), "batch at offset 0 that differs");
     }
 
     #[test]
-    fn batches_that_overlap_are_found() {
-        let mut story = Story::of(ReplicasIdentical::default());
-        story.holds(1, stored(1, 5..9, 7));
-        story.holds(1, stored(1, 0..5, 6));
-        story.breaks(2, stored(2, 8..12, 7), "at 8..12 that overlaps a previously seen batch at 5..9");
-        story.breaks(2, stored(2, 4..5, 7), "overlaps a previously seen batch at 0..5");
+    fn overlapping_batches_are_detected() {
+        let mut scenario = Scenario::new(ReplicasIdentical::default());
+        scenario.assert_ok(1, stored(1, 5..9, 7));
+        scenario.assert_ok(1, stored(1, 0..5, 6));
+        scenario.assert_violation(
+            2,
+            stored(2, 8..12, 7),
+            "at 8..12 that overlaps a previously seen batch at 5..9",
+        );
+        scenario.assert_violation(2, stored(2, 4..5, 7), "overlaps a previously seen batch at 0..5");
     }
 
     #[test]
-    fn another_end_after_one_entry_is_found() {
-        let mut story = Story::of(ReplicasIdentical::default());
-        story.holds(1, Story::applied(1, (1, 4), 9));
-        story.holds(2, Story::applied(2, (1, 4), 9));
+    fn differing_end_offset_after_same_entry_is_detected() {
+        let mut scenario = Scenario::new(ReplicasIdentical::default());
+        scenario.assert_ok(1, Scenario::applied(1, (1, 4), 9));
+        scenario.assert_ok(2, Scenario::applied(2, (1, 4), 9));
         let opened = |end| {
             let applied = Some(LogPosition { term: 1, index: 4 });
-            ProbeEvent::Opened { of: Story::replica(1), applied, end }
+            ProbeEvent::Opened { replica: Scenario::replica(1), applied, end }
         };
-        story.holds(1, opened(9));
-        story.breaks(1, opened(12), "log end offset 12 after entry 1.4");
+        scenario.assert_ok(1, opened(9));
+        scenario.assert_violation(1, opened(12), "log end offset 12 after entry 1.4");
     }
 }

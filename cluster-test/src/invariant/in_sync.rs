@@ -6,50 +6,57 @@ use std::time::Duration;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
-use super::logs::{Log, Logs};
-use super::{Invariant, Sighting};
+use super::logs::{ClusterLogs, ReplicaLog};
+use super::{Invariant, ObservedEvent};
 
 /// `replica.lag_max_ms` of the simulated brokers.
-pub const LAG_MAX: Duration = Duration::from_millis(2_000);
+pub const MAX_REPLICA_LAG: Duration = Duration::from_millis(2_000);
 /// Tolerance for the interval at which a leader checks its followers' lag, and for messages in flight.
-const SLACK: Duration = Duration::from_millis(2_000);
+const LAG_TOLERANCE: Duration = Duration::from_millis(2_000);
 
 #[derive(Debug, Default)]
-pub(super) struct InSyncNear {
+pub(super) struct IsrLagBounded {
     /// For each leader, its term and the time at which it first reported the ISR in that term.
-    since: BTreeMap<GroupReplica, (u64, Duration)>,
+    leader_since: BTreeMap<GroupReplica, (u64, Duration)>,
     /// When each replica was deleted. Its leader only notices once the replica fails to accept a new entry.
-    deleted: BTreeMap<GroupReplica, Duration>,
+    deleted_at: BTreeMap<GroupReplica, Duration>,
     /// When each replica last started. A replica that starts from an old copy of its disk is missing entries,
     /// which its leader detects like any other lag.
-    started: BTreeMap<GroupReplica, Duration>,
+    started_at: BTreeMap<GroupReplica, Duration>,
 }
 
-impl Invariant for InSyncNear {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        if let ProbeEvent::Wal(WalEvent::Deleted { of }) = seen.event {
-            self.deleted.insert(*of, seen.at);
+impl Invariant for IsrLagBounded {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        if let ProbeEvent::Wal(WalEvent::Deleted { owner: replica }) = observed.event {
+            self.deleted_at.insert(*replica, observed.time);
         }
-        if let ProbeEvent::Wal(WalEvent::Recovered { of, .. }) = seen.event {
-            self.started.insert(*of, seen.at);
+        if let ProbeEvent::Wal(WalEvent::Recovered { owner: replica, .. }) = observed.event {
+            self.started_at.insert(*replica, observed.time);
         }
-        let ProbeEvent::InSync { of, term, replicas } = seen.event else { return Ok(()) };
-        let since = self.since.entry(*of).or_insert((*term, seen.at));
-        if since.0 != *term {
-            *since = (*term, seen.at);
+        let ProbeEvent::InSync { replica: leader_id, term, replicas } = observed.event else { return Ok(()) };
+        let leader_since = self.leader_since.entry(*leader_id).or_insert((*term, observed.time));
+        if leader_since.0 != *term {
+            *leader_since = (*term, observed.time);
         }
         // A new leader keeps the previous leader's ISR for a while.
-        let patience = LAG_MAX + SLACK;
-        let Some(leader) = logs.log(*of).filter(|_| seen.at >= since.1 + patience) else { return Ok(()) };
-        let Some((old, appended)) = entry_before(leader, seen.at - patience) else { return Ok(()) };
-        for replica in replicas.iter().filter(|replica| **replica != of.replica) {
-            let other = GroupReplica { group: of.group, replica: *replica };
-            let unnoticed = self.deleted.get(&other).is_some_and(|at| appended <= *at)
-                || self.started.get(&other).is_some_and(|at| appended <= *at && seen.at < *at + patience);
-            if !unnoticed && !logs.log(other).is_some_and(|log| log.holds(old)) {
+        let max_lag = MAX_REPLICA_LAG + LAG_TOLERANCE;
+        let Some(leader) = logs.log(*leader_id).filter(|_| observed.time >= leader_since.1 + max_lag) else {
+            return Ok(());
+        };
+        let Some((old_entry, appended_at)) = last_entry_at(leader, observed.time - max_lag) else {
+            return Ok(());
+        };
+        for replica in replicas.iter().filter(|replica| **replica != leader_id.replica) {
+            let follower = GroupReplica { group: leader_id.group, replica: *replica };
+            let in_grace_period = self.deleted_at.get(&follower).is_some_and(|time| appended_at <= *time)
+                || self
+                    .started_at
+                    .get(&follower)
+                    .is_some_and(|time| appended_at <= *time && observed.time < *time + max_lag);
+            if !in_grace_period && !logs.log(follower).is_some_and(|log| log.has_on_disk(old_entry)) {
                 return Err(format!(
-                    "{of} keeps replica {replica} in the ISR, although it has been missing entry {old} for \
-                     too long"
+                    "{leader_id} keeps replica {replica} in the ISR, although it has been missing entry \
+                     {old_entry} for too long"
                 ));
             }
         }
@@ -59,76 +66,80 @@ impl Invariant for InSyncNear {
 
 /// Returns the newest entry still in the leader's log that was appended at or before `time`, and its append
 /// time.
-fn entry_before(leader: &Log, at: Duration) -> Option<(LogPosition, Duration)> {
-    let (index, slot) = leader.memory.iter().rev().find(|(_, slot)| slot.at <= at)?;
-    Some((LogPosition { term: slot.term, index: *index }, slot.at))
+fn last_entry_at(leader: &ReplicaLog, time: Duration) -> Option<(LogPosition, Duration)> {
+    let (index, entry) = leader.memory.iter().rev().find(|(_, entry)| entry.appended_at <= time)?;
+    Some((LogPosition { term: entry.term, index: *index }, entry.appended_at))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, recovered};
+    use super::super::story::{Scenario, recovered};
     use super::*;
 
     #[test]
-    fn a_replica_that_lags_for_long_is_found() {
-        let mut story = Story::of(InSyncNear::default());
-        let told = || ProbeEvent::InSync { of: Story::replica(1), term: 1, replicas: [1, 2].into() };
-        story.holds(1, told());
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.wait(Duration::from_secs(3));
-        story.holds(1, told());
-        story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "missing entry 1.1 for too long");
-        story.holds(2, Story::appended(2, (1, 1), 7));
-        story.holds(2, Story::durable(2, (1, 1), 7));
-        story.holds(1, told());
+    fn lagging_replica_in_isr_is_detected() {
+        let mut scenario = Scenario::new(IsrLagBounded::default());
+        let isr_event =
+            || ProbeEvent::InSync { replica: Scenario::replica(1), term: 1, replicas: [1, 2].into() };
+        scenario.assert_ok(1, isr_event());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.advance_time(Duration::from_secs(3));
+        scenario.assert_ok(1, isr_event());
+        scenario.advance_time(Duration::from_secs(2));
+        scenario.assert_violation(1, isr_event(), "missing entry 1.1 for too long");
+        scenario.assert_ok(2, Scenario::appended(2, (1, 1), 7));
+        scenario.assert_ok(2, Scenario::durable(2, (1, 1), 7));
+        scenario.assert_ok(1, isr_event());
     }
 
     #[test]
-    fn a_replica_that_lost_entries_is_noticed_as_soon_as_one_that_lags() {
-        let mut story = Story::of(InSyncNear::default());
-        let told = || ProbeEvent::InSync { of: Story::replica(1), term: 1, replicas: [1, 2].into() };
-        story.holds(1, told());
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.wait(Duration::from_secs(5));
-        story.holds(2, recovered(2, None, &[]));
-        story.wait(Duration::from_secs(3));
-        story.holds(1, told());
-        story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "missing entry 1.1 for too long");
+    fn replica_that_lost_entries_gets_same_grace_period_as_lagging_one() {
+        let mut scenario = Scenario::new(IsrLagBounded::default());
+        let isr_event =
+            || ProbeEvent::InSync { replica: Scenario::replica(1), term: 1, replicas: [1, 2].into() };
+        scenario.assert_ok(1, isr_event());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.advance_time(Duration::from_secs(5));
+        scenario.assert_ok(2, recovered(2, None, &[]));
+        scenario.advance_time(Duration::from_secs(3));
+        scenario.assert_ok(1, isr_event());
+        scenario.advance_time(Duration::from_secs(2));
+        scenario.assert_violation(1, isr_event(), "missing entry 1.1 for too long");
     }
 
     #[test]
-    fn what_its_own_files_hold_counts_though_its_log_is_empty_after_a_restart() {
-        let mut story = Story::of(InSyncNear::default());
-        let told = || ProbeEvent::InSync { of: Story::replica(1), term: 1, replicas: [1, 2].into() };
-        story.holds(1, told());
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        let mut found = recovered(2, None, &[]);
-        if let ProbeEvent::Wal(WalEvent::Recovered { applied, .. }) = &mut found {
+    fn flushed_entries_count_even_if_log_is_empty_after_restart() {
+        let mut scenario = Scenario::new(IsrLagBounded::default());
+        let isr_event =
+            || ProbeEvent::InSync { replica: Scenario::replica(1), term: 1, replicas: [1, 2].into() };
+        scenario.assert_ok(1, isr_event());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        let mut event = recovered(2, None, &[]);
+        if let ProbeEvent::Wal(WalEvent::Recovered { applied, .. }) = &mut event {
             *applied = Some(LogPosition { term: 1, index: 1 });
         }
-        story.holds(2, found);
-        story.wait(Duration::from_secs(5));
-        story.holds(1, told());
+        scenario.assert_ok(2, event);
+        scenario.advance_time(Duration::from_secs(5));
+        scenario.assert_ok(1, isr_event());
     }
 
     #[test]
-    fn a_deleted_replica_may_be_counted_until_an_entry_finds_it_gone() {
-        let mut story = Story::of(InSyncNear::default());
-        let told = || ProbeEvent::InSync { of: Story::replica(1), term: 1, replicas: [1, 2].into() };
-        story.holds(1, told());
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.holds(2, Story::appended(2, (1, 1), 7));
-        story.holds(2, Story::durable(2, (1, 1), 7));
-        story.wait(Duration::from_secs(5));
-        story.holds(2, ProbeEvent::Wal(WalEvent::Deleted { of: Story::replica(2) }));
-        story.wait(Duration::from_secs(10));
-        story.holds(1, told());
-        story.holds(1, Story::appended(1, (1, 2), 7));
-        story.wait(Duration::from_secs(3));
-        story.holds(1, told());
-        story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "missing entry 1.2 for too long");
+    fn deleted_replica_may_stay_in_isr_until_it_misses_an_entry() {
+        let mut scenario = Scenario::new(IsrLagBounded::default());
+        let isr_event =
+            || ProbeEvent::InSync { replica: Scenario::replica(1), term: 1, replicas: [1, 2].into() };
+        scenario.assert_ok(1, isr_event());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.assert_ok(2, Scenario::appended(2, (1, 1), 7));
+        scenario.assert_ok(2, Scenario::durable(2, (1, 1), 7));
+        scenario.advance_time(Duration::from_secs(5));
+        scenario.assert_ok(2, ProbeEvent::Wal(WalEvent::Deleted { owner: Scenario::replica(2) }));
+        scenario.advance_time(Duration::from_secs(10));
+        scenario.assert_ok(1, isr_event());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 2), 7));
+        scenario.advance_time(Duration::from_secs(3));
+        scenario.assert_ok(1, isr_event());
+        scenario.advance_time(Duration::from_secs(2));
+        scenario.assert_violation(1, isr_event(), "missing entry 1.2 for too long");
     }
 }

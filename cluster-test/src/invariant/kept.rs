@@ -6,49 +6,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, RecoveredEntry, Vote, WalEvent};
 
-use super::logs::{Log, Logs};
-use super::{Invariant, Sighting};
+use super::logs::{ClusterLogs, ReplicaLog};
+use super::{Invariant, ObservedEvent};
 
 /// Corruption near the end of the log is indistinguishable from a write torn by a power failure. Recovery is
 /// only required to detect corruption that is at least this many writes from the end.
-const TAIL_WRITES: u64 = 6;
+const TORN_TAIL_WRITES: u64 = 6;
 
 #[derive(Debug, Default)]
-pub(super) struct DurableKept {
+pub(super) struct Durability {
     /// The replicas whose logs the current recovery has reported, keyed by broker.
     recovered: BTreeMap<u32, BTreeSet<GroupReplica>>,
 }
 
-impl Invariant for DurableKept {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        match seen.event {
-            ProbeEvent::Wal(event @ WalEvent::Recovered { of, .. }) => {
-                self.recovered.entry(seen.broker).or_default().insert(*of);
-                logs.log(*of).map_or(Ok(()), |log| recovered(logs, log, seen, event))
+impl Invariant for Durability {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        match observed.event {
+            ProbeEvent::Wal(event @ WalEvent::Recovered { owner: replica, .. }) => {
+                self.recovered.entry(observed.broker).or_default().insert(*replica);
+                logs.log(*replica).map_or(Ok(()), |log| check_recovered_log(logs, log, observed, event))
             }
             ProbeEvent::Wal(WalEvent::Opened) => {
-                let found = self.recovered.remove(&seen.broker).unwrap_or_default();
-                let gone = logs.on(seen.broker).find(|(of, log)| !found.contains(of) && !log.deleting);
-                match gone.filter(|_| seen.sound) {
+                let recovered_replicas = self.recovered.remove(&observed.broker).unwrap_or_default();
+                let missing = logs
+                    .on_broker(observed.broker)
+                    .find(|(replica, log)| !recovered_replicas.contains(replica) && !log.deleting);
+                match missing.filter(|_| observed.disk_intact) {
                     None => Ok(()),
-                    Some((of, _)) => Err(format!("the log of {of} is missing after a restart")),
+                    Some((replica, _)) => Err(format!("the log of {replica} is missing after a restart")),
                 }
             }
-            ProbeEvent::Unfit { of, reason } if seen.sound => {
-                Err(format!("{of} is missing durable data although its disk is intact: {reason}"))
+            ProbeEvent::DataLost { replica, reason } if observed.disk_intact => {
+                Err(format!("{replica} is missing durable data although its disk is intact: {reason}"))
             }
             _ => Ok(()),
         }
     }
 }
 
-fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> Result<(), String> {
-    let WalEvent::Recovered { of, vote, purged, committed, applied, damaged, entries } = event else {
+fn check_recovered_log(
+    logs: &ClusterLogs,
+    log: &ReplicaLog,
+    observed: &ObservedEvent<'_>,
+    event: &WalEvent,
+) -> Result<(), String> {
+    let WalEvent::Recovered { owner: replica, vote, purged, committed, applied, corrupt: damaged, entries } =
+        event
+    else {
         return Ok(());
     };
     if *damaged {
-        return match seen.sound {
-            true => Err(format!("the log of {of} was reported as corrupted although its disk is intact")),
+        return match observed.disk_intact {
+            true => {
+                Err(format!("the log of {replica} was reported as corrupted although its disk is intact"))
+            }
             // A corrupted replica never rejoins its group, so there is nothing more to check.
             false => Ok(()),
         };
@@ -57,108 +68,120 @@ fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> R
     if log.damaged || log.lost {
         return Ok(());
     }
-    if seen.sound {
-        vote_is_kept(log, *vote).map_err(|what| format!("{of} {what}"))?;
+    if observed.disk_intact {
+        check_vote(log, *vote).map_err(|violation| format!("{replica} {violation}"))?;
     }
-    let writes = logs.brokers.get(&seen.broker).map_or(0, |broker| broker.writes);
-    let old_enough = |write: u64| seen.sound || write + TAIL_WRITES <= writes;
-    entries_are_kept(log, *purged, entries, seen.sound, old_enough).map_err(|what| format!("{of} {what}"))?;
+    let writes = logs.brokers.get(&observed.broker).map_or(0, |broker| broker.writes);
+    let must_survive = |write: u64| observed.disk_intact || write + TORN_TAIL_WRITES <= writes;
+    check_entries(log, *purged, entries, observed.disk_intact, must_survive)
+        .map_err(|violation| format!("{replica} {violation}"))?;
     // A replica may know that an entry is committed before its own disk has that entry, or while the disk
     // still has an older leader's entry at that index. In both cases, a restart may lose that commit
     // position.
-    let known = log.committed_durable.and_then(|hint| {
-        let upto = log.disk.range(..=hint.index).next_back();
-        let of_its_leader =
-            upto.filter(|(_, durable)| durable.slot.term == hint.term).map(|(index, _)| *index);
-        of_its_leader.max(index(log.purged).min(Some(hint.index)))
+    let min_committed = log.committed_durable.and_then(|hint| {
+        let last_durable = log.disk.range(..=hint.index).next_back();
+        let same_term_index =
+            last_durable.filter(|(_, durable)| durable.entry.term == hint.term).map(|(index, _)| *index);
+        same_term_index.max(index(log.purged).min(Some(hint.index)))
     });
-    if seen.sound && index(*committed) < known {
-        return Err(format!("{of} had commit index {known:?}, but recovered {committed:?} after a restart"));
-    }
-    if seen.sound && index(*applied) < index(log.mark) && of.group != 0 {
+    if observed.disk_intact && index(*committed) < min_committed {
         return Err(format!(
-            "{of} had flushed its files up to {:?}, but recovered {applied:?} after a restart",
-            log.mark
+            "{replica} had commit index {min_committed:?}, but recovered {committed:?} after a restart"
+        ));
+    }
+    if observed.disk_intact && index(*applied) < index(log.flushed) && replica.group != 0 {
+        return Err(format!(
+            "{replica} had flushed its files up to {:?}, but recovered {applied:?} after a restart",
+            log.flushed
         ));
     }
     Ok(())
 }
 
-fn index(at: Option<LogPosition>) -> Option<u64> {
-    at.map(|at| at.index)
+fn index(position: Option<LogPosition>) -> Option<u64> {
+    position.map(|position| position.index)
 }
 
-fn vote_is_kept(log: &Log, found: Option<Vote>) -> Result<(), String> {
-    let Some(promised) = log.promised.filter(|promised| promised.leader_id.term > 0) else { return Ok(()) };
-    let kept = found.is_some_and(|found| {
-        let same_term = found.leader_id.term == promised.leader_id.term;
+fn check_vote(log: &ReplicaLog, recovered_vote: Option<Vote>) -> Result<(), String> {
+    let Some(promised) = log.binding_vote.filter(|promised| promised.leader_id.term > 0) else {
+        return Ok(());
+    };
+    let is_preserved = recovered_vote.is_some_and(|recovered_vote| {
+        let same_term = recovered_vote.leader_id.term == promised.leader_id.term;
         // An elected leader takes precedence over the candidate that this replica voted for in the same term.
         // The replica was persisting that leader when it stopped.
-        let elected = same_term && found.committed && !promised.committed && log.vote == Some(found);
-        found.leader_id.term > promised.leader_id.term || found.leader_id == promised.leader_id || elected
+        let elected =
+            same_term && recovered_vote.committed && !promised.committed && log.vote == Some(recovered_vote);
+        recovered_vote.leader_id.term > promised.leader_id.term
+            || recovered_vote.leader_id == promised.leader_id
+            || elected
     });
-    if kept { Ok(()) } else { Err(format!("had voted {promised}, but recovered {found:?} after a restart")) }
+    if is_preserved {
+        Ok(())
+    } else {
+        Err(format!("had voted {promised}, but recovered {recovered_vote:?} after a restart"))
+    }
 }
 
-fn entries_are_kept(
-    log: &Log,
+fn check_entries(
+    log: &ReplicaLog,
     purged: Option<LogPosition>,
     entries: &[RecoveredEntry],
-    sound: bool,
-    old_enough: impl Fn(u64) -> bool,
+    disk_intact: bool,
+    must_survive: impl Fn(u64) -> bool,
 ) -> Result<(), String> {
     // Purged entries may reappear if the newest checkpoint is corrupted and an older file still contains
     // them.
-    let found_again = |entry: &RecoveredEntry| !sound && Some(entry.position) <= log.purged;
-    if let Some(alien) = entries.iter().find(|entry| !log.may_find(entry) && !found_again(entry)) {
-        return Err(format!("recovered entry {}, which it had removed or never stored", alien.position));
+    let may_reappear = |entry: &RecoveredEntry| !disk_intact && Some(entry.position) <= log.purged;
+    if let Some(unexpected) = entries.iter().find(|entry| !log.may_recover(entry) && !may_reappear(entry)) {
+        return Err(format!("recovered entry {}, which it had removed or never stored", unexpected.position));
     }
-    let found: BTreeMap<u64, u64> =
+    let recovered_terms: BTreeMap<u64, u64> =
         entries.iter().map(|entry| (entry.position.index, entry.position.term)).collect();
     let first = purged.map_or(0, |purged| purged.index + 1);
     let lost = log.disk.range(first..).find(|(index, durable)| {
-        let kept = found.get(index) == Some(&durable.slot.term);
-        !kept && !log.in_doubt(**index) && old_enough(durable.write)
+        let is_preserved = recovered_terms.get(index) == Some(&durable.entry.term);
+        !is_preserved && !log.is_being_truncated(**index) && must_survive(durable.write_number)
     });
     match lost {
         None => Ok(()),
-        Some((index, durable)) => Err(format!("lost durable entry {}.{index}", durable.slot.term)),
+        Some((index, durable)) => Err(format!("lost durable entry {}.{index}", durable.entry.term)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, recovered, vote};
+    use super::super::story::{Scenario, recovered, vote};
     use super::*;
 
-    fn story() -> Story {
-        let mut story = Story::of(DurableKept::default());
-        story.holds(1, ProbeEvent::Wal(WalEvent::Created { of: Story::replica(1) }));
+    fn scenario() -> Scenario {
+        let mut scenario = Scenario::new(Durability::default());
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Created { owner: Scenario::replica(1) }));
         for index in 1..=2 {
-            story.holds(1, Story::appended(1, (1, index), 7));
-            story.holds(1, Story::durable(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::durable(1, (1, index), 7));
         }
-        story
+        scenario
     }
 
     #[test]
-    fn a_lost_entry_is_found_and_one_that_was_never_durable_may_go() {
-        let mut story = story();
-        story.holds(1, Story::appended(1, (1, 3), 7));
-        story.restart();
-        story.holds(1, recovered(1, None, &[(1, 1, 7), (1, 2, 7)]));
-        story.restart();
-        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
+    fn lost_entry_is_violation_only_if_it_was_durable() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, Scenario::appended(1, (1, 3), 7));
+        scenario.restart();
+        scenario.assert_ok(1, recovered(1, None, &[(1, 1, 7), (1, 2, 7)]));
+        scenario.restart();
+        scenario.assert_violation(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
     }
 
     #[test]
-    fn a_truncated_entry_that_comes_back_is_found() {
-        let mut story = story();
-        story.holds(1, ProbeEvent::Wal(WalEvent::Truncated { of: Story::replica(1), from: 1 }));
-        story.holds(1, Story::appended(1, (2, 1), 8));
-        story.holds(1, Story::durable(1, (2, 1), 8));
-        story.restart();
-        story.breaks(
+    fn reappearing_truncated_entry_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Truncated { owner: Scenario::replica(1), from: 1 }));
+        scenario.assert_ok(1, Scenario::appended(1, (2, 1), 8));
+        scenario.assert_ok(1, Scenario::durable(1, (2, 1), 8));
+        scenario.restart();
+        scenario.assert_violation(
             1,
             recovered(1, None, &[(2, 1, 8), (1, 2, 7)]),
             "recovered entry 1.2, which it had removed",
@@ -166,105 +189,111 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_vote_is_found() {
-        let mut story = story();
-        story.holds(1, ProbeEvent::Voted { of: Story::replica(1), vote: vote(4, 3, false) });
-        story.restart();
+    fn lost_vote_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, ProbeEvent::Voted { replica: Scenario::replica(1), vote: vote(4, 3, false) });
+        scenario.restart();
         let entries = [(1, 1, 7), (1, 2, 7)];
-        story.breaks(1, recovered(1, Some(vote(4, 2, false)), &entries), "had voted");
+        scenario.assert_violation(1, recovered(1, Some(vote(4, 2, false)), &entries), "had voted");
     }
 
     #[test]
-    fn the_elected_leader_of_a_term_may_take_the_place_of_a_vote_in_it() {
+    fn elected_leader_may_replace_vote_in_same_term() {
         let elected = vote(4, 2, true);
-        let after_noting = |noted| {
-            let mut story = story();
-            story.holds(1, ProbeEvent::Voted { of: Story::replica(1), vote: vote(4, 1, false) });
-            story.holds(1, ProbeEvent::Wal(WalEvent::Vote { of: Story::replica(1), vote: noted }));
-            story.restart();
-            story
+        let after_saving_vote = |saved_vote| {
+            let mut scenario = scenario();
+            scenario
+                .assert_ok(1, ProbeEvent::Voted { replica: Scenario::replica(1), vote: vote(4, 1, false) });
+            scenario.assert_ok(
+                1,
+                ProbeEvent::Wal(WalEvent::Vote { owner: Scenario::replica(1), vote: saved_vote }),
+            );
+            scenario.restart();
+            scenario
         };
-        let found = || recovered(1, Some(elected), &[(1, 1, 7), (1, 2, 7)]);
-        after_noting(elected).holds(1, found());
-        after_noting(vote(4, 3, true)).breaks(1, found(), "had voted");
+        let recovery_event = || recovered(1, Some(elected), &[(1, 1, 7), (1, 2, 7)]);
+        after_saving_vote(elected).assert_ok(1, recovery_event());
+        after_saving_vote(vote(4, 3, true)).assert_violation(1, recovery_event(), "had voted");
     }
 
     #[test]
-    fn a_forgotten_commit_is_found_and_one_ahead_of_the_disk_is_not() {
+    fn lost_commit_index_is_violation_only_if_entry_was_durable() {
         let committed = |index| WalEvent::CommittedDurable {
-            of: Story::replica(1),
+            owner: Scenario::replica(1),
             upto: LogPosition { term: 1, index },
         };
         let entries = [(1, 1, 7), (1, 2, 7)];
-        let mut story = story();
-        story.holds(1, ProbeEvent::Wal(committed(2)));
-        story.restart();
-        story.breaks(1, recovered(1, None, &entries), "had commit index Some(2)");
-        let mut story = Story::of(DurableKept::default());
-        story.holds(1, Story::appended(1, (1, 1), 7));
-        story.holds(1, ProbeEvent::Wal(committed(1)));
-        story.restart();
-        story.holds(1, recovered(1, None, &[]));
+        let mut scenario = scenario();
+        scenario.assert_ok(1, ProbeEvent::Wal(committed(2)));
+        scenario.restart();
+        scenario.assert_violation(1, recovered(1, None, &entries), "had commit index Some(2)");
+        let mut scenario = Scenario::new(Durability::default());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, ProbeEvent::Wal(committed(1)));
+        scenario.restart();
+        scenario.assert_ok(1, recovered(1, None, &[]));
     }
 
     #[test]
-    fn a_log_that_is_gone_is_found_and_an_emptied_disk_is_not() {
-        let mut story = story();
-        story.restart();
-        story.breaks(1, ProbeEvent::Wal(WalEvent::Opened), "is missing after a restart");
-        story.wiped(1);
-        story.holds(1, ProbeEvent::Wal(WalEvent::Opened));
-        let mut story = self::story();
-        story.holds(1, ProbeEvent::Wal(WalEvent::Deleting { of: Story::replica(1) }));
-        story.restart();
-        story.holds(1, ProbeEvent::Wal(WalEvent::Opened));
+    fn missing_log_is_violation_unless_wiped_or_being_deleted() {
+        let mut scenario = scenario();
+        scenario.restart();
+        scenario.assert_violation(1, ProbeEvent::Wal(WalEvent::Opened), "is missing after a restart");
+        scenario.wipe_disk(1);
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Opened));
+        let mut scenario = self::scenario();
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Deleting { owner: Scenario::replica(1) }));
+        scenario.restart();
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Opened));
     }
 
     #[test]
-    fn on_a_rotten_disk_only_what_lies_far_back_must_be_missed() {
-        let mut story = story();
-        story.rot();
-        story.restart();
-        story.holds(1, recovered(1, None, &[(1, 1, 7)]));
-        let mut story = self::story();
+    fn corrupted_disk_may_silently_lose_only_recent_entries() {
+        let mut scenario = scenario();
+        scenario.corrupt_disk();
+        scenario.restart();
+        scenario.assert_ok(1, recovered(1, None, &[(1, 1, 7)]));
+        let mut scenario = self::scenario();
         for index in 3..20 {
-            story.holds(1, Story::appended(1, (1, index), 7));
-            story.holds(1, Story::durable(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::durable(1, (1, index), 7));
         }
-        story.rot();
-        story.restart();
-        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
+        scenario.corrupt_disk();
+        scenario.restart();
+        scenario.assert_violation(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
     }
 
     #[test]
-    fn what_was_purged_is_found_again_on_a_rotten_disk_only() {
-        let all = || recovered(1, None, &[(1, 1, 7), (1, 2, 7)]);
-        let restarted_behind_a_checkpoint = || {
-            let mut found = recovered(1, None, &[(1, 2, 7)]);
-            if let ProbeEvent::Wal(WalEvent::Recovered { purged, .. }) = &mut found {
+    fn purged_entry_may_reappear_only_on_corrupted_disk() {
+        let all_recovered = || recovered(1, None, &[(1, 1, 7), (1, 2, 7)]);
+        let restarted_after_purge = || {
+            let mut recovery_event = recovered(1, None, &[(1, 2, 7)]);
+            if let ProbeEvent::Wal(WalEvent::Recovered { purged, .. }) = &mut recovery_event {
                 *purged = Some(LogPosition { term: 1, index: 1 });
             }
-            let mut story = story();
-            story.restart();
-            story.holds(1, found);
-            story
+            let mut scenario = scenario();
+            scenario.restart();
+            scenario.assert_ok(1, recovery_event);
+            scenario
         };
-        let mut story = restarted_behind_a_checkpoint();
-        story.restart();
-        story.breaks(1, all(), "recovered entry 1.1, which it had removed");
-        let mut story = restarted_behind_a_checkpoint();
-        story.rot();
-        story.restart();
-        story.holds(1, all());
+        let mut scenario = restarted_after_purge();
+        scenario.restart();
+        scenario.assert_violation(1, all_recovered(), "recovered entry 1.1, which it had removed");
+        let mut scenario = restarted_after_purge();
+        scenario.corrupt_disk();
+        scenario.restart();
+        scenario.assert_ok(1, all_recovered());
     }
 
     #[test]
-    fn an_unfit_replica_on_a_sound_disk_is_found() {
-        let unfit =
-            || ProbeEvent::Unfit { of: Story::replica(1), reason: "a segment is truncated".to_owned() };
-        story().breaks(1, unfit(), "although its disk is intact");
-        let mut story = story();
-        story.rot();
-        story.holds(1, unfit());
+    fn data_loss_on_intact_disk_is_detected() {
+        let data_lost = || ProbeEvent::DataLost {
+            replica: Scenario::replica(1),
+            reason: "a segment is truncated".to_owned(),
+        };
+        scenario().assert_violation(1, data_lost(), "although its disk is intact");
+        let mut scenario = scenario();
+        scenario.corrupt_disk();
+        scenario.assert_ok(1, data_lost());
     }
 }

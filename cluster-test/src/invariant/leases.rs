@@ -8,39 +8,41 @@ use std::time::Duration;
 use engine::runtime::ProbeEvent;
 use wire::ids::MemberId;
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct LeasesKept {
+pub(super) struct LeasesHonored {
     /// The lease of each member that expires last. Entries are never removed, because a run has only a few
     /// members.
-    leases: BTreeMap<MemberId, Told>,
+    leases: BTreeMap<MemberId, GrantedLease>,
 }
 
 /// A session lease that a coordinator granted to a member.
 #[derive(Debug, Clone, Copy, Default)]
-struct Told {
-    until: Duration,
+struct GrantedLease {
+    expires_at: Duration,
     /// Index of the last metadata log entry that the coordinator knew when it granted the lease. An eviction
     /// at or before this index is no violation, because the member has rejoined since.
     index: u64,
 }
 
-impl Invariant for LeasesKept {
-    fn see(&mut self, _: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        match seen.event {
+impl Invariant for LeasesHonored {
+    fn check(&mut self, _: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        match observed.event {
             ProbeEvent::Leased { member, lease, index } => {
-                let told = self.leases.entry(*member).or_default();
-                if seen.at + *lease > told.until {
-                    *told = Told { until: seen.at + *lease, index: *index };
+                let granted = self.leases.entry(*member).or_default();
+                if observed.time + *lease > granted.expires_at {
+                    *granted = GrantedLease { expires_at: observed.time + *lease, index: *index };
                 }
                 Ok(())
             }
-            ProbeEvent::Expelled { member, index } => match self.leases.get(member) {
-                Some(told) if told.until > seen.at && *index > told.index => {
-                    let left = told.until - seen.at;
-                    Err(format!("{member:?} was evicted although its lease is valid for another {left:?}"))
+            ProbeEvent::MemberEvicted { member, index } => match self.leases.get(member) {
+                Some(granted) if granted.expires_at > observed.time && *index > granted.index => {
+                    let remaining = granted.expires_at - observed.time;
+                    Err(format!(
+                        "{member:?} was evicted although its lease is valid for another {remaining:?}"
+                    ))
                 }
                 _ => Ok(()),
             },
@@ -53,23 +55,23 @@ impl Invariant for LeasesKept {
 mod tests {
     use uuid::Uuid;
 
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     #[test]
-    fn a_member_that_is_expelled_within_its_lease_is_found() {
+    fn eviction_before_lease_expiry_is_detected() {
         let member = MemberId(Uuid::from_u128(1));
         let leased = |index| ProbeEvent::Leased { member, lease: Duration::from_secs(2), index };
-        let expelled = |index| ProbeEvent::Expelled { member, index };
-        let mut story = Story::of(LeasesKept::default());
-        story.holds(1, leased(5));
-        story.wait(Duration::from_secs(1));
+        let evicted = |index| ProbeEvent::MemberEvicted { member, index };
+        let mut scenario = Scenario::new(LeasesHonored::default());
+        scenario.assert_ok(1, leased(5));
+        scenario.advance_time(Duration::from_secs(1));
         // A second coordinator also receives a heartbeat from the member.
-        story.holds(2, leased(6));
-        story.wait(Duration::from_millis(1_500));
-        story.holds(3, expelled(6));
-        story.breaks(1, expelled(7), "lease is valid for another 499");
-        story.wait(Duration::from_secs(1));
-        story.holds(1, expelled(7));
+        scenario.assert_ok(2, leased(6));
+        scenario.advance_time(Duration::from_millis(1_500));
+        scenario.assert_ok(3, evicted(6));
+        scenario.assert_violation(1, evicted(7), "lease is valid for another 499");
+        scenario.advance_time(Duration::from_secs(1));
+        scenario.assert_ok(1, evicted(7));
     }
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{LogPosition, WalEvent};
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
@@ -16,21 +16,23 @@ pub(super) struct LogMatching {
 }
 
 impl Invariant for LogMatching {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        let ProbeEvent::Wal(WalEvent::Appended { of, position, digest, .. }) = seen.event else {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        let ProbeEvent::Wal(WalEvent::Appended { owner: replica, position, digest, .. }) = observed.event
+        else {
             return Ok(());
         };
-        let before = logs.log(*of).and_then(|log| log.last());
-        let (known, known_before) = *self.entries.entry((of.group, *position)).or_insert((*digest, before));
-        if known != *digest {
+        let previous = logs.log(*replica).and_then(|log| log.last_position());
+        let (expected_digest, expected_previous) =
+            *self.entries.entry((replica.group, *position)).or_insert((*digest, previous));
+        if expected_digest != *digest {
             return Err(format!(
-                "{of} appended entry {position} with different content than another replica"
+                "{replica} appended entry {position} with different content than another replica"
             ));
         }
-        match (before, known_before) {
-            (Some(before), Some(known)) if before != known => Err(format!(
-                "{of} appended entry {position} after {before}, but another replica appended it after \
-                     {known}"
+        match (previous, expected_previous) {
+            (Some(previous), Some(expected)) if previous != expected => Err(format!(
+                "{replica} appended entry {position} after {previous}, but another replica appended it \
+                     after {expected}"
             )),
             _ => Ok(()),
         }
@@ -39,26 +41,26 @@ impl Invariant for LogMatching {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     #[test]
-    fn other_bytes_at_one_position_are_found() {
-        let mut story = Story::of(LogMatching::default());
-        story.holds(1, Story::appended(1, (2, 1), 7));
-        story.holds(2, Story::appended(2, (2, 1), 7));
-        story.breaks(3, Story::appended(3, (2, 1), 8), "with different content");
+    fn differing_content_at_same_position_is_detected() {
+        let mut scenario = Scenario::new(LogMatching::default());
+        scenario.assert_ok(1, Scenario::appended(1, (2, 1), 7));
+        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 7));
+        scenario.assert_violation(3, Scenario::appended(3, (2, 1), 8), "with different content");
     }
 
     #[test]
-    fn another_predecessor_is_found() {
-        let mut story = Story::of(LogMatching::default());
-        story.holds(1, Story::appended(1, (1, 1), 5));
-        story.holds(1, Story::appended(1, (3, 2), 7));
-        story.holds(2, Story::appended(2, (2, 1), 6));
-        story.breaks(
+    fn differing_predecessor_is_detected() {
+        let mut scenario = Scenario::new(LogMatching::default());
+        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 5));
+        scenario.assert_ok(1, Scenario::appended(1, (3, 2), 7));
+        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 6));
+        scenario.assert_violation(
             2,
-            Story::appended(2, (3, 2), 7),
+            Scenario::appended(2, (3, 2), 7),
             "after 2.1, but another replica appended it after 1.1",
         );
     }

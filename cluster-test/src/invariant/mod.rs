@@ -32,20 +32,20 @@ use std::time::Duration;
 
 use engine::runtime::ProbeEvent;
 
-pub use in_sync::LAG_MAX;
-use logs::Logs;
+pub use in_sync::MAX_REPLICA_LAG;
+use logs::ClusterLogs;
 
 /// A probe event together with the broker and time at which it occurred.
 #[derive(Debug, Clone, Copy)]
-pub struct Sighting<'a> {
+pub struct ObservedEvent<'a> {
     /// ID of the broker that emitted the event.
     pub broker: u32,
     /// The broker's boot number, which increases with every restart.
-    pub life: u64,
+    pub boot_number: u64,
     /// Simulated time of the event.
-    pub at: Duration,
+    pub time: Duration,
     /// False once durable data on the broker's disk has been corrupted.
-    pub sound: bool,
+    pub disk_intact: bool,
     /// The event itself.
     pub event: &'a ProbeEvent,
 }
@@ -53,66 +53,66 @@ pub struct Sighting<'a> {
 /// A safety property that must hold after every event.
 trait Invariant: Send {
     /// Checks one event, which has not been applied to `logs` yet. The error describes the violation.
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String>;
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String>;
 }
 
 /// Lets a plain function act as an invariant if it needs no state other than the logs.
-impl<F: FnMut(&Logs, &Sighting<'_>) -> Result<(), String> + Send> Invariant for F {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        self(logs, seen)
+impl<F: FnMut(&ClusterLogs, &ObservedEvent<'_>) -> Result<(), String> + Send> Invariant for F {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        self(logs, observed)
     }
 }
 
 /// Checks all invariants, and maintains the model of all replicas' logs that they need.
-pub struct Invariants {
-    logs: Logs,
+pub struct InvariantChecker {
+    logs: ClusterLogs,
     /// Each invariant with the name under which its violations are reported.
-    all: Vec<(&'static str, Box<dyn Invariant>)>,
+    invariants: Vec<(&'static str, Box<dyn Invariant>)>,
 }
 
-impl Default for Invariants {
+impl Default for InvariantChecker {
     fn default() -> Self {
-        let all: Vec<(&str, Box<dyn Invariant>)> = vec![
+        let invariants: Vec<(&str, Box<dyn Invariant>)> = vec![
             ("election-safety", Box::new(election_safety::ElectionSafety::default())),
             ("log-matching", Box::new(log_matching::LogMatching::default())),
-            ("leader-completeness", Box::new(leader_completeness::see)),
-            ("committed-immutable", Box::new(committed::see)),
-            ("committed-by-quorum", Box::new(quorum::see)),
-            ("applied-committed", Box::new(applied::AppliedCommitted::default())),
+            ("leader-completeness", Box::new(leader_completeness::check)),
+            ("committed-immutable", Box::new(committed::check)),
+            ("committed-by-quorum", Box::new(quorum::check)),
+            ("applied-committed", Box::new(applied::AppliesOnlyCommitted::default())),
             ("watermark-monotonic", Box::new(watermark::WatermarkMonotonic::default())),
             ("replicas-identical", Box::new(identical::ReplicasIdentical::default())),
-            ("durable-kept", Box::new(kept::DurableKept::default())),
-            ("wal-covered", Box::new(wal_cover::see)),
-            ("replica-identity", Box::new(identity::see)),
-            ("in-sync-near", Box::new(in_sync::InSyncNear::default())),
-            ("leases-kept", Box::new(leases::LeasesKept::default())),
+            ("durable-kept", Box::new(kept::Durability::default())),
+            ("wal-covered", Box::new(wal_cover::check)),
+            ("replica-identity", Box::new(identity::check)),
+            ("in-sync-near", Box::new(in_sync::IsrLagBounded::default())),
+            ("leases-kept", Box::new(leases::LeasesHonored::default())),
         ];
-        Self { logs: Logs::default(), all }
+        Self { logs: ClusterLogs::default(), invariants }
     }
 }
 
-impl std::fmt::Debug for Invariants {
+impl std::fmt::Debug for InvariantChecker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "InvariantChecker({})", self.all.len())
+        write!(f, "InvariantChecker({})", self.invariants.len())
     }
 }
 
-impl Invariants {
+impl InvariantChecker {
     /// Checks an event against all invariants, then applies it to the logs. The error lists the violated
     /// invariants. After an error, further results are unreliable.
-    pub fn see(&mut self, seen: &Sighting<'_>) -> Result<(), String> {
-        let mut broken = Vec::new();
-        for (name, invariant) in &mut self.all {
-            if let Err(what) = invariant.see(&self.logs, seen) {
-                broken.push(format!("{name}: broker {}: {what}", seen.broker));
+    pub fn observe(&mut self, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        let mut violations = Vec::new();
+        for (name, invariant) in &mut self.invariants {
+            if let Err(violation) = invariant.check(&self.logs, observed) {
+                violations.push(format!("{name}: broker {}: {violation}", observed.broker));
             }
         }
-        self.logs.take(seen);
-        if broken.is_empty() { Ok(()) } else { Err(broken.join("; ")) }
+        self.logs.apply(observed);
+        if violations.is_empty() { Ok(()) } else { Err(violations.join("; ")) }
     }
 
     /// Records that a broker's disk was wiped.
-    pub fn wiped(&mut self, broker: u32) {
-        self.logs.wiped(broker);
+    pub fn on_disk_wiped(&mut self, broker: u32) {
+        self.logs.on_disk_wiped(broker);
     }
 }

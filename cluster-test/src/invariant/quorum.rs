@@ -3,95 +3,110 @@
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
-use super::Sighting;
-use super::logs::{GroupLog, Log, Logs, Voters};
+use super::ObservedEvent;
+use super::logs::{ClusterLogs, GroupLog, ReplicaLog, Voters};
 
-pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-    let ProbeEvent::Wal(WalEvent::Committed { of, upto }) = seen.event else { return Ok(()) };
-    let (Some(log), Some(group)) = (logs.log(*of), logs.groups.get(&of.group)) else { return Ok(()) };
-    let known = group.committed.last_key_value().is_some_and(|(index, _)| *index >= upto.index);
+pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+    let ProbeEvent::Wal(WalEvent::Committed { owner: replica, upto: up_to }) = observed.event else {
+        return Ok(());
+    };
+    let (Some(log), Some(group)) = (logs.log(*replica), logs.groups.get(&replica.group)) else {
+        return Ok(());
+    };
+    let already_committed = group.committed.last_key_value().is_some_and(|(index, _)| *index >= up_to.index);
     // Memberships are recorded when they are appended. Without one, the quorum cannot be checked.
-    let mut memberships = in_force(group, log, upto.index).peekable();
-    if known || memberships.peek().is_none() {
+    let mut memberships = candidate_memberships(group, log, up_to.index).peekable();
+    if already_committed || memberships.peek().is_none() {
         return Ok(());
     }
-    if memberships.any(|voters| is_held(logs, of.group, voters, *upto)) {
+    if memberships.any(|voters| has_quorum(logs, replica.group, voters, *up_to)) {
         return Ok(());
     }
-    let holders: Vec<u64> = holders(logs, of.group, *upto).collect();
-    Err(format!("{of} marked {upto} as committed, but only replicas {holders:?} have it on disk"))
+    let durable_replicas: Vec<u64> = durable_replicas(logs, replica.group, *up_to).collect();
+    Err(format!(
+        "{replica} marked {up_to} as committed, but only replicas {durable_replicas:?} have it on disk"
+    ))
 }
 
 /// Returns the memberships that the leader may have used to commit `index`: the last one at or before it, and
 /// all later ones.
-fn in_force<'a>(group: &'a GroupLog, log: &'a Log, index: u64) -> impl Iterator<Item = &'a Voters> {
-    let there = |((index, term), voters): (&(u64, u64), &'a Voters)| {
+fn candidate_memberships<'a>(
+    group: &'a GroupLog,
+    log: &'a ReplicaLog,
+    index: u64,
+) -> impl Iterator<Item = &'a Voters> {
+    let voters_if_in_log = |((index, term), voters): (&(u64, u64), &'a Voters)| {
         // `contains` accepts a purged entry of any term, so also exclude entries that were replaced by a
         // committed one.
         let was_replaced = group.committed.get(index).is_some_and(|entry| entry.term != *term);
-        (!was_replaced && log.reads(LogPosition { term: *term, index: *index })).then_some(voters)
+        (!was_replaced && log.contains(LogPosition { term: *term, index: *index })).then_some(voters)
     };
-    let before = group.members.range(..=(index, u64::MAX)).rev().find_map(there);
-    let after = group.members.range((index, u64::MAX)..).filter_map(there);
+    let before = group.memberships.range(..=(index, u64::MAX)).rev().find_map(voters_if_in_log);
+    let after = group.memberships.range((index, u64::MAX)..).filter_map(voters_if_in_log);
     before.into_iter().chain(after)
 }
 
-fn is_held(logs: &Logs, group: u64, voters: &Voters, upto: LogPosition) -> bool {
-    let holders: Vec<u64> = holders(logs, group, upto).collect();
-    voters.iter().all(|set| set.iter().filter(|voter| holders.contains(voter)).count() > set.len() / 2)
+fn has_quorum(logs: &ClusterLogs, group: u64, voters: &Voters, up_to: LogPosition) -> bool {
+    let durable_replicas: Vec<u64> = durable_replicas(logs, group, up_to).collect();
+    voters
+        .iter()
+        .all(|set| set.iter().filter(|voter| durable_replicas.contains(voter)).count() > set.len() / 2)
 }
 
-fn holders(logs: &Logs, group: u64, upto: LogPosition) -> impl Iterator<Item = u64> {
-    let all = GroupReplica { group, replica: 0 }..=GroupReplica { group, replica: u64::MAX };
-    logs.logs.range(all).filter(move |(_, log)| log.holds(upto)).map(|(of, _)| of.replica)
+fn durable_replicas(logs: &ClusterLogs, group: u64, up_to: LogPosition) -> impl Iterator<Item = u64> {
+    let group_range = GroupReplica { group, replica: 0 }..=GroupReplica { group, replica: u64::MAX };
+    logs.replicas
+        .range(group_range)
+        .filter(move |(_, log)| log.has_on_disk(up_to))
+        .map(|(replica, _)| replica.replica)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
     #[test]
-    fn a_commit_that_one_of_three_has_on_disk_is_found() {
-        let mut story = Story::of(see);
+    fn commit_durable_on_minority_is_detected() {
+        let mut scenario = Scenario::new(check);
         for replica in 1..=3 {
             let broker = u32::try_from(replica).unwrap();
-            story.holds(broker, Story::members(replica, (1, 1), &[1, 2, 3]));
-            story.holds(broker, Story::durable(replica, (1, 1), 1));
-            story.holds(broker, Story::appended(replica, (1, 2), 7));
+            scenario.assert_ok(broker, Scenario::membership_appended(replica, (1, 1), &[1, 2, 3]));
+            scenario.assert_ok(broker, Scenario::durable(replica, (1, 1), 1));
+            scenario.assert_ok(broker, Scenario::appended(replica, (1, 2), 7));
         }
-        story.holds(1, Story::committed(1, (1, 1)));
-        story.holds(1, Story::durable(1, (1, 2), 7));
-        story.breaks(1, Story::committed(1, (1, 2)), "only replicas [1] have it on disk");
+        scenario.assert_ok(1, Scenario::committed(1, (1, 1)));
+        scenario.assert_ok(1, Scenario::durable(1, (1, 2), 7));
+        scenario.assert_violation(1, Scenario::committed(1, (1, 2)), "only replicas [1] have it on disk");
     }
 
     #[test]
-    fn voters_that_a_deposed_leader_proposed_do_not_count() {
-        let mut story = Story::of(see);
-        story.holds(3, Story::members(3, (1, 2), &[3, 4, 5]));
+    fn membership_proposed_by_deposed_leader_is_ignored() {
+        let mut scenario = Scenario::new(check);
+        scenario.assert_ok(3, Scenario::membership_appended(3, (1, 2), &[3, 4, 5]));
         for replica in 1..=2 {
             let broker = u32::try_from(replica).unwrap();
-            story.holds(broker, Story::members(replica, (1, 1), &[1, 2, 3]));
+            scenario.assert_ok(broker, Scenario::membership_appended(replica, (1, 1), &[1, 2, 3]));
             for index in 2..=3 {
-                story.holds(broker, Story::appended(replica, (2, index), 7));
-                story.holds(broker, Story::durable(replica, (2, index), 7));
+                scenario.assert_ok(broker, Scenario::appended(replica, (2, index), 7));
+                scenario.assert_ok(broker, Scenario::durable(replica, (2, index), 7));
             }
         }
-        story.holds(1, Story::committed(1, (2, 2)));
-        let upto = LogPosition { term: 2, index: 2 };
-        story.holds(1, ProbeEvent::Wal(WalEvent::Purged { of: Story::replica(1), upto }));
-        story.holds(1, Story::committed(1, (2, 3)));
+        scenario.assert_ok(1, Scenario::committed(1, (2, 2)));
+        let up_to = LogPosition { term: 2, index: 2 };
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Purged { owner: Scenario::replica(1), upto: up_to }));
+        scenario.assert_ok(1, Scenario::committed(1, (2, 3)));
     }
 
     #[test]
-    fn a_commit_that_two_of_three_have_on_disk_is_fine() {
-        let mut story = Story::of(see);
+    fn commit_durable_on_majority_is_allowed() {
+        let mut scenario = Scenario::new(check);
         for replica in 1..=2 {
             let broker = u32::try_from(replica).unwrap();
-            story.holds(broker, Story::members(replica, (1, 1), &[1, 2, 3]));
-            story.holds(broker, Story::durable(replica, (1, 1), 1));
+            scenario.assert_ok(broker, Scenario::membership_appended(replica, (1, 1), &[1, 2, 3]));
+            scenario.assert_ok(broker, Scenario::durable(replica, (1, 1), 1));
         }
-        story.holds(3, Story::members(3, (1, 1), &[1, 2, 3]));
-        story.holds(3, Story::committed(3, (1, 1)));
+        scenario.assert_ok(3, Scenario::membership_appended(3, (1, 1), &[1, 2, 3]));
+        scenario.assert_ok(3, Scenario::committed(3, (1, 1)));
     }
 }

@@ -4,36 +4,43 @@
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
-use super::Sighting;
-use super::logs::Logs;
+use super::ObservedEvent;
+use super::logs::ClusterLogs;
 
-pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-    match seen.event {
-        ProbeEvent::Wal(WalEvent::Purged { of, upto }) => purged(logs, *of, *upto),
-        ProbeEvent::Wal(WalEvent::FileReleased { file }) => released(logs, seen.broker, *file),
+pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+    match observed.event {
+        ProbeEvent::Wal(WalEvent::Purged { owner: replica, upto: up_to }) => {
+            check_purge(logs, *replica, *up_to)
+        }
+        ProbeEvent::Wal(WalEvent::FileReleased { file }) => check_file_release(logs, observed.broker, *file),
         _ => Ok(()),
     }
 }
 
-fn purged(logs: &Logs, of: GroupReplica, upto: LogPosition) -> Result<(), String> {
-    let mark = logs.log(of).and_then(|log| log.mark);
-    if mark.is_some_and(|mark| mark.index >= upto.index) {
+fn check_purge(logs: &ClusterLogs, replica: GroupReplica, up_to: LogPosition) -> Result<(), String> {
+    let flushed = logs.log(replica).and_then(|log| log.flushed);
+    if flushed.is_some_and(|flushed| flushed.index >= up_to.index) {
         return Ok(());
     }
-    Err(format!("{of} purged its log up to {upto}, but its files are only durable up to {mark:?}"))
+    Err(format!("{replica} purged its log up to {up_to}, but its files are only durable up to {flushed:?}"))
 }
 
-fn released(logs: &Logs, broker: u32, file: u64) -> Result<(), String> {
-    let kept = logs.brokers.get(&broker).map(|broker| &broker.kept);
-    let oldest = kept.filter(|kept| kept.len() == 2).and_then(|kept| kept.front());
-    for (of, log) in logs.on(broker).filter(|(_, log)| !log.damaged) {
-        let gone = oldest.and_then(|purged| *purged.get(of)?).map_or(0, |purged| purged.index + 1);
-        let needed = log.disk.range(gone..).find(|(index, at)| at.file == file && !log.in_doubt(**index));
-        if let Some((index, at)) = needed {
+fn check_file_release(logs: &ClusterLogs, broker: u32, file: u64) -> Result<(), String> {
+    let checkpoints = logs.brokers.get(&broker).map(|broker| &broker.checkpoints);
+    let oldest =
+        checkpoints.filter(|checkpoints| checkpoints.len() == 2).and_then(|checkpoints| checkpoints.front());
+    for (replica, log) in logs.on_broker(broker).filter(|(_, log)| !log.damaged) {
+        let first_needed =
+            oldest.and_then(|purged| *purged.get(replica)?).map_or(0, |purged| purged.index + 1);
+        let needed = log
+            .disk
+            .range(first_needed..)
+            .find(|(index, durable)| durable.file == file && !log.is_being_truncated(**index));
+        if let Some((index, durable)) = needed {
             return Err(format!(
-                "WAL file {file} was released with entry {}.{index} of {of}, which a retained \
+                "WAL file {file} was released with entry {}.{index} of {replica}, which a retained \
                      checkpoint still needs",
-                at.slot.term
+                durable.entry.term
             ));
         }
     }
@@ -42,52 +49,53 @@ fn released(logs: &Logs, broker: u32, file: u64) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
-    fn story() -> Story {
-        let mut story = Story::of(see);
+    fn scenario() -> Scenario {
+        let mut scenario = Scenario::new(check);
         for index in 1..=3 {
-            story.holds(1, Story::appended(1, (1, index), 7));
-            story.holds(1, Story::durable(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
+            scenario.assert_ok(1, Scenario::durable(1, (1, index), 7));
         }
-        story
+        scenario
     }
 
     fn purged(index: u64) -> ProbeEvent {
-        let upto = LogPosition { term: 1, index };
-        ProbeEvent::Wal(WalEvent::Purged { of: Story::replica(1), upto })
+        let up_to = LogPosition { term: 1, index };
+        ProbeEvent::Wal(WalEvent::Purged { owner: Scenario::replica(1), upto: up_to })
     }
 
     fn released() -> ProbeEvent {
-        ProbeEvent::Wal(WalEvent::FileReleased { file: Story::FILE })
+        ProbeEvent::Wal(WalEvent::FileReleased { file: Scenario::WAL_FILE })
     }
 
     #[test]
-    fn a_purge_beyond_the_mark_is_found() {
-        let mut story = story();
-        story.holds(1, Story::checkpoint(&[(1, (1, 2), None)]));
-        story.holds(1, purged(2));
-        story.breaks(1, purged(3), "durable up to Some(LogPosition { term: 1, index: 2 })");
+    fn purge_beyond_flushed_position_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 2), None)]));
+        scenario.assert_ok(1, purged(2));
+        scenario.assert_violation(1, purged(3), "durable up to Some(LogPosition { term: 1, index: 2 })");
     }
 
     #[test]
-    fn a_snapshot_found_at_the_start_covers_a_purge() {
-        let mut story = story();
-        let upto = LogPosition { term: 1, index: 3 };
-        story.breaks(1, purged(3), "durable up to None");
-        story.holds(1, ProbeEvent::SnapshotFound { of: Story::replica(1), upto });
-        story.holds(1, purged(3));
+    fn snapshot_found_at_startup_allows_purge() {
+        let mut scenario = scenario();
+        let up_to = LogPosition { term: 1, index: 3 };
+        scenario.assert_violation(1, purged(3), "durable up to None");
+        scenario
+            .assert_ok(1, ProbeEvent::SnapshotFound { replica: Scenario::replica(1), last_included: up_to });
+        scenario.assert_ok(1, purged(3));
     }
 
     #[test]
-    fn a_file_that_the_older_checkpoint_needs_is_found() {
-        let mut story = story();
-        story.holds(1, Story::checkpoint(&[(1, (1, 3), None)]));
-        story.holds(1, purged(3));
-        story.holds(1, Story::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
-        story.breaks(1, released(), "was released with entry 1.1");
-        story.holds(1, Story::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
-        story.holds(1, released());
+    fn releasing_file_needed_by_older_checkpoint_is_detected() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 3), None)]));
+        scenario.assert_ok(1, purged(3));
+        scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
+        scenario.assert_violation(1, released(), "was released with entry 1.1");
+        scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
+        scenario.assert_ok(1, released());
     }
 }

@@ -6,48 +6,52 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::GroupReplica;
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct WatermarkMonotonic {
-    replicas: BTreeMap<GroupReplica, Progress>,
+    replicas: BTreeMap<GroupReplica, ReplicaOffsets>,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct ReplicaOffsets {
     watermark: u64,
     /// End offset of the applied records.
-    end: u64,
+    applied_end: u64,
 }
 
 impl Invariant for WatermarkMonotonic {
-    fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
-        match seen.event {
-            ProbeEvent::Opened { of, applied, end } => {
-                self.replicas.insert(*of, Progress { watermark: 0, end: *end });
-                let mark = logs.log(*of).and_then(|log| log.mark);
-                if applied.map(|at| at.index) < mark.map(|at| at.index) {
+    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        match observed.event {
+            ProbeEvent::Opened { replica, applied, end } => {
+                self.replicas.insert(*replica, ReplicaOffsets { watermark: 0, applied_end: *end });
+                let flushed = logs.log(*replica).and_then(|log| log.flushed);
+                if applied.map(|position| position.index) < flushed.map(|position| position.index) {
                     return Err(format!(
-                        "{of} was opened at {applied:?}, before its durably flushed position {mark:?}"
+                        "{replica} was opened at {applied:?}, before its durably flushed position \
+                         {flushed:?}"
                     ));
                 }
                 Ok(())
             }
-            ProbeEvent::Applied { of, end, .. } | ProbeEvent::Installed { of, end, .. } => {
-                self.replicas.entry(*of).or_default().end = *end;
+            ProbeEvent::Applied { replica, end, .. } | ProbeEvent::Installed { replica, end, .. } => {
+                self.replicas.entry(*replica).or_default().applied_end = *end;
                 Ok(())
             }
-            ProbeEvent::Watermark { of, to } => {
-                let progress = self.replicas.entry(*of).or_default();
-                let (before, end) = (progress.watermark, progress.end);
-                progress.watermark = *to;
-                if *to < before {
-                    return Err(format!("the high watermark of {of} decreased from {before} to {to}"));
-                }
-                if *to > end {
+            ProbeEvent::Watermark { replica, to: high_watermark } => {
+                let offsets = self.replicas.entry(*replica).or_default();
+                let (previous, end) = (offsets.watermark, offsets.applied_end);
+                offsets.watermark = *high_watermark;
+                if *high_watermark < previous {
                     return Err(format!(
-                        "the high watermark of {of} is {to}, but its log is only applied up to {end}"
+                        "the high watermark of {replica} decreased from {previous} to {high_watermark}"
+                    ));
+                }
+                if *high_watermark > end {
+                    return Err(format!(
+                        "the high watermark of {replica} is {high_watermark}, but its log is only \
+                             applied up to {end}"
                     ));
                 }
                 Ok(())
@@ -59,38 +63,38 @@ impl Invariant for WatermarkMonotonic {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Story;
+    use super::super::story::Scenario;
     use super::*;
 
-    fn watermark(to: u64) -> ProbeEvent {
-        ProbeEvent::Watermark { of: Story::replica(1), to }
+    fn watermark(high_watermark: u64) -> ProbeEvent {
+        ProbeEvent::Watermark { replica: Scenario::replica(1), to: high_watermark }
     }
 
     #[test]
-    fn a_watermark_that_goes_back_is_found_and_a_restart_is_not() {
-        let mut story = Story::of(WatermarkMonotonic::default());
-        story.holds(1, Story::applied(1, (1, 1), 9));
-        story.holds(1, watermark(9));
-        story.breaks(1, watermark(8), "decreased from 9 to 8");
-        story.holds(1, ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 3 });
-        story.holds(1, watermark(3));
+    fn high_watermark_may_decrease_only_on_restart() {
+        let mut scenario = Scenario::new(WatermarkMonotonic::default());
+        scenario.assert_ok(1, Scenario::applied(1, (1, 1), 9));
+        scenario.assert_ok(1, watermark(9));
+        scenario.assert_violation(1, watermark(8), "decreased from 9 to 8");
+        scenario.assert_ok(1, ProbeEvent::Opened { replica: Scenario::replica(1), applied: None, end: 3 });
+        scenario.assert_ok(1, watermark(3));
     }
 
     #[test]
-    fn a_watermark_beyond_what_is_applied_is_found() {
-        let mut story = Story::of(WatermarkMonotonic::default());
-        story.holds(1, Story::applied(1, (1, 1), 9));
-        story.breaks(1, watermark(10), "applied up to 9");
+    fn high_watermark_beyond_applied_offset_is_detected() {
+        let mut scenario = Scenario::new(WatermarkMonotonic::default());
+        scenario.assert_ok(1, Scenario::applied(1, (1, 1), 9));
+        scenario.assert_violation(1, watermark(10), "applied up to 9");
     }
 
     #[test]
-    fn a_restart_before_the_durable_mark_is_found() {
-        let mut story = Story::of(WatermarkMonotonic::default());
-        story.holds(1, Story::checkpoint(&[(1, (1, 4), None)]));
-        story.restart();
-        story.breaks(
+    fn restart_before_flushed_position_is_detected() {
+        let mut scenario = Scenario::new(WatermarkMonotonic::default());
+        scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 4), None)]));
+        scenario.restart();
+        scenario.assert_violation(
             1,
-            ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 0 },
+            ProbeEvent::Opened { replica: Scenario::replica(1), applied: None, end: 0 },
             "durably flushed position",
         );
     }

@@ -8,60 +8,61 @@ use std::time::Duration;
 use client::{Client, ClientConfig, ClientError, Clock};
 use verify::history::Recorder;
 use verify::workload::{
-    DrainSpec, EmptySpec, FinalReadSpec, FinalReads, Workload, drain, empty, final_read, open_queue,
+    FinalReadSpec, FinalReadSummary, GroupDrainSpec, QueueDrainSpec, Workload, create_queue, drain_group,
+    drain_queue, final_read,
 };
 use wire::pb;
 
-use super::beginning::{Beginning, begin_inside, lead_empty};
+use super::beginning::{InitialState, rotate_leaders, start_mid_batch};
 use super::fault::FaultKind;
-use super::kafka::Reader;
+use super::kafka::KafkaConsumer;
 use super::load::{GROUP, TOPIC};
 use super::machine::{grpc_address, wall_ms};
-use super::net::SimConnect;
+use super::net::SimConnector;
 use super::operator::Operator;
-use super::orders::calm;
-use super::plan::Plan;
-use super::stage::Stage;
+use super::orders::stabilize_cluster;
+use super::plan::SimPlan;
+use super::stage::RunSignals;
 use super::trace::{SimClock, Trace};
 
 /// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
-const CREATOR: u32 = 0;
-const OPERATOR: u32 = 100_000;
+const CREATOR_WORKER: u32 = 0;
+const OPERATOR_WORKER: u32 = 100_000;
 /// Worker ID of the consumer that uses the Kafka protocol.
-const KAFKA: u32 = 100_010;
+const KAFKA_WORKER: u32 = 100_010;
 /// First worker ID of the auxiliary workloads: late topics, compacted topic and exactly-once transfers.
-const LATER: u32 = 200_000;
+const AUX_WORKER: u32 = 200_000;
 /// Replication factor of every topic.
-pub(super) const REPLICAS: u32 = 3;
+pub(super) const REPLICATION_FACTOR: u32 = 3;
 /// Timeouts in simulated time: for all replicas to reach the same end offset after the workload, and for
 /// reading one replica.
-const CATCH_UP: Duration = Duration::from_secs(20);
-const READ: Duration = Duration::from_secs(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the consumer group to read all remaining records after its members have left, in simulated
 /// time.
-const DRAIN: Duration = Duration::from_secs(40);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Timeout in simulated time for draining the queue after its workers have stopped, including delayed
 /// records. It is long because, with little data cached in memory, reads return only a few records at a time.
-const EMPTY: Duration = Duration::from_secs(300);
+const QUEUE_DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The state shared by all simulated client machines.
 #[derive(Debug, Clone)]
-pub(super) struct Clients {
-    pub(super) plan: Arc<Plan>,
+pub(super) struct ClientContext {
+    pub(super) plan: Arc<SimPlan>,
     pub(super) clock: SimClock,
     pub(super) trace: Trace,
-    pub(super) stage: Arc<Stage>,
+    pub(super) signals: Arc<RunSignals>,
     pub(super) operator: Arc<Operator>,
     pub(super) recorder: Recorder,
 }
 
-impl Clients {
-    fn config(&self, worker: u32) -> ClientConfig {
+impl ClientContext {
+    fn client_config(&self, worker: u32) -> ClientConfig {
         let clock = self.clock.clone();
         ClientConfig {
-            connect: Arc::new(SimConnect),
-            random_seed: Some(self.plan.derive(0xC11E, u64::from(worker))),
+            connect: Arc::new(SimConnector),
+            random_seed: Some(self.plan.derive_seed(0xC11E, u64::from(worker))),
             clock: Clock::from_fn(move || wall_ms(&clock)),
             request_timeout_ms: 2_000,
             keep_alive_ms: 1_000,
@@ -72,93 +73,105 @@ impl Clients {
     /// The main function of a client machine. Machine 0 also creates the topic, runs the operator and
     /// performs the final read.
     pub(super) async fn run(self, machine: u32) -> turmoil::Result {
-        let (stage, mut kafka) = (self.stage.clone(), None);
+        let (signals, mut kafka_consumer) = (self.signals.clone(), None);
         if machine == 0 {
             self.create_topic().await?;
-            kafka = self.begin().await?;
-            stage.ready.cancel();
+            kafka_consumer = self.prepare_partitions().await?;
+            signals.ready.cancel();
         }
-        stage.ready.cancelled().await;
+        signals.ready.cancelled().await;
         let clients = self.clone();
-        let config = Arc::new(move |worker| clients.config(worker));
-        let spec = self.plan.load.spec(machine, self.plan.derive(0x10AD, 0), config);
+        let config = Arc::new(move |worker| clients.client_config(worker));
+        let spec = self.plan.workload.spec(machine, self.plan.derive_seed(0x10AD, 0), config);
         let workload = Workload::new(spec, self.recorder.clone())?;
-        stage.watch(workload.progress());
-        let operate = async {
+        signals.watch(workload.progress());
+        let run_operator = async {
             if machine > 0 {
                 return Ok(());
             }
-            let (config, stop) = (self.config(OPERATOR), stage.stop.clone());
+            let (config, stop) = (self.client_config(OPERATOR_WORKER), signals.stop.clone());
             self.operator.clone().run(config, self.recorder.clone(), self.trace.clone(), stop).await
         };
-        let read = async {
-            if let Some(reader) = kafka {
-                reader.run(stage.stop.clone()).await;
+        let consume_kafka = async {
+            if let Some(consumer) = kafka_consumer {
+                consumer.run(signals.stop.clone()).await;
             }
         };
-        let read_later = async {
-            if machine == 0 && self.has(FaultKind::CreateTopic) {
-                self.operator.later.read(&self.config(LATER), stage.stop.cancelled()).await;
+        let consume_late_topics = async {
+            if machine == 0 && self.is_fault_enabled(FaultKind::CreateTopic) {
+                self.operator
+                    .late_topics
+                    .consume(&self.client_config(AUX_WORKER), signals.stop.cancelled())
+                    .await;
             }
         };
-        let use_keys = async {
-            if machine == 0 && self.has(FaultKind::Compact) {
-                self.operator.keyed.run(&self.config(LATER + 2), stage.stop.cancelled()).await;
+        let run_compacted = async {
+            if machine == 0 && self.is_fault_enabled(FaultKind::Compact) {
+                self.operator
+                    .compacted
+                    .run(&self.client_config(AUX_WORKER + 2), signals.stop.cancelled())
+                    .await;
             }
         };
-        let transfer = async {
-            if machine == 0 && self.plan.transfers {
-                let configs = [self.config(LATER + 4), self.config(LATER + 5)];
-                self.operator.transfers.run(&configs, stage.stop.cancelled()).await;
+        let run_exactly_once = async {
+            if machine == 0 && self.plan.exactly_once {
+                let configs = [self.client_config(AUX_WORKER + 4), self.client_config(AUX_WORKER + 5)];
+                self.operator.exactly_once.run(&configs, signals.stop.cancelled()).await;
             }
         };
-        let others = async { tokio::join!(operate, read, read_later, use_keys, transfer).0 };
-        let (_, operated) = tokio::join!(workload.run(stage.stop.clone()), others);
-        operated?;
-        stage.ended.fetch_add(1, Ordering::Relaxed);
+        let others = async {
+            tokio::join!(run_operator, consume_kafka, consume_late_topics, run_compacted, run_exactly_once).0
+        };
+        let (_, operator_result) = tokio::join!(workload.run(signals.stop.clone()), others);
+        operator_result?;
+        signals.finished_machines.fetch_add(1, Ordering::Relaxed);
         if machine == 0 {
-            stage.last_look.cancelled().await;
-            stage.set_final_reads(self.look().await);
+            signals.start_final_read.cancelled().await;
+            signals.set_final_reads(self.run_final_checks().await);
         }
         Ok(())
     }
 
     /// Puts the partitions into the plan's initial state. Unless that state is `New`, returns a
     /// Kafka-protocol consumer for them.
-    async fn begin(&self) -> anyhow::Result<Option<Reader>> {
-        let (client, partitions) = (Client::start(self.config(KAFKA))?, self.plan.load.partitions);
-        let starts = match self.plan.beginning {
-            Beginning::New => return Ok(None),
-            Beginning::InsideBatch => begin_inside(&client, (&self.recorder, KAFKA), partitions).await?,
-            Beginning::Led => (0..partitions).map(|part| (part, 0)).collect(),
+    async fn prepare_partitions(&self) -> anyhow::Result<Option<KafkaConsumer>> {
+        let (client, partitions) =
+            (Client::start(self.client_config(KAFKA_WORKER))?, self.plan.workload.partitions);
+        let start_offsets = match self.plan.initial_state {
+            InitialState::New => return Ok(None),
+            InitialState::StartsMidBatch => {
+                start_mid_batch(&client, (&self.recorder, KAFKA_WORKER), partitions).await?
+            }
+            InitialState::LeaderChanged => (0..partitions).map(|partition| (partition, 0)).collect(),
         };
-        let reader = Reader::begin(client.clone(), (self.recorder.clone(), KAFKA), &starts).await;
-        if self.plan.beginning == Beginning::Led {
-            lead_empty(&client, &self.plan).await;
+        let consumer =
+            KafkaConsumer::new(client.clone(), (self.recorder.clone(), KAFKA_WORKER), &start_offsets).await;
+        if self.plan.initial_state == InitialState::LeaderChanged {
+            rotate_leaders(&client, &self.plan).await;
         }
-        self.trace.note(format_args!(
-            "initial partition state: {:?}, start offsets {starts:?}",
-            self.plan.beginning
+        self.trace.record(format_args!(
+            "initial partition state: {:?}, start offsets {start_offsets:?}",
+            self.plan.initial_state
         ));
-        Ok(Some(reader))
+        Ok(Some(consumer))
     }
 
-    fn has(&self, kind: FaultKind) -> bool {
+    fn is_fault_enabled(&self, kind: FaultKind) -> bool {
         self.plan.faults.kinds.contains_key(&kind)
     }
 
     async fn create_topic(&self) -> Result<(), ClientError> {
-        let admin = Client::start(self.config(CREATOR))?;
-        let load = &self.plan.load;
+        let admin = Client::start(self.client_config(CREATOR_WORKER))?;
+        let workload = &self.plan.workload;
         let config = [
-            ("min_insync_replicas".to_owned(), load.min_insync.to_string()),
+            ("min_insync_replicas".to_owned(), workload.min_insync.to_string()),
             ("retention_ms".to_owned(), self.plan.retention.as_millis().to_string()),
         ];
         loop {
             let request = pb::CreateTopicRequest {
                 name: TOPIC.into(),
-                partitions: load.partitions,
-                replication_factor: REPLICAS,
+                partitions: workload.partitions,
+                replication_factor: REPLICATION_FACTOR,
                 config: config.clone().into_iter().collect(),
                 wait_ms: 10_000,
                 ..pb::CreateTopicRequest::default()
@@ -167,49 +180,61 @@ impl Clients {
                 Ok(_) => break,
                 // An earlier attempt created the topic, but its response was lost.
                 Err(error) if error.code() == wire::error_code::ErrorCode::TopicExists => break,
-                Err(error) => self.trace.note(format_args!("create_topic: {error}")),
+                Err(error) => self.trace.record(format_args!("create_topic: {error}")),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        if let Some(queue) = &load.queue {
-            open_queue(&admin, queue, &load.topics(), (&self.recorder, CREATOR)).await?;
+        if let Some(queue) = &workload.queue {
+            create_queue(&admin, queue, &workload.topics(), (&self.recorder, CREATOR_WORKER)).await?;
         }
-        self.trace.note(format_args!("topic created"));
+        self.trace.record(format_args!("topic created"));
         Ok(())
     }
 
     /// Waits for the cluster to stabilize, drains the consumer group and the queue, and reads every replica
     /// of every partition into the history.
-    async fn look(&self) -> Result<FinalReads, String> {
-        let topics = self.plan.load.topics();
-        let operator = Client::start(self.config(OPERATOR + 4)).map_err(|error| error.to_string())?;
-        let calmed = calm(&operator, &self.plan).await;
-        let group = DrainSpec {
-            client: self.config(OPERATOR + 2),
-            worker: OPERATOR + 2,
+    async fn run_final_checks(&self) -> Result<FinalReadSummary, String> {
+        let topics = self.plan.workload.topics();
+        let operator =
+            Client::start(self.client_config(OPERATOR_WORKER + 4)).map_err(|error| error.to_string())?;
+        let stabilized = stabilize_cluster(&operator, &self.plan).await;
+        let group = GroupDrainSpec {
+            client: self.client_config(OPERATOR_WORKER + 2),
+            worker: OPERATOR_WORKER + 2,
             group: GROUP.to_owned(),
             topics: topics.clone(),
-            patience: DRAIN,
+            timeout: DRAIN_TIMEOUT,
         };
-        let drained = drain(&group, &self.recorder).await;
-        let read = self.operator.later.finish(&self.config(LATER + 1), DRAIN).await;
-        let followed = self.operator.keyed.finish(&self.config(LATER + 3), DRAIN).await;
-        let transferred = match self.plan.transfers {
-            true => self.operator.transfers.finish(&self.config(LATER + 6), DRAIN).await.map(drop),
+        let drained = drain_group(&group, &self.recorder).await;
+        let late_topics =
+            self.operator.late_topics.finish(&self.client_config(AUX_WORKER + 1), DRAIN_TIMEOUT).await;
+        let compacted =
+            self.operator.compacted.finish(&self.client_config(AUX_WORKER + 3), DRAIN_TIMEOUT).await;
+        let exactly_once = match self.plan.exactly_once {
+            true => self
+                .operator
+                .exactly_once
+                .finish(&self.client_config(AUX_WORKER + 6), DRAIN_TIMEOUT)
+                .await
+                .map(drop),
             false => Ok(()),
         };
-        let calmed = calmed.and(read).and(followed).and(transferred);
-        let emptied = match &self.plan.load.queue {
+        let checks = stabilized.and(late_topics).and(compacted).and(exactly_once);
+        let queue_drained = match &self.plan.workload.queue {
             None => Ok(()),
             Some(queue) => {
-                let (client, worker) = (self.config(OPERATOR + 3), OPERATOR + 3);
+                let (client, worker) = (self.client_config(OPERATOR_WORKER + 3), OPERATOR_WORKER + 3);
                 let queue = Some(queue.clone());
-                empty(&EmptySpec { client, worker, queue, patience: EMPTY }, &self.recorder).await
+                drain_queue(
+                    &QueueDrainSpec { client, worker, queue, timeout: QUEUE_DRAIN_TIMEOUT },
+                    &self.recorder,
+                )
+                .await
             }
         };
-        let spec = FinalReadSpec::new(self.config(OPERATOR + 1), topics);
-        let spec = FinalReadSpec { catch_up: CATCH_UP, read: READ, ..spec };
-        let read = final_read(&spec, &self.recorder).await.map_err(|error| error.to_string());
-        calmed.and(drained.and(emptied).map_err(|error| error.to_string())).and(read)
+        let spec = FinalReadSpec::new(self.client_config(OPERATOR_WORKER + 1), topics);
+        let spec = FinalReadSpec { catch_up_timeout: CATCH_UP_TIMEOUT, read_timeout: READ_TIMEOUT, ..spec };
+        let final_reads = final_read(&spec, &self.recorder).await.map_err(|error| error.to_string());
+        checks.and(drained.and(queue_drained).map_err(|error| error.to_string())).and(final_reads)
     }
 }

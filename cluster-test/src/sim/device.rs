@@ -4,28 +4,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
-use disk::{Io, Submit};
+use disk::{BlockingExecutor, Io};
 use engine::runtime::{Random, Tasks};
 
 /// Runs disk jobs in tasks of the simulated host, each after a simulated delay.
-struct Device {
+struct SimDevice {
     tasks: Tasks,
     disk: FaultyDisk,
     random: Random,
     /// Maximum latency of a healthy device, in milliseconds.
-    base_ms: u64,
+    max_latency_ms: u64,
 }
 
-impl Submit for Device {
+impl BlockingExecutor for SimDevice {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
-        let healthy = Duration::from_millis(self.random.range(0..self.base_ms + 1));
-        let wait = healthy + self.disk.slow();
-        if wait.is_zero() {
+        let base_latency = Duration::from_millis(self.random.range(0..self.max_latency_ms + 1));
+        let delay = base_latency + self.disk.sync_latency();
+        if delay.is_zero() {
             job();
             return;
         }
         self.tasks.spawn("device", 0, async move {
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(delay).await;
             job();
         });
     }
@@ -33,6 +33,6 @@ impl Submit for Device {
 
 /// Creates the I/O handle for `disk`, valid until the broker's next restart. Pending jobs are dropped
 /// together with `tasks`.
-pub(super) fn io(tasks: Tasks, disk: FaultyDisk, random: Random, base_ms: u64) -> Io {
-    Io::new(Arc::new(Device { tasks, disk, random, base_ms }))
+pub(super) fn create_io(tasks: Tasks, disk: FaultyDisk, random: Random, max_latency_ms: u64) -> Io {
+    Io::new(Arc::new(SimDevice { tasks, disk, random, max_latency_ms }))
 }

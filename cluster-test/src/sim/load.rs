@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::{Acks, ProducerConfig};
 use engine::runtime::Random;
 use verify::workload::{
-    BareSpec, Clients, MemberSpec, ObserverSpec, Placement, QueueSpec, QueueWorkerSpec, ReaderSpec,
-    TopicTarget, WorkloadSpec, WriterSpec,
+    ClientConfigFactory, MemberSpec, ObserverSpec, Partitioning, QueueSpec, QueueWorkerSpec, RawWriterSpec,
+    ReaderSpec, TopicTarget, WorkloadSpec, WriterSpec,
 };
 use wire::record::Compression;
 
@@ -15,109 +15,110 @@ use super::plan::pick;
 /// Topic of the workload.
 pub(super) const TOPIC: &str = "t";
 /// Number of client machines. Network faults may separate them.
-pub(super) const MACHINES: u32 = 2;
+pub(super) const CLIENT_MACHINES: u32 = 2;
 /// Number of worker IDs reserved for each machine.
 const WORKERS_PER_MACHINE: u32 = 100;
 /// Consumer group of the workload.
 pub(super) const GROUP: &str = "g";
 /// One in this many seeds uses large records.
-const HEAVY_ONE_IN: u64 = 5;
+const LARGE_RECORDS_ONE_IN: u64 = 5;
 /// Value size of a large record, in bytes.
-const HEAVY_BYTES: u32 = 30_000;
+const LARGE_VALUE_BYTES: u32 = 30_000;
 /// Name of the workload's queue.
 const QUEUE: &str = "q";
-const LETTERS: &str = "q.dlq";
+const DEAD_LETTER_TOPIC: &str = "q.dlq";
 /// One in this many seeds has a queue, unless `--queues` enables it for all seeds.
 const QUEUE_ONE_IN: u64 = 4;
 /// Maximum delay of delayed records, in simulated time.
-const DELAY: Duration = Duration::from_secs(3);
+const MAX_DELAY: Duration = Duration::from_secs(3);
 /// How long to wait for the outcomes of pending sends when the workload stops, in simulated time.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client workload of one run.
 #[derive(Debug, Clone)]
-pub(super) struct Load {
+pub(super) struct WorkloadPlan {
     /// Number of partitions of the workload topic.
     pub(super) partitions: u32,
     /// Minimum number of in-sync replicas for an acks=all write to be accepted.
     pub(super) min_insync: u32,
     /// The workers of each client machine.
-    pub(super) machines: Vec<Workers>,
+    pub(super) machines: Vec<MachineWorkers>,
     /// The queue configuration, if this run has a queue.
     pub(super) queue: Option<QueueSpec>,
     /// True if the workload produces delayed records.
-    pub(super) delays: bool,
+    pub(super) has_delayed_records: bool,
 }
 
 /// The workers that run on one client machine.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Workers {
+pub(super) struct MachineWorkers {
     writers: Vec<WriterSpec>,
     readers: Vec<ReaderSpec>,
     observers: Vec<ObserverSpec>,
     members: Vec<MemberSpec>,
-    bare: Vec<BareSpec>,
+    raw_writers: Vec<RawWriterSpec>,
     queue_workers: Vec<QueueWorkerSpec>,
 }
 
-impl Load {
-    pub(super) fn draw(random: &Random) -> Self {
-        let reader = |seek_every| ReaderSpec { poll: Duration::from_millis(200), seek_every };
+impl WorkloadPlan {
+    pub(super) fn generate(random: &Random) -> Self {
+        let reader = |seek_every| ReaderSpec { poll_timeout: Duration::from_millis(200), seek_every };
         // Always include one acks=all writer, whose acknowledgements prove that every partition accepts
         // writes.
-        let first = Workers {
-            writers: vec![steady(random)],
+        let first = MachineWorkers {
+            writers: vec![steady_writer(random)],
             readers: vec![reader(Duration::ZERO)],
-            observers: vec![ObserverSpec { pace: Duration::from_millis(pick(random, &[50, 100, 300])) }],
-            members: vec![member(Duration::ZERO)],
-            ..Workers::default()
+            observers: vec![ObserverSpec { interval: Duration::from_millis(pick(random, &[50, 100, 300])) }],
+            members: vec![member_spec(Duration::ZERO)],
+            ..MachineWorkers::default()
         };
-        let second = Workers {
-            writers: vec![any_writer(random)],
+        let second = MachineWorkers {
+            writers: vec![random_writer(random)],
             readers: vec![reader(Duration::from_millis(pick(random, &[500, 1_000, 3_000])))],
             observers: Vec::new(),
             members: vec![
-                member(Duration::ZERO),
-                member(Duration::from_millis(pick(random, &[3_000, 6_000, 12_000]))),
+                member_spec(Duration::ZERO),
+                member_spec(Duration::from_millis(pick(random, &[3_000, 6_000, 12_000]))),
             ],
-            bare: vec![BareSpec::default()],
-            ..Workers::default()
+            raw_writers: vec![RawWriterSpec::default()],
+            ..MachineWorkers::default()
         };
         let mut machines = vec![first, second];
-        if random.range(0..HEAVY_ONE_IN) == 0 {
-            machines.iter_mut().flat_map(|workers| &mut workers.writers).for_each(make_heavy);
+        if random.range(0..LARGE_RECORDS_ONE_IN) == 0 {
+            machines.iter_mut().flat_map(|workers| &mut workers.writers).for_each(use_large_values);
         }
         let (partitions, min_insync) = (pick(random, &[1, 3, 3, 6]), pick(random, &[1, 1, 2]));
-        Self { partitions, min_insync, machines, queue: None, delays: false }
+        Self { partitions, min_insync, machines, queue: None, has_delayed_records: false }
     }
 
     /// Adds a queue with its workers, and possibly delayed records, to some seeds, or unconditionally if
     /// `always` is set. Uses a separate random generator so that the seed's other choices are unaffected.
-    pub(super) fn add_queue(&mut self, seed: u64, always: bool) {
+    pub(super) fn maybe_add_queue(&mut self, seed: u64, always: bool) {
         let random = Random::from_seed(seed ^ 0x00EE_0E00);
         if random.range(0..QUEUE_ONE_IN) != 0 && !always {
             return;
         }
         let queue = QueueSpec {
             keyed: random.range(0..2) == 0,
-            letters: (random.range(0..3) > 0).then(|| LETTERS.to_owned()),
+            dead_letter_topic: (random.range(0..3) > 0).then(|| DEAD_LETTER_TOPIC.to_owned()),
             max_attempts: pick(&random, &[2, 4]),
             lease_ms: pick(&random, &[1_000, 2_000]),
             ..QueueSpec::new(QUEUE)
         };
         let worker = || QueueWorkerSpec {
             batch: pick(&random, &[1, 5, 50]),
-            work: Duration::from_millis(pick(&random, &[5, 30, 200])),
+            processing_time: Duration::from_millis(pick(&random, &[5, 30, 200])),
             ..QueueWorkerSpec::new(queue.clone())
         };
-        self.delays = random.range(0..2) == 0;
-        for (at, workers) in self.machines.iter_mut().enumerate() {
+        self.has_delayed_records = random.range(0..2) == 0;
+        for (index, workers) in self.machines.iter_mut().enumerate() {
             workers.queue_workers = vec![worker(), worker()];
             // Use few keys, so that records with the same key block each other.
-            let keyed = WriterSpec { placement: Placement::Keyed(6), ..steady(&random) };
-            let late = WriterSpec { delay: DELAY, pace: Duration::from_millis(200), ..keyed.clone() };
+            let keyed = WriterSpec { partitioning: Partitioning::Keyed(6), ..steady_writer(&random) };
+            let delayed =
+                WriterSpec { delay: MAX_DELAY, interval: Duration::from_millis(200), ..keyed.clone() };
             workers.writers.extend(queue.keyed.then_some(keyed));
-            workers.writers.extend((self.delays && at == 0).then_some(late));
+            workers.writers.extend((self.has_delayed_records && index == 0).then_some(delayed));
         }
         self.queue = Some(queue);
     }
@@ -128,10 +129,10 @@ impl Load {
     }
 
     /// Builds the workload spec for one client machine.
-    pub(super) fn spec(&self, machine: u32, seed: u64, clients: Clients) -> WorkloadSpec {
-        let at = usize::try_from(machine).unwrap_or(usize::MAX);
-        let workers = self.machines.get(at).cloned();
-        let Workers { writers, readers, observers, members, bare, queue_workers } =
+    pub(super) fn spec(&self, machine: u32, seed: u64, clients: ClientConfigFactory) -> WorkloadSpec {
+        let index = usize::try_from(machine).unwrap_or(usize::MAX);
+        let workers = self.machines.get(index).cloned();
+        let MachineWorkers { writers, readers, observers, members, raw_writers, queue_workers } =
             workers.unwrap_or_default();
         WorkloadSpec {
             first_worker: 1 + machine * WORKERS_PER_MACHINE,
@@ -139,9 +140,9 @@ impl Load {
             readers,
             observers,
             members,
-            bare,
+            raw_writers,
             queue_workers,
-            settle: SETTLE,
+            shutdown_timeout: SETTLE_TIMEOUT,
             ..WorkloadSpec::new(seed, clients, self.topics())
         }
     }
@@ -149,48 +150,48 @@ impl Load {
 
 /// Builds the spec of a consumer group member. Its session timeout is short, so that faults cause sessions to
 /// expire.
-fn member(restart_every: Duration) -> MemberSpec {
+fn member_spec(restart_every: Duration) -> MemberSpec {
     MemberSpec { group: GROUP.to_owned(), session_timeout_ms: 2_000, restart_every, ..MemberSpec::default() }
 }
 
 /// Makes a writer produce large uncompressed values that fill WAL files quickly. Segments then still depend
 /// on WAL files that the Raft log no longer needs.
-fn make_heavy(writer: &mut WriterSpec) {
-    writer.value_bytes = HEAVY_BYTES;
+fn use_large_values(writer: &mut WriterSpec) {
+    writer.value_bytes = LARGE_VALUE_BYTES;
     writer.producer.compression = Compression::None;
 }
 
 /// Builds an acks=all writer that writes to all partitions round-robin and never restarts.
-fn steady(random: &Random) -> WriterSpec {
+fn steady_writer(random: &Random) -> WriterSpec {
     WriterSpec {
-        producer: producer(random, Acks::All),
-        placement: Placement::RoundRobin,
-        window: pick(random, &[6, 12, 32]),
+        producer: producer_config(random, Acks::All),
+        partitioning: Partitioning::RoundRobin,
+        max_in_flight: pick(random, &[6, 12, 32]),
         restart_after: None,
-        ..any_pace(random)
+        ..random_rate_and_size(random)
     }
 }
 
-fn any_writer(random: &Random) -> WriterSpec {
+fn random_writer(random: &Random) -> WriterSpec {
     let acks = pick(random, &[Acks::All, Acks::All, Acks::All, Acks::Leader, Acks::None]);
     WriterSpec {
-        producer: producer(random, acks),
-        placement: pick(random, &[Placement::RoundRobin, Placement::Random, Placement::Keyed(5)]),
-        window: pick(random, &[1, 8, 32]),
+        producer: producer_config(random, acks),
+        partitioning: pick(random, &[Partitioning::RoundRobin, Partitioning::Random, Partitioning::Keyed(5)]),
+        max_in_flight: pick(random, &[1, 8, 32]),
         restart_after: pick(random, &[None, None, Some(50), Some(400)]),
-        ..any_pace(random)
+        ..random_rate_and_size(random)
     }
 }
 
-fn any_pace(random: &Random) -> WriterSpec {
+fn random_rate_and_size(random: &Random) -> WriterSpec {
     WriterSpec {
-        pace: Duration::from_millis(pick(random, &[10, 20, 50])),
+        interval: Duration::from_millis(pick(random, &[10, 20, 50])),
         value_bytes: pick(random, &[16, 64, 400, 2_000]),
         ..WriterSpec::default()
     }
 }
 
-fn producer(random: &Random, acks: Acks) -> ProducerConfig {
+fn producer_config(random: &Random, acks: Acks) -> ProducerConfig {
     let delivery_timeout_ms = pick(random, &[3_000, 8_000, 20_000]);
     ProducerConfig {
         acks,

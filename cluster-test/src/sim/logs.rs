@@ -9,22 +9,22 @@ use super::trace::Trace;
 
 /// Default filter that silences verbose crates unless the user enables them. The `turmoil[node]` spans stay
 /// enabled because they identify the machine.
-const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tonic=warn,turmoil=off,turmoil[node]=info";
+const DEFAULT_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tonic=warn,turmoil=off,turmoil[node]=info";
 
 /// Installs a global subscriber that writes this process's logs to the trace. `level` is a log level or a
 /// filter such as `info,broker::raft=debug`. Fails if the filter is invalid.
 pub(super) fn install(level: &str, trace: &Trace) -> Result<()> {
-    let (filter, trace) = (EnvFilter::try_new(format!("{QUIET},{level}"))?, trace.clone());
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();
-    lines.with_writer(move || Line(trace.clone())).try_init().map_err(|error| anyhow!(error))
+    let (filter, trace) = (EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))?, trace.clone());
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();
+    subscriber.with_writer(move || TraceWriter(trace.clone())).try_init().map_err(|error| anyhow!(error))
 }
 
 /// A writer that appends one formatted log event to the trace.
-struct Line(Trace);
+struct TraceWriter(Trace);
 
-impl io::Write for Line {
+impl io::Write for TraceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.log(&String::from_utf8_lossy(bytes));
+        self.0.append_log(&String::from_utf8_lossy(bytes));
         Ok(bytes.len())
     }
 

@@ -51,4 +51,4 @@ mod world;
 
 pub use fault::FaultKind;
 pub use options::{SeedReport, SimConfig};
-pub use run::{Outcome, run_seed};
+pub use run::{SeedOutcome, run_seed};

@@ -5,15 +5,15 @@ use raft_store::WalEvent;
 
 /// A step that a broker is performing or has just completed, at which a targeted fault can fire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Moment {
+pub(super) enum TriggerPoint {
     /// The broker granted its vote to a candidate.
     Voted,
     /// The broker is persisting a vote.
-    Voting,
+    PersistingVote,
     /// The broker was elected leader.
     Elected,
     /// An entry is durable in the broker's log, but not yet applied.
-    Written,
+    EntryDurable,
     /// The broker learned that an entry is committed, but has not applied it yet.
     Committed,
     /// The broker applied an entry, but has not responded yet.
@@ -25,38 +25,38 @@ pub(super) enum Moment {
     /// Like [`TriggerPoint::Overwritten`], but the log is shorter than before the truncation.
     Shortened,
     /// The broker created a replica's log.
-    Created,
+    ReplicaCreated,
     /// The broker wrote a checkpoint.
     Checkpointed,
     /// The broker purged its log.
     Purged,
     /// The broker started to replace a replica's files with a snapshot.
-    Installing,
+    InstallingSnapshot,
     /// The broker finished replacing a replica's files with a snapshot.
-    Installed,
+    SnapshotInstalled,
     /// The broker started a leadership transfer.
-    HandingOver,
+    TransferStarted,
     /// The broker completed a leadership transfer.
-    HandedOver,
+    TransferCompleted,
 }
 
-impl Moment {
+impl TriggerPoint {
     /// Returns the trigger point that corresponds to an event, if any.
-    pub(super) fn of(event: &ProbeEvent) -> Option<Self> {
+    pub(super) fn from_event(event: &ProbeEvent) -> Option<Self> {
         Some(match event {
             ProbeEvent::Voted { .. } => Self::Voted,
-            ProbeEvent::Leads { .. } => Self::Elected,
+            ProbeEvent::BecameLeader { .. } => Self::Elected,
             ProbeEvent::Applied { .. } => Self::Applied,
-            ProbeEvent::Installing { .. } => Self::Installing,
-            ProbeEvent::Installed { .. } => Self::Installed,
-            ProbeEvent::TransferBegun { .. } => Self::HandingOver,
-            ProbeEvent::TransferDone { .. } => Self::HandedOver,
+            ProbeEvent::Installing { .. } => Self::InstallingSnapshot,
+            ProbeEvent::Installed { .. } => Self::SnapshotInstalled,
+            ProbeEvent::TransferStarted { .. } => Self::TransferStarted,
+            ProbeEvent::TransferDone { .. } => Self::TransferCompleted,
             ProbeEvent::Wal(event) => match event {
-                WalEvent::Vote { .. } => Self::Voting,
-                WalEvent::EntryDurable { .. } => Self::Written,
+                WalEvent::Vote { .. } => Self::PersistingVote,
+                WalEvent::EntryDurable { .. } => Self::EntryDurable,
                 WalEvent::Committed { .. } => Self::Committed,
                 WalEvent::Truncated { .. } => Self::Truncated,
-                WalEvent::Created { .. } => Self::Created,
+                WalEvent::Created { .. } => Self::ReplicaCreated,
                 WalEvent::Checkpoint { .. } => Self::Checkpointed,
                 WalEvent::Purged { .. } => Self::Purged,
                 _ => return None,

@@ -44,8 +44,8 @@ impl Net for SimNet {
 impl Listener for SimListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
-            let (stream, from) = self.0.accept().await?;
-            Ok((Box::new(stream) as BoxStream, from))
+            let (stream, peer_addr) = self.0.accept().await?;
+            Ok((Box::new(stream) as BoxStream, peer_addr))
         }
         .boxed()
     }
@@ -57,9 +57,9 @@ impl Listener for SimListener {
 
 /// The connector that SDK clients use inside the simulation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct SimConnect;
+pub(super) struct SimConnector;
 
-impl Connect for SimConnect {
+impl Connect for SimConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         let address = address.to_owned();
         async move { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn ByteStream>) }.boxed()

@@ -11,23 +11,23 @@ use verify::history::{FaultOutcome, Recorder};
 use wire::pb;
 
 use super::fault::FaultKind;
-use super::keyed::Keyed;
-use super::later::Later;
+use super::keyed::CompactedWorkload;
+use super::later::LateTopicsWorkload;
 use super::load::TOPIC;
-use super::orders::Wish;
+use super::orders::AdminAction;
 use super::trace::Trace;
-use crate::transfers::Transfers;
+use crate::transfers::ExactlyOnceWorkload;
 
 /// Interval at which the operator polls for new tasks, in simulated time.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of queued tasks.
-const JOBS_MAX: usize = 4;
+const MAX_QUEUED_TASKS: usize = 4;
 
 /// An admin operation for the operator to perform.
 #[derive(Debug, Clone)]
-pub(super) enum Job {
+pub(super) enum OperatorTask {
     /// Transfers the leadership of a partition of the workload topic.
-    Transfer {
+    TransferLeader {
         /// The partition index.
         partition: u32,
         /// ID of the broker that should become leader.
@@ -38,37 +38,37 @@ pub(super) enum Job {
     /// Requests a compaction of the compacted topic.
     Compact,
     /// Starts or reverts a long-running reassignment.
-    Order(Wish),
+    Reassign(AdminAction),
 }
 
 /// The simulated operator: a queue of admin tasks, and the auxiliary workloads.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    jobs: Mutex<VecDeque<Job>>,
+    tasks: Mutex<VecDeque<OperatorTask>>,
     /// The workload that consumes the topics that the operator creates.
-    pub(super) later: Later,
+    pub(super) late_topics: LateTopicsWorkload,
     /// The workload that produces to and consumes the compacted topic.
-    pub(super) keyed: Keyed,
+    pub(super) compacted: CompactedWorkload,
     /// The exactly-once transfer workload.
-    pub(super) transfers: Transfers,
+    pub(super) exactly_once: ExactlyOnceWorkload,
     /// Number of tasks that succeeded.
-    pub(super) installed: AtomicU64,
+    pub(super) succeeded: AtomicU64,
 }
 
 impl Operator {
     /// Queues a task. Always returns `Err` with a reason, so that the nemesis records the fault as skipped.
     /// The operator records the actual outcome once it is known.
-    pub(super) fn ask<T>(&self, job: Job) -> Result<T, String> {
-        let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
-        if jobs.len() >= JOBS_MAX {
+    pub(super) fn submit<T>(&self, task: OperatorTask) -> Result<T, String> {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        if tasks.len() >= MAX_QUEUED_TASKS {
             return Err("the operator's task queue is full".to_owned());
         }
-        jobs.push_back(job);
+        tasks.push_back(task);
         Err("submitted to the operator".to_owned())
     }
 
-    fn take(&self) -> Option<Job> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+    fn next_task(&self) -> Option<OperatorTask> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 
     /// Performs queued tasks until `stop` is cancelled.
@@ -80,23 +80,31 @@ impl Operator {
         stop: CancellationToken,
     ) -> Result<(), ClientError> {
         let client = Client::start(config)?;
-        let mut topics = 0_u32;
+        let mut topic_count = 0_u32;
         while !stop.is_cancelled() {
-            let Some(job) = self.take() else {
-                tokio::time::sleep(LOOK_EVERY).await;
+            let Some(task) = self.next_task() else {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
-            let (kind, target, outcome) = match job {
-                Job::Transfer { partition, to } => {
-                    let done = transfer(&client, partition, to).await;
-                    (FaultKind::Transfer, format!("{TOPIC}/{partition} to broker {to}"), done)
+            let (kind, target, outcome) = match task {
+                OperatorTask::TransferLeader { partition, to } => {
+                    let result = transfer_leader(&client, partition, to).await;
+                    (FaultKind::Transfer, format!("{TOPIC}/{partition} to broker {to}"), result)
                 }
-                Job::CreateTopic => {
-                    topics += 1;
-                    (FaultKind::CreateTopic, topics.to_string(), self.later.create(&client, topics).await)
+                OperatorTask::CreateTopic => {
+                    topic_count += 1;
+                    (
+                        FaultKind::CreateTopic,
+                        topic_count.to_string(),
+                        self.late_topics.create_topic(&client, topic_count).await,
+                    )
                 }
-                Job::Compact => (FaultKind::Compact, String::new(), self.keyed.compact(&client).await),
-                Job::Order(wish) => (FaultKind::Orders, format!("{wish:?}"), wish.give(&client).await),
+                OperatorTask::Compact => {
+                    (FaultKind::Compact, String::new(), self.compacted.compact(&client).await)
+                }
+                OperatorTask::Reassign(action) => {
+                    (FaultKind::Orders, format!("{action:?}"), action.submit(&client).await)
+                }
             };
             let (outcome, detail) = match outcome {
                 Ok(()) => (FaultOutcome::Installed, String::new()),
@@ -104,16 +112,16 @@ impl Operator {
                 Err(error) => (FaultOutcome::Skipped, error.to_string()),
             };
             if outcome == FaultOutcome::Installed {
-                self.installed.fetch_add(1, Ordering::Relaxed);
+                self.succeeded.fetch_add(1, Ordering::Relaxed);
             }
-            trace.note(format_args!("fault {} {outcome:?} {target} {detail}", kind.name()));
+            trace.record(format_args!("fault {} {outcome:?} {target} {detail}", kind.name()));
             recorder.fault(kind.name(), target, outcome, detail);
         }
         Ok(())
     }
 }
 
-pub(super) async fn transfer(client: &Client, partition: u32, to: u32) -> Result<(), ClientError> {
+pub(super) async fn transfer_leader(client: &Client, partition: u32, to: u32) -> Result<(), ClientError> {
     let request = pb::TransferLeaderRequest {
         topic: TOPIC.to_owned(),
         partition,

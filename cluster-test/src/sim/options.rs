@@ -10,20 +10,20 @@ use super::fault::FaultKind;
 #[derive(Debug, Clone)]
 pub struct SimConfig {
     /// Duration of the safety (fault injection) phase, in simulated time.
-    pub secs: Duration,
+    pub duration: Duration,
     /// Cluster sizes that a seed can choose from. The supported sizes are 3 and 5.
-    pub nodes: Vec<u32>,
+    pub cluster_sizes: Vec<u32>,
     /// Fault kinds enabled in every seed, in addition to the randomly selected ones.
-    pub with: Vec<FaultKind>,
+    pub forced_faults: Vec<FaultKind>,
     /// If true, every seed has a queue. Otherwise only some seeds do.
-    pub queues: bool,
+    pub force_queue: bool,
     /// If false, only the faults in `forced_faults` are injected.
-    pub faults: bool,
+    pub random_faults: bool,
     /// Whether to keep the trace lines for printing.
     pub keep_trace: bool,
     /// Log level or filter (such as `info,broker::raft=debug`) for including broker logs in the trace. `None`
     /// omits them.
-    pub logs: Option<String>,
+    pub log_filter: Option<String>,
 }
 
 /// The summary of one seed's run.
@@ -53,7 +53,7 @@ pub struct SeedReport {
 
 impl SeedReport {
     /// Returns true if the run had no violations and no liveness failures.
-    pub fn is_clean(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.violations.is_empty() && self.liveness_failures.is_empty()
     }
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
-use super::beginning::Beginning;
+use super::beginning::InitialState;
 use super::fault::FaultKind;
-use super::load::Load;
+use super::load::WorkloadPlan;
 use super::options::SimConfig;
-use crate::invariant::LAG_MAX;
+use crate::invariant::MAX_REPLICA_LAG;
 
 /// All choices derived from one seed.
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(super) struct SimPlan {
     /// The seed from which the plan was generated.
     pub(super) seed: u64,
     /// Number of brokers: 3 or 5.
@@ -28,22 +28,22 @@ pub(super) struct Plan {
     /// Length of a tick: 1 ms for a quarter of the seeds, 5 ms for the rest.
     pub(super) tick: Duration,
     /// Maximum latency of an I/O job on a healthy disk, in milliseconds.
-    pub(super) device_ms: u64,
+    pub(super) max_disk_latency_ms: u64,
     /// Storage sizes and intervals for all brokers.
-    pub(super) settings: Settings,
+    pub(super) settings: StorageSettings,
     /// Retention of the workload topic. It is longer than the run, so no record may be deleted, and shorter
     /// than the largest clock jumps.
     pub(super) retention: Duration,
     /// How long a broker may be unreachable before its replicas are rebuilt on other brokers.
     pub(super) replace_after: Duration,
     /// How the cluster bootstraps.
-    pub(super) founding: Founding,
+    pub(super) bootstrap: BootstrapPlan,
     /// The state of the partitions when the workload starts.
-    pub(super) beginning: Beginning,
+    pub(super) initial_state: InitialState,
     /// The client workload.
-    pub(super) load: Load,
+    pub(super) workload: WorkloadPlan,
     /// True if the exactly-once transfer workload runs.
-    pub(super) transfers: bool,
+    pub(super) exactly_once: bool,
     /// The faults to inject.
     pub(super) faults: FaultPlan,
 }
@@ -51,7 +51,7 @@ pub(super) struct Plan {
 /// Storage settings for all brokers. They are far below the minimums allowed for users, so that file rolls,
 /// snapshots and purges happen within seconds.
 #[derive(Debug, Clone)]
-pub(super) struct Settings {
+pub(super) struct StorageSettings {
     wal_file_bytes: u64,
     wal_pool_files: u32,
     segment_bytes: u64,
@@ -62,15 +62,15 @@ pub(super) struct Settings {
 
 /// How the cluster bootstraps. Bootstrap must always succeed eventually.
 #[derive(Debug, Clone)]
-pub(super) struct Founding {
+pub(super) struct BootstrapPlan {
     /// Number of brokers that bootstrap the cluster together. The others join later.
-    pub(super) expect: u32,
+    pub(super) initial_voters: u32,
     /// Number of seed brokers, counted from broker 1.
-    pub(super) seeds: u32,
+    pub(super) seed_count: u32,
     /// Delay before each broker's first start.
-    pub(super) starts: Vec<Duration>,
+    pub(super) start_delays: Vec<Duration>,
     /// How long faults are injected during bootstrap.
-    pub(super) trouble: Duration,
+    pub(super) fault_duration: Duration,
 }
 
 /// The fault injection plan of a run.
@@ -79,27 +79,27 @@ pub(super) struct FaultPlan {
     /// The enabled fault kinds with their weights. If empty, no faults are injected.
     pub(super) kinds: BTreeMap<FaultKind, u64>,
     /// Mean interval between two faults.
-    pub(super) mean_gap: Duration,
+    pub(super) mean_interval: Duration,
     /// The only broker whose durable data may be corrupted or wiped.
     pub(super) victim: u32,
 }
 
 /// Extra weight for fault kinds requested with `--with`.
-const WITH_WEIGHT: u64 = 6;
+const FORCED_FAULT_WEIGHT: u64 = 6;
 
 /// Fault kinds that are selected with their own random generator, each with the salt for its seed. This keeps
 /// them from changing the other choices of existing seeds.
-const LATER_KINDS: [(FaultKind, u64); 3] =
+const INDEPENDENT_KINDS: [(FaultKind, u64); 3] =
     [(FaultKind::Orders, 0x0DE5), (FaultKind::LateBeats, 0x1A7E), (FaultKind::Compact, 0x0C0C)];
 
 /// Upper bound on the total duration of all phases other than fault injection.
-const BESIDE_FAULTS: Duration = Duration::from_secs(600);
+const MAX_OTHER_PHASES_DURATION: Duration = Duration::from_secs(600);
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-impl Settings {
-    fn draw(random: &Random) -> Self {
+impl StorageSettings {
+    fn generate(random: &Random) -> Self {
         Self {
             // Half of the smallest file size must still fit the largest entry that a broker writes.
             wal_file_bytes: pick(random, &[2 * MIB + 256 * KIB, 4 * MIB, 8 * MIB]),
@@ -128,46 +128,51 @@ impl Settings {
         // The default depends on the host and is written to the metadata log, which would make runs
         // host-dependent.
         config.limits.replicas = Some(10_000);
-        config.replica.lag_max_ms = u64::try_from(LAG_MAX.as_millis()).unwrap_or(u64::MAX);
+        config.replica.lag_max_ms = u64::try_from(MAX_REPLICA_LAG.as_millis()).unwrap_or(u64::MAX);
         config.topics.default_partitions = 3;
         config.topics.default_rf = 3;
     }
 }
 
-impl Founding {
+impl BootstrapPlan {
     /// Uses a separate random generator so that the seed's other choices are unaffected.
-    fn draw(seed: u64, nodes: u32, faults: bool) -> Self {
+    fn generate(seed: u64, nodes: u32, faults: bool) -> Self {
         let random = Random::from_seed(seed ^ 0xF0_04D1);
-        let some = |most: u32| pick(&random, &[1, 3, 5].map(|count: u32| count.min(most)));
-        let (expect, seeds) = (some(nodes), some(nodes));
-        let latest = pick(&random, &[1, 300, 3_000]);
-        let starts = (0..nodes).map(|_| Duration::from_millis(random.range(0..latest))).collect();
-        let trouble = if faults { pick(&random, &[0, 1_000, 5_000]) } else { 0 };
-        Self { expect, seeds, starts, trouble: Duration::from_millis(trouble) }
+        let pick_count = |max: u32| pick(&random, &[1, 3, 5].map(|count: u32| count.min(max)));
+        let (initial_voters, seed_count) = (pick_count(nodes), pick_count(nodes));
+        let max_delay_ms = pick(&random, &[1, 300, 3_000]);
+        let start_delays = (0..nodes).map(|_| Duration::from_millis(random.range(0..max_delay_ms))).collect();
+        let fault_duration = if faults { pick(&random, &[0, 1_000, 5_000]) } else { 0 };
+        Self {
+            initial_voters,
+            seed_count,
+            start_delays,
+            fault_duration: Duration::from_millis(fault_duration),
+        }
     }
 }
 
 impl FaultPlan {
-    fn draw(random: &Random, nodes: u32, with: &[FaultKind]) -> Self {
+    fn generate(random: &Random, nodes: u32, forced: &[FaultKind]) -> Self {
         let mut kinds = BTreeMap::new();
-        let is_apart = |kind: &FaultKind| {
+        let is_selected_separately = |kind: &FaultKind| {
             [FaultKind::OldCopy, FaultKind::CopyBeside].contains(kind)
-                || LATER_KINDS.iter().any(|later| later.0 == *kind)
+                || INDEPENDENT_KINDS.iter().any(|independent| independent.0 == *kind)
         };
-        let kinds_at_first = FaultKind::ALL.iter().filter(|kind| !is_apart(kind));
+        let base_kinds = FaultKind::ALL.iter().filter(|kind| !is_selected_separately(kind));
         // `OldCopy` is selected after all other kinds, so that it does not change their selection for
         // existing seeds.
-        for kind in kinds_at_first.chain([&FaultKind::OldCopy]) {
-            let (weight, is_drawn) = (random.range(1..6), random.range(0..100) < 40);
-            let asked = with.contains(kind);
-            if is_drawn || asked {
+        for kind in base_kinds.chain([&FaultKind::OldCopy]) {
+            let (weight, is_selected) = (random.range(1..6), random.range(0..100) < 40);
+            let is_forced = forced.contains(kind);
+            if is_selected || is_forced {
                 // Give requested kinds a high weight. Otherwise a short run might not inject them at all.
-                kinds.insert(*kind, weight + if asked { WITH_WEIGHT } else { 0 });
+                kinds.insert(*kind, weight + if is_forced { FORCED_FAULT_WEIGHT } else { 0 });
             }
         }
         Self {
             kinds,
-            mean_gap: Duration::from_millis(pick(random, &[400, 1_000, 2_000, 4_000])),
+            mean_interval: Duration::from_millis(pick(random, &[400, 1_000, 2_000, 4_000])),
             victim: u32::try_from(random.range(1..u64::from(nodes) + 1)).unwrap_or(1),
         }
     }
@@ -176,79 +181,79 @@ impl FaultPlan {
 impl FaultPlan {
     /// Enables one of `INDEPENDENT_KINDS` for a third of the seeds, or unconditionally if `always` is set.
     /// Uses a separate random generator so that the seed's other choices are unaffected.
-    fn add(&mut self, (kind, salt): (FaultKind, u64), seed: u64, always: bool) {
+    fn maybe_enable(&mut self, (kind, salt): (FaultKind, u64), seed: u64, always: bool) {
         let random = Random::from_seed(seed ^ salt);
         if always || random.range(0..3) == 0 {
-            self.kinds.insert(kind, random.range(1..6) + if always { WITH_WEIGHT } else { 0 });
+            self.kinds.insert(kind, random.range(1..6) + if always { FORCED_FAULT_WEIGHT } else { 0 });
         }
     }
 
     /// Enables the cluster clone fault only if it was requested, because it doubles the work. Disables the
     /// faults in which brokers lose their disks or leave the cluster, because the cluster then forgets their
     /// earlier incarnations.
-    fn add_copy(&mut self, with: &[FaultKind]) {
+    fn maybe_enable_clone(&mut self, forced: &[FaultKind]) {
         use FaultKind::{BitRot, CopyBeside, OldCopy, Orders, WalRot, Wipe};
-        if with.contains(&CopyBeside) {
+        if forced.contains(&CopyBeside) {
             self.kinds.retain(|kind, _| ![BitRot, OldCopy, Orders, WalRot, Wipe].contains(kind));
-            self.kinds.insert(CopyBeside, WITH_WEIGHT);
+            self.kinds.insert(CopyBeside, FORCED_FAULT_WEIGHT);
         }
     }
 
     /// Returns true if reassignments are the only enabled fault kind.
-    pub(super) fn is_orders_only(&self) -> bool {
+    pub(super) fn is_reassignments_only(&self) -> bool {
         self.kinds.keys().eq([&FaultKind::Orders])
     }
 }
 
-impl Plan {
+impl SimPlan {
     /// Generates the plan for `seed` with the options in `config`.
-    pub(super) fn draw(seed: u64, config: &SimConfig) -> Self {
+    pub(super) fn generate(seed: u64, config: &SimConfig) -> Self {
         let random = Random::from_seed(seed);
-        let nodes = pick(&random, &config.nodes);
+        let nodes = pick(&random, &config.cluster_sizes);
         let voters = if nodes >= 5 { pick(&random, &[3, 5]) } else { 3 };
-        let mut faults = FaultPlan::draw(&random, nodes, &config.with);
-        for later in LATER_KINDS {
-            faults.add(later, seed, config.with.contains(&later.0));
+        let mut faults = FaultPlan::generate(&random, nodes, &config.forced_faults);
+        for independent in INDEPENDENT_KINDS {
+            faults.maybe_enable(independent, seed, config.forced_faults.contains(&independent.0));
         }
-        faults.add_copy(&config.with);
-        if !config.faults {
-            faults.kinds.retain(|kind, _| config.with.contains(kind));
+        faults.maybe_enable_clone(&config.forced_faults);
+        if !config.random_faults {
+            faults.kinds.retain(|kind, _| config.forced_faults.contains(kind));
         }
         let tick = Duration::from_millis(if random.range(0..4) == 0 { 1 } else { 5 });
-        let device_ms = random.range(0..3);
-        let settings = Settings::draw(&random);
-        let mut load = Load::draw(&random);
-        load.add_queue(seed, config.queues);
+        let max_disk_latency_ms = random.range(0..3);
+        let settings = StorageSettings::generate(&random);
+        let mut workload = WorkloadPlan::generate(&random);
+        workload.maybe_add_queue(seed, config.force_queue);
         Self {
             seed,
             nodes,
             metadata_voters: voters,
             tick,
-            device_ms,
+            max_disk_latency_ms,
             settings,
-            retention: config.secs + BESIDE_FAULTS,
-            replace_after: replace_after(seed),
-            founding: Founding::draw(seed, nodes, config.faults),
-            beginning: Beginning::of(seed),
-            load,
-            transfers: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
+            retention: config.duration + MAX_OTHER_PHASES_DURATION,
+            replace_after: pick_replace_after(seed),
+            bootstrap: BootstrapPlan::generate(seed, nodes, config.random_faults),
+            initial_state: InitialState::from_seed(seed),
+            workload,
+            exactly_once: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
             faults,
         }
     }
 
     /// Derives the random seed for one component of the simulation.
-    pub(super) fn derive(&self, part: u64, number: u64) -> u64 {
-        Random::from_seed(self.seed ^ part.rotate_left(40) ^ number.rotate_left(20)).u64()
+    pub(super) fn derive_seed(&self, component: u64, number: u64) -> u64 {
+        Random::from_seed(self.seed ^ component.rotate_left(40) ^ number.rotate_left(20)).u64()
     }
 }
 
 /// Picks the replica replacement delay, which is sometimes shorter than a broker's downtime.
-fn replace_after(seed: u64) -> Duration {
+fn pick_replace_after(seed: u64) -> Duration {
     Duration::from_secs(pick(&Random::from_seed(seed ^ 0x6E9), &[1, 3, 600]))
 }
 
 /// Picks a random element of `choices`, which must not be empty.
 pub(super) fn pick<T: Copy>(random: &Random, choices: &[T]) -> T {
-    let at = usize::try_from(random.range(0..choices.len() as u64)).unwrap_or(0);
-    choices[at]
+    let index = usize::try_from(random.range(0..choices.len() as u64)).unwrap_or(0);
+    choices[index]
 }

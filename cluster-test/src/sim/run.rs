@@ -5,44 +5,44 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
-use verify::check::{Expectations, Verdict, check};
+use verify::check::{CheckResult, Expectations, check};
 use verify::history::{Event, EventKind, History, Recorder};
-use verify::workload::FinalReads;
+use verify::workload::FinalReadSummary;
 use wire::error_code::ErrorCode;
 
-use super::beginning::Beginning;
-use super::clients::{Clients, REPLICAS};
-use super::load::MACHINES;
+use super::beginning::InitialState;
+use super::clients::{ClientContext, REPLICATION_FACTOR};
+use super::load::CLIENT_MACHINES;
 use super::logs;
-use super::machine::{Machine, Phase};
+use super::machine::{BrokerPhase, Machine};
 use super::nemesis::Nemesis;
 use super::operator::Operator;
 use super::options::{SeedReport, SimConfig};
-use super::plan::Plan;
-use super::stage::Stage;
+use super::plan::SimPlan;
+use super::stage::RunSignals;
 use super::trace::Trace;
 use super::world::World;
 use crate::harness::cpu_seconds;
 
 /// Timeout for a new cluster to bootstrap, in simulated time.
-const FORM_WITHIN: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Every partition must accept writes again within this simulated time after the faults are healed.
-const WRITABLE_WITHIN: Duration = Duration::from_secs(10);
+const WRITABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Every client must make progress within this simulated time after the faults are healed.
-const LIVE_WITHIN: Duration = Duration::from_secs(15);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for the clients to stop, including the wait for pending sends, in simulated time.
-const END_WITHIN: Duration = Duration::from_secs(60);
+const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the final read, in simulated time. It is longer than each timeout used within the final read.
-const LOOK_WITHIN: Duration = Duration::from_secs(400);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(400);
 /// Without other faults, reassignments must never stall a partition for this long, in simulated time.
-const MOVES_UNSEEN: Duration = Duration::from_secs(10);
+const MAX_REASSIGNMENT_STALL: Duration = Duration::from_secs(10);
 
 /// Maximum number of findings printed per anomaly type. The rest are only counted.
-const TOLD_MAX: usize = 3;
+const MAX_FINDINGS_PER_ANOMALY: usize = 3;
 
 /// The complete result of running one seed.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct SeedOutcome {
     /// The summary of the run.
     pub report: SeedReport,
     /// The event trace. It contains lines only if they were kept.
@@ -56,231 +56,240 @@ pub struct Outcome {
 ///
 /// # Errors
 /// Fails if the test harness itself fails. Findings are returned in the report.
-pub fn run_seed(seed: u64, config: &SimConfig) -> Result<Outcome> {
-    let mut run = Run::new(seed, config)?;
-    run.all(config)?;
+pub fn run_seed(seed: u64, config: &SimConfig) -> Result<SeedOutcome> {
+    let mut run = SimRun::new(seed, config)?;
+    run.run_phases(config)?;
     run.finish()
 }
 
-struct Run {
+struct SimRun {
     world: World,
-    stage: Arc<Stage>,
+    signals: Arc<RunSignals>,
     nemesis: Nemesis,
     recorder: Recorder,
     report: SeedReport,
 }
 
-impl Run {
+impl SimRun {
     fn new(seed: u64, config: &SimConfig) -> Result<Self> {
-        let mut world = World::new(Plan::draw(seed, config), config.keep_trace);
-        if let Some(level) = &config.logs {
+        let mut world = World::new(SimPlan::generate(seed, config), config.keep_trace);
+        if let Some(level) = &config.log_filter {
             logs::install(level, &world.trace)?;
         }
         let clock = world.clock.clone();
         let recorder = Recorder::memory(Arc::new(move || clock.now_ns()));
-        let (stage, operator) = (Arc::new(Stage::default()), Arc::new(Operator::default()));
+        let (signals, operator) = (Arc::new(RunSignals::default()), Arc::new(Operator::default()));
         let nemesis = Nemesis::new(&world, recorder.clone(), operator.clone());
-        let clients = Clients {
+        let clients = ClientContext {
             plan: world.plan.clone(),
             clock: world.clock.clone(),
             trace: world.trace.clone(),
-            stage: stage.clone(),
+            signals: signals.clone(),
             operator,
             recorder: recorder.clone(),
         };
-        for machine in 0..MACHINES {
+        for machine in 0..CLIENT_MACHINES {
             let clients = clients.clone();
-            world.add_clients(&format!("clients-{machine}"), move || clients.clone().run(machine));
+            world.add_client_machine(&format!("clients-{machine}"), move || clients.clone().run(machine));
         }
         let report = SeedReport { seed, nodes: world.plan.nodes, ..SeedReport::default() };
-        Ok(Self { world, stage, nemesis, recorder, report })
+        Ok(Self { world, signals, nemesis, recorder, report })
     }
 
-    fn all(&mut self, config: &SimConfig) -> Result<()> {
-        let stage = self.stage.clone();
-        let trouble = self.world.plan.founding.trouble;
-        while self.world.elapsed() < trouble && !self.is_broken() {
-            self.nemesis.trouble_founders(&mut self.world);
+    fn run_phases(&mut self, config: &SimConfig) -> Result<()> {
+        let signals = self.signals.clone();
+        let fault_duration = self.world.plan.bootstrap.fault_duration;
+        while self.world.elapsed() < fault_duration && !self.has_violation() {
+            self.nemesis.poll_during_bootstrap(&mut self.world);
             self.world.step()?;
         }
-        if !trouble.is_zero() {
+        if !fault_duration.is_zero() {
             self.nemesis.heal(&mut self.world);
         }
-        if !self.until(FORM_WITHIN, || stage.ready.is_cancelled())? {
-            self.fails(format!("the cluster did not bootstrap within {FORM_WITHIN:?}"));
+        if !self.run_until(BOOTSTRAP_TIMEOUT, || signals.ready.is_cancelled())? {
+            self.fail_liveness(format!("the cluster did not bootstrap within {BOOTSTRAP_TIMEOUT:?}"));
             return Ok(());
         }
-        let end = self.world.elapsed() + config.secs;
-        let (mut before, mut looked) = (stage.progress(), self.world.elapsed());
-        while self.world.elapsed() < end && !self.is_broken() {
+        let deadline = self.world.elapsed() + config.duration;
+        let (mut before, mut checked_at) = (signals.progress(), self.world.elapsed());
+        while self.world.elapsed() < deadline && !self.has_violation() {
             self.nemesis.poll(&mut self.world);
             self.world.step()?;
-            if self.world.plan.faults.is_orders_only() && self.world.elapsed() >= looked + MOVES_UNSEEN {
-                let now = stage.progress();
+            if self.world.plan.faults.is_reassignments_only()
+                && self.world.elapsed() >= checked_at + MAX_REASSIGNMENT_STALL
+            {
+                let now = signals.progress();
                 for partition in now.idle_partitions(&before) {
-                    self.fails(format!("{partition}: stalled by a reassignment for {MOVES_UNSEEN:?}"));
+                    self.fail_liveness(format!(
+                        "{partition}: stalled by a reassignment for {MAX_REASSIGNMENT_STALL:?}"
+                    ));
                 }
-                (before, looked) = (now, self.world.elapsed());
+                (before, checked_at) = (now, self.world.elapsed());
             }
         }
-        if self.is_broken() {
+        if self.has_violation() {
             return Ok(());
         }
         self.nemesis.heal(&mut self.world);
-        self.live()?;
-        if self.is_broken() {
+        self.check_liveness()?;
+        if self.has_violation() {
             return Ok(());
         }
-        stage.stop.cancel();
-        if !self.until(END_WITHIN, || stage.ended.load(Ordering::Relaxed) == MACHINES)? {
-            self.fails("the clients did not stop in time".to_owned());
+        signals.stop.cancel();
+        if !self.run_until(CLIENT_STOP_TIMEOUT, || {
+            signals.finished_machines.load(Ordering::Relaxed) == CLIENT_MACHINES
+        })? {
+            self.fail_liveness("the clients did not stop in time".to_owned());
             return Ok(());
         }
-        stage.last_look.cancel();
-        if !self.until(LOOK_WITHIN, || stage.final_reads().is_some())? {
-            self.fails("the final read did not finish in time".to_owned());
+        signals.start_final_read.cancel();
+        if !self.run_until(FINAL_READ_TIMEOUT, || signals.final_reads().is_some())? {
+            self.fail_liveness("the final read did not finish in time".to_owned());
         }
         Ok(())
     }
 
     /// Waits until every partition accepts writes and every client makes progress.
-    fn live(&mut self) -> Result<()> {
-        let (stage, before) = (self.stage.clone(), self.stage.progress());
-        let healed = self.world.elapsed();
-        let unwritten = || stage.progress().idle_partitions(&before);
-        if !self.until(WRITABLE_WITHIN, || unwritten().is_empty())? {
-            let partitions = unwritten().join(" ");
-            self.fails(format!(
-                "{partitions}: no write was acknowledged within {WRITABLE_WITHIN:?} after healing"
+    fn check_liveness(&mut self) -> Result<()> {
+        let (signals, before) = (self.signals.clone(), self.signals.progress());
+        let healed_at = self.world.elapsed();
+        let idle_partitions = || signals.progress().idle_partitions(&before);
+        if !self.run_until(WRITABLE_TIMEOUT, || idle_partitions().is_empty())? {
+            let partitions = idle_partitions().join(" ");
+            self.fail_liveness(format!(
+                "{partitions}: no write was acknowledged within {WRITABLE_TIMEOUT:?} after healing"
             ));
         }
-        let left = LIVE_WITHIN.saturating_sub(self.world.elapsed() - healed);
-        if !self.until(left, || stage.progress().idle_workers(&before).is_empty())? {
-            for worker in stage.progress().idle_workers(&before) {
-                self.fails(format!(
-                    "worker made no progress within {LIVE_WITHIN:?} after healing: {worker:?}"
+        let remaining = LIVENESS_TIMEOUT.saturating_sub(self.world.elapsed() - healed_at);
+        if !self.run_until(remaining, || signals.progress().idle_workers(&before).is_empty())? {
+            for worker in signals.progress().idle_workers(&before) {
+                self.fail_liveness(format!(
+                    "worker made no progress within {LIVENESS_TIMEOUT:?} after healing: {worker:?}"
                 ));
             }
         }
-        self.copy_lives()
+        self.check_clone_liveness()
     }
 
     /// If the cluster was cloned, waits until the clone has elected leaders for the metadata group and for
     /// all partitions of the workload topic.
-    fn copy_lives(&mut self) -> Result<()> {
-        let copies = self.world.copies.clone();
-        let partitions = usize::try_from(self.world.plan.load.partitions).unwrap_or(usize::MAX);
-        let serves = |copy: &Arc<Machine>| {
-            copy.phase() == Phase::Running && copy.around.watch.groups_led() > partitions
+    fn check_clone_liveness(&mut self) -> Result<()> {
+        let clones = self.world.clones.clone();
+        let partitions = usize::try_from(self.world.plan.workload.partitions).unwrap_or(usize::MAX);
+        let is_serving = |machine: &Arc<Machine>| {
+            machine.phase() == BrokerPhase::Running
+                && machine.context.monitor.groups_with_leader_count() > partitions
         };
-        if !self.until(LIVE_WITHIN, || copies.iter().all(serves))? {
-            self.fails(format!("the cloned cluster did not become available within {LIVE_WITHIN:?}"));
+        if !self.run_until(LIVENESS_TIMEOUT, || clones.iter().all(is_serving))? {
+            self.fail_liveness(format!(
+                "the cloned cluster did not become available within {LIVENESS_TIMEOUT:?}"
+            ));
         }
         Ok(())
     }
 
     /// Steps the simulation until `condition` holds or an invariant is violated. Returns false on timeout.
-    fn until(&mut self, within: Duration, holds: impl Fn() -> bool) -> Result<bool> {
-        let end = self.world.elapsed() + within;
-        while !holds() {
-            if self.world.elapsed() >= end {
+    fn run_until(&mut self, timeout: Duration, condition: impl Fn() -> bool) -> Result<bool> {
+        let deadline = self.world.elapsed() + timeout;
+        while !condition() {
+            if self.world.elapsed() >= deadline {
                 return Ok(false);
             }
-            if self.is_broken() {
+            if self.has_violation() {
                 // The seed has already failed, so there is nothing to wait for.
                 return Ok(true);
             }
-            self.nemesis.tend(&mut self.world);
+            self.nemesis.poll_active_faults(&mut self.world);
             self.world.step()?;
         }
         Ok(true)
     }
 
     /// Returns true once an invariant has been violated.
-    fn is_broken(&self) -> bool {
-        self.world.watch.broken().is_some()
+    fn has_violation(&self) -> bool {
+        self.world.monitor.violation().is_some()
     }
 
-    fn fails(&mut self, what: String) {
-        self.world.trace.note(format_args!("liveness failure: {what}"));
-        self.report.liveness_failures.push(what);
+    fn fail_liveness(&mut self, message: String) {
+        self.world.trace.record(format_args!("liveness failure: {message}"));
+        self.report.liveness_failures.push(message);
     }
 
     /// Checks that every replica was read up to the end offset confirmed by a quorum.
-    fn judge_final_reads(&mut self) -> Option<FinalReads> {
-        match self.stage.final_reads()? {
+    fn check_final_reads(&mut self) -> Option<FinalReadSummary> {
+        match self.signals.final_reads()? {
             Ok(reads) => {
-                for trouble in &reads.troubles {
-                    self.fails(format!("final read: {trouble}"));
+                for problem in &reads.problems {
+                    self.fail_liveness(format!("final read: {problem}"));
                 }
                 Some(reads)
             }
             Err(error) => {
-                self.fails(format!("final read: {error}"));
+                self.fail_liveness(format!("final read: {error}"));
                 None
             }
         }
     }
 
-    fn finish(mut self) -> Result<Outcome> {
-        let broken = self.world.watch.broken();
-        let read = if broken.is_some() { None } else { self.judge_final_reads() };
-        let Self { world, stage, nemesis, recorder, mut report } = self;
+    fn finish(mut self) -> Result<SeedOutcome> {
+        let invariant_violation = self.world.monitor.violation();
+        let final_reads = if invariant_violation.is_some() { None } else { self.check_final_reads() };
+        let Self { world, signals, nemesis, recorder, mut report } = self;
         recorder.finish()?;
         let history = recorder.take_events();
         for event in &history {
-            world.trace.note_at(event.t, serde_json::to_string(event)?);
+            world.trace.record_at(event.t, serde_json::to_string(event)?);
         }
         report.violations = nemesis.violations.clone();
-        report.violations.extend(broken.clone());
+        report.violations.extend(invariant_violation.clone());
         // A missing final read is already a liveness failure; the rest of the history is still checked.
-        let replicas = if read.is_some() { REPLICAS } else { 0 };
-        let retention = world.plan.beginning == Beginning::InsideBatch;
+        let replicas = if final_reads.is_some() { REPLICATION_FACTOR } else { 0 };
+        let retention = world.plan.initial_state == InitialState::StartsMidBatch;
         let expectations = Expectations { replicas, retention, ..Expectations::default() };
-        let joined = History::from_events(vec![(format!("seed-{}", report.seed), history.clone())])?;
+        let merged = History::from_events(vec![(format!("seed-{}", report.seed), history.clone())])?;
         // The history of an aborted run is incomplete, so it is not checked.
-        if broken.is_none() {
-            report.violations.extend(told(&check(&joined, &expectations)));
+        if invariant_violation.is_none() {
+            report.violations.extend(format_findings(&check(&merged, &expectations)));
             // If records were deleted, consumers may legitimately request offsets below the log start offset.
-            report.violations.extend(out_of_range(&history).filter(|_| !retention));
+            report.violations.extend(find_false_out_of_range(&history).filter(|_| !retention));
         }
         for violation in &report.violations {
-            world.trace.note(format_args!("violation: {violation}"));
+            world.trace.record(format_args!("violation: {violation}"));
         }
-        report.acked = stage.progress().acked();
-        report.faults = nemesis.installed();
+        report.acked = signals.progress().acked();
+        report.faults = nemesis.injected_count();
         report.hash = format!("{:016x}", world.trace.hash());
         report.events = world.trace.events();
         report.sim_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX);
         report.cpu_ms = u64::try_from(Duration::from_secs_f64(cpu_seconds("self")?).as_millis())?;
-        Ok(Outcome { report, trace: world.trace, history })
+        Ok(SeedOutcome { report, trace: world.trace, history })
     }
 }
 
 /// Formats the first few findings of each anomaly type, followed by a count of the remaining ones.
-fn told(verdict: &Verdict) -> Vec<String> {
-    let mut told = Vec::new();
+fn format_findings(verdict: &CheckResult) -> Vec<String> {
+    let mut lines = Vec::new();
     for (anomaly, count) in &verdict.counts {
-        let of_it = verdict.findings.iter().filter(|finding| finding.anomaly == *anomaly);
-        told.extend(of_it.take(TOLD_MAX).map(ToString::to_string));
-        let more = count.saturating_sub(TOLD_MAX as u64);
-        if more > 0 {
-            told.push(format!("{anomaly}: {more} more"));
+        let findings = verdict.findings.iter().filter(|finding| finding.anomaly == *anomaly);
+        lines.extend(findings.take(MAX_FINDINGS_PER_ANOMALY).map(ToString::to_string));
+        let omitted = count.saturating_sub(MAX_FINDINGS_PER_ANOMALY as u64);
+        if omitted > 0 {
+            lines.push(format!("{anomaly}: {omitted} more"));
         }
     }
-    told
+    lines
 }
 
 /// Reports the first out-of-range error in the history. If no records are ever deleted, such an error is
 /// always wrong, because no consumer requests an offset beyond what has already been read.
-fn out_of_range(history: &[Event]) -> Option<String> {
-    let lie = history.iter().find(|event| match &event.kind {
+fn find_false_out_of_range(history: &[Event]) -> Option<String> {
+    let failure = history.iter().find(|event| match &event.kind {
         EventKind::Fail { err, .. } => *err == ErrorCode::OffsetOutOfRange.name(),
         _ => false,
     })?;
-    let at = Duration::from_nanos(lie.t);
+    let time = Duration::from_nanos(failure.t);
     Some(format!(
-        "false-out-of-range: worker {} got an out-of-range error at {at:?} for an offset that exists",
-        lie.w
+        "false-out-of-range: worker {} got an out-of-range error at {time:?} for an offset that exists",
+        failure.w
     ))
 }

@@ -4,41 +4,41 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
-use verify::workload::{FinalReads, Progress, ProgressWatch, WorkerProgress};
+use verify::workload::{FinalReadSummary, Progress, ProgressHandle, WorkerProgress};
 
 /// Signals and counters shared between the simulation driver and the simulated clients.
 #[derive(Debug, Default)]
-pub(super) struct Stage {
+pub(super) struct RunSignals {
     /// Cancelled once the workload topic exists.
     pub(super) ready: CancellationToken,
     /// Cancelled to stop the workload.
     pub(super) stop: CancellationToken,
     /// Cancelled to start the final read.
-    pub(super) last_look: CancellationToken,
+    pub(super) start_final_read: CancellationToken,
     /// Number of client machines whose workload has finished.
-    pub(super) ended: AtomicU32,
-    watches: Mutex<Vec<ProgressWatch>>,
-    final_reads: Mutex<Option<Result<FinalReads, String>>>,
+    pub(super) finished_machines: AtomicU32,
+    progress_watches: Mutex<Vec<ProgressHandle>>,
+    final_reads: Mutex<Option<Result<FinalReadSummary, String>>>,
 }
 
-impl Stage {
+impl RunSignals {
     /// Registers the progress counters of a workload.
-    pub(super) fn watch(&self, watch: ProgressWatch) {
-        lock(&self.watches).push(watch);
+    pub(super) fn watch(&self, watch: ProgressHandle) {
+        lock(&self.progress_watches).push(watch);
     }
 
     /// Returns a snapshot of the progress of all workloads.
-    pub(super) fn progress(&self) -> Snapshot {
-        Snapshot(lock(&self.watches).iter().map(ProgressWatch::snapshot).collect())
+    pub(super) fn progress(&self) -> ProgressSnapshot {
+        ProgressSnapshot(lock(&self.progress_watches).iter().map(ProgressHandle::snapshot).collect())
     }
 
     /// Sets the result of the final read.
-    pub(super) fn set_final_reads(&self, reads: Result<FinalReads, String>) {
+    pub(super) fn set_final_reads(&self, reads: Result<FinalReadSummary, String>) {
         *lock(&self.final_reads) = Some(reads);
     }
 
     /// Returns the result of the final read, or `None` if it has not finished.
-    pub(super) fn final_reads(&self) -> Option<Result<FinalReads, String>> {
+    pub(super) fn final_reads(&self) -> Option<Result<FinalReadSummary, String>> {
         lock(&self.final_reads).clone()
     }
 }
@@ -49,9 +49,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The progress counters of all workloads at one point in time.
 #[derive(Debug, Default)]
-pub(super) struct Snapshot(Vec<Progress>);
+pub(super) struct ProgressSnapshot(Vec<Progress>);
 
-impl Snapshot {
+impl ProgressSnapshot {
     /// Returns the total number of acknowledged records.
     pub(super) fn acked(&self) -> u64 {
         self.0.iter().map(|progress| progress.total(|worker| worker.acked)).sum()
@@ -66,13 +66,18 @@ impl Snapshot {
     pub(super) fn idle_partitions(&self, earlier: &Self) -> Vec<String> {
         let mut idle: Option<Vec<(String, u32)>> = None;
         for (now, before) in self.0.iter().zip(&earlier.0) {
-            let here = now.idle_partitions(before);
+            let idle_here = now.idle_partitions(before);
             idle = Some(match idle {
-                Some(others) => others.into_iter().filter(|at| here.contains(at)).collect(),
-                None => here,
+                Some(others) => {
+                    others.into_iter().filter(|partition| idle_here.contains(partition)).collect()
+                }
+                None => idle_here,
             });
         }
-        idle.unwrap_or_default().into_iter().map(|(topic, part)| format!("{topic}/{part}")).collect()
+        idle.unwrap_or_default()
+            .into_iter()
+            .map(|(topic, partition)| format!("{topic}/{partition}"))
+            .collect()
     }
 }
 
@@ -83,16 +88,18 @@ mod tests {
     use super::*;
 
     fn acked(counts: [u64; 2]) -> Progress {
-        let at = |(part, acked)| (("t".to_owned(), part), PartitionProgress { acked, ..Default::default() });
-        Progress { workers: Vec::new(), partitions: (0..).zip(counts).map(at).collect() }
+        let entry = |(partition, acked)| {
+            (("t".to_owned(), partition), PartitionProgress { acked, ..Default::default() })
+        };
+        Progress { workers: Vec::new(), partitions: (0..).zip(counts).map(entry).collect() }
     }
 
     #[test]
-    fn a_partition_is_idle_if_no_workload_writes_to_it() {
-        let before = Snapshot(vec![acked([1, 1]), acked([5, 5])]);
-        let now = Snapshot(vec![acked([1, 1]), acked([5, 6])]);
+    fn partition_is_idle_only_if_no_workload_wrote_to_it() {
+        let before = ProgressSnapshot(vec![acked([1, 1]), acked([5, 5])]);
+        let now = ProgressSnapshot(vec![acked([1, 1]), acked([5, 6])]);
         assert_eq!(now.idle_partitions(&before), ["t/0"]);
-        let later = Snapshot(vec![acked([2, 1]), acked([5, 6])]);
+        let later = ProgressSnapshot(vec![acked([2, 1]), acked([5, 6])]);
         assert_eq!(later.idle_partitions(&before), Vec::<String>::new());
     }
 }

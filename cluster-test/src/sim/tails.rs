@@ -5,58 +5,69 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
-use super::moment::Moment;
+use super::moment::TriggerPoint;
 
 /// The state of the end of one replica's log.
 #[derive(Debug, Default)]
-struct Tail {
+struct LogEnd {
     /// Index of the last entry.
-    last: u64,
-    cut: Option<Cut>,
+    last_index: u64,
+    truncation: Option<Truncation>,
 }
 
 /// A truncation whose removed entries have not yet been replaced by durable ones.
 #[derive(Debug)]
-struct Cut {
+struct Truncation {
     /// The highest index that was removed.
-    last: u64,
+    last_index: u64,
     /// Position of the first entry appended after the truncation, if any.
-    next: Option<LogPosition>,
+    first_new_entry: Option<LogPosition>,
 }
 
 /// Tracks the log end of every replica, using constant space per replica.
 #[derive(Debug, Default)]
-pub(super) struct Tails(BTreeMap<GroupReplica, Tail>);
+pub(super) struct LogEndTracker(BTreeMap<GroupReplica, LogEnd>);
 
-impl Tails {
+impl LogEndTracker {
     /// Applies an event and returns the trigger point that it completes, if any.
-    pub(super) fn moment(&mut self, event: &ProbeEvent) -> Option<Moment> {
+    pub(super) fn observe(&mut self, event: &ProbeEvent) -> Option<TriggerPoint> {
         let ProbeEvent::Wal(event) = event else { return None };
         match event {
-            WalEvent::Recovered { of, entries, .. } => {
-                let last = entries.iter().map(|entry| entry.position.index).max().unwrap_or(0);
-                self.0.insert(*of, Tail { last, cut: None });
+            WalEvent::Recovered { owner: replica, entries, .. } => {
+                let last_index = entries.iter().map(|entry| entry.position.index).max().unwrap_or(0);
+                self.0.insert(*replica, LogEnd { last_index, truncation: None });
                 None
             }
-            WalEvent::Appended { of, position, .. } => {
-                let tail = self.0.entry(*of).or_default();
-                tail.last = position.index;
-                if let Some(cut) = tail.cut.as_mut() {
-                    cut.next.get_or_insert(*position);
+            WalEvent::Appended { owner: replica, position, .. } => {
+                let log_end = self.0.entry(*replica).or_default();
+                log_end.last_index = position.index;
+                if let Some(truncation) = log_end.truncation.as_mut() {
+                    truncation.first_new_entry.get_or_insert(*position);
                 }
                 None
             }
-            WalEvent::Truncated { of, from } => {
-                let tail = self.0.entry(*of).or_default();
+            WalEvent::Truncated { owner: replica, from } => {
+                let log_end = self.0.entry(*replica).or_default();
                 // After consecutive truncations, the entries removed by the first one are still on disk.
-                let last = tail.cut.as_ref().map_or(tail.last, |cut| cut.last.max(tail.last));
-                *tail = Tail { last: from.saturating_sub(1), cut: Some(Cut { last, next: None }) };
+                let last_index = log_end
+                    .truncation
+                    .as_ref()
+                    .map_or(log_end.last_index, |truncation| truncation.last_index.max(log_end.last_index));
+                *log_end = LogEnd {
+                    last_index: from.saturating_sub(1),
+                    truncation: Some(Truncation { last_index, first_new_entry: None }),
+                };
                 None
             }
-            WalEvent::EntryDurable { of, position, .. } => {
-                let tail = self.0.get_mut(of)?;
-                let cut = tail.cut.take_if(|cut| cut.next == Some(*position))?;
-                Some(if tail.last < cut.last { Moment::Shortened } else { Moment::Overwritten })
+            WalEvent::EntryDurable { owner: replica, position, .. } => {
+                let log_end = self.0.get_mut(replica)?;
+                let truncation =
+                    log_end.truncation.take_if(|truncation| truncation.first_new_entry == Some(*position))?;
+                Some(if log_end.last_index < truncation.last_index {
+                    TriggerPoint::Shortened
+                } else {
+                    TriggerPoint::Overwritten
+                })
             }
             _ => None,
         }
@@ -67,31 +78,34 @@ impl Tails {
 mod tests {
     use super::*;
 
-    const OF: GroupReplica = GroupReplica { group: 1, replica: 1 };
+    const REPLICA: GroupReplica = GroupReplica { group: 1, replica: 1 };
 
-    fn appended(tails: &mut Tails, term: u64, index: u64) {
+    fn appended(tracker: &mut LogEndTracker, term: u64, index: u64) {
         let position = LogPosition { term, index };
-        let event = WalEvent::Appended { of: OF, position, digest: 0, voters: None };
-        assert_eq!(tails.moment(&ProbeEvent::Wal(event)), None);
+        let event = WalEvent::Appended { owner: REPLICA, position, digest: 0, voters: None };
+        assert_eq!(tracker.observe(&ProbeEvent::Wal(event)), None);
     }
 
-    fn durable(tails: &mut Tails, term: u64, index: u64) -> Option<Moment> {
+    fn durable(tracker: &mut LogEndTracker, term: u64, index: u64) -> Option<TriggerPoint> {
         let position = LogPosition { term, index };
-        let event = WalEvent::EntryDurable { of: OF, position, digest: 0, file: 1, relocated: false };
-        tails.moment(&ProbeEvent::Wal(event))
+        let event = WalEvent::EntryDurable { owner: REPLICA, position, digest: 0, file: 1, relocated: false };
+        tracker.observe(&ProbeEvent::Wal(event))
     }
 
     #[test]
-    fn a_log_that_is_shorter_than_it_was_is_told_from_one_that_was_overwritten() {
-        for (entries, moment) in [(1, Moment::Shortened), (2, Moment::Overwritten)] {
-            let mut tails = Tails::default();
-            (1..=4).for_each(|index| appended(&mut tails, 1, index));
-            assert_eq!(tails.moment(&ProbeEvent::Wal(WalEvent::Truncated { of: OF, from: 3 })), None);
-            (3..3 + entries).for_each(|index| appended(&mut tails, 2, index));
+    fn shortened_log_is_distinguished_from_overwritten_log() {
+        for (entries, expected) in [(1, TriggerPoint::Shortened), (2, TriggerPoint::Overwritten)] {
+            let mut tracker = LogEndTracker::default();
+            (1..=4).for_each(|index| appended(&mut tracker, 1, index));
+            assert_eq!(
+                tracker.observe(&ProbeEvent::Wal(WalEvent::Truncated { owner: REPLICA, from: 3 })),
+                None
+            );
+            (3..3 + entries).for_each(|index| appended(&mut tracker, 2, index));
             // A truncated entry that becomes durable late is ignored.
-            assert_eq!(durable(&mut tails, 1, 3), None);
-            assert_eq!(durable(&mut tails, 2, 3), Some(moment));
-            assert_eq!(durable(&mut tails, 2, 4), None);
+            assert_eq!(durable(&mut tracker, 1, 3), None);
+            assert_eq!(durable(&mut tracker, 2, 3), Some(expected));
+            assert_eq!(durable(&mut tracker, 2, 4), None);
         }
     }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 /// The global simulated clock. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SimClock(Arc<Ticks>);
+pub(super) struct SimClock(Arc<ClockState>);
 
 #[derive(Debug, Default)]
-struct Ticks {
+struct ClockState {
     /// Simulated time at the last tick boundary, in nanoseconds.
-    border: AtomicU64,
+    last_tick_ns: AtomicU64,
     /// True while hosts are being torn down, when their own clocks are unavailable.
     frozen: AtomicBool,
 }
@@ -22,20 +22,20 @@ impl SimClock {
     /// Returns the nanoseconds since the start of the simulation. Uses the calling host's clock during a
     /// tick, and the last tick boundary otherwise.
     pub(super) fn now_ns(&self) -> u64 {
-        let border = self.0.border.load(Ordering::Relaxed);
+        let last_tick_ns = self.0.last_tick_ns.load(Ordering::Relaxed);
         if self.0.frozen.load(Ordering::Relaxed) {
-            return border;
+            return last_tick_ns;
         }
-        turmoil::sim_elapsed().map_or(border, nanos)
+        turmoil::sim_elapsed().map_or(last_tick_ns, to_nanos)
     }
 
     pub(super) fn set(&self, elapsed: Duration) {
-        self.0.border.store(nanos(elapsed), Ordering::Relaxed);
+        self.0.last_tick_ns.store(to_nanos(elapsed), Ordering::Relaxed);
     }
 
     /// Runs `work` with the clock frozen at the last tick boundary. Required for any operation that tears
     /// down hosts.
-    pub(super) fn frozen<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(super) fn with_frozen<T>(&self, work: impl FnOnce() -> T) -> T {
         self.0.frozen.store(true, Ordering::Relaxed);
         let result = work();
         self.0.frozen.store(false, Ordering::Relaxed);
@@ -43,7 +43,7 @@ impl SimClock {
     }
 }
 
-fn nanos(time: Duration) -> u64 {
+fn to_nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -52,17 +52,17 @@ const FNV_PRIME: u64 = 0x0100_0000_01B3;
 
 /// The event trace of one seed. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Trace(Arc<Inner>);
+pub struct Trace(Arc<TraceInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct TraceInner {
     clock: SimClock,
-    keep: bool,
-    sum: Mutex<Sum>,
+    keep_lines: bool,
+    state: Mutex<TraceState>,
 }
 
 #[derive(Debug)]
-struct Sum {
+struct TraceState {
     hash: u64,
     events: u64,
     /// The time in nanoseconds and the text of each event, if lines are kept.
@@ -71,56 +71,56 @@ struct Sum {
 
 impl Trace {
     /// Creates an empty trace. With `keep_lines`, events are stored for printing as well as hashed.
-    pub(super) fn new(clock: SimClock, keep: bool) -> Self {
-        let sum = Sum { hash: FNV_OFFSET, events: 0, lines: Vec::new() };
-        Self(Arc::new(Inner { clock, keep, sum: Mutex::new(sum) }))
+    pub(super) fn new(clock: SimClock, keep_lines: bool) -> Self {
+        let state = TraceState { hash: FNV_OFFSET, events: 0, lines: Vec::new() };
+        Self(Arc::new(TraceInner { clock, keep_lines, state: Mutex::new(state) }))
     }
 
-    fn sum(&self) -> MutexGuard<'_, Sum> {
-        self.0.sum.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, TraceState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds an event at the current time.
-    pub(super) fn note(&self, event: fmt::Arguments<'_>) {
-        self.note_at(self.0.clock.now_ns(), event.to_string());
+    pub(super) fn record(&self, event: fmt::Arguments<'_>) {
+        self.record_at(self.0.clock.now_ns(), event.to_string());
     }
 
     /// Adds an event with an explicit time in nanoseconds, such as an event from the client history.
-    pub(super) fn note_at(&self, time: u64, text: String) {
-        let mut sum = self.sum();
+    pub(super) fn record_at(&self, time: u64, text: String) {
+        let mut state = self.state();
         for byte in time.to_le_bytes().iter().chain(text.as_bytes()) {
-            sum.hash = (sum.hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
+            state.hash = (state.hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
         }
-        sum.events += 1;
-        if self.0.keep {
-            sum.lines.push((time, text));
+        state.events += 1;
+        if self.0.keep_lines {
+            state.lines.push((time, text));
         }
     }
 
     /// FNV-1a over all events with their times (<http://www.isthe.com/chongo/tech/comp/fnv/>).
     pub(super) fn hash(&self) -> u64 {
-        self.sum().hash
+        self.state().hash
     }
 
     /// Number of events.
     pub(super) fn events(&self) -> u64 {
-        self.sum().events
+        self.state().events
     }
 
     /// Adds log output at the current time. It is not included in the hash.
-    pub(super) fn log(&self, text: &str) {
+    pub(super) fn append_log(&self, text: &str) {
         let time = self.0.clock.now_ns();
-        self.sum().lines.extend(text.lines().map(|line| (time, line.to_owned())));
+        self.state().lines.extend(text.lines().map(|line| (time, line.to_owned())));
     }
 
     /// Returns the stored lines, sorted by time.
     pub fn lines(&self) -> Vec<String> {
-        let mut lines = self.sum().lines.clone();
+        let mut lines = self.state().lines.clone();
         // The sort is stable, so events with the same time keep their order.
         lines.sort_by_key(|(time, _)| *time);
-        let show = |(time, text): (u64, String)| {
+        let format_line = |(time, text): (u64, String)| {
             format!("{:>12.6} {text}", Duration::from_nanos(time).as_secs_f64())
         };
-        lines.into_iter().map(show).collect()
+        lines.into_iter().map(format_line).collect()
     }
 }

@@ -10,32 +10,32 @@ use engine::runtime::{Probe, ProbeEvent};
 use raft_store::WalEvent;
 
 use super::fault::FaultKind;
-use super::moment::Moment;
-use super::tails::Tails;
+use super::moment::TriggerPoint;
+use super::tails::LogEndTracker;
 use super::trace::{SimClock, Trace};
-use crate::invariant::{Invariants, Sighting};
+use crate::invariant::{InvariantChecker, ObservedEvent};
 
 /// The fault applied to the broker that triggers a trap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Strike {
+pub(super) enum TrapAction {
     /// The broker process is killed.
     Kill,
     /// The broker's machine loses power.
-    Power,
+    PowerOff,
     /// The broker is partitioned from the other brokers. Clients can still reach it.
-    Cut,
+    Isolate,
     /// The broker and all clients are partitioned from the other brokers.
-    CutWithClients,
+    IsolateWithClients,
 }
 
 /// A pending targeted fault, which fires when a broker reaches a trigger point.
 #[derive(Debug, Clone)]
 pub(super) struct Trap {
     pub(super) kind: FaultKind,
-    pub(super) moment: Moment,
+    pub(super) trigger_point: TriggerPoint,
     /// Number of occurrences of the trigger point to skip before firing.
-    pub(super) passes: u64,
-    pub(super) strike: Strike,
+    pub(super) skips: u64,
+    pub(super) action: TrapAction,
 }
 
 /// A trap that was triggered.
@@ -49,69 +49,70 @@ pub(super) struct TriggeredTrap {
 
 /// Observes the probe events of all brokers in a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct Watch(Arc<Inner>);
+pub(super) struct ClusterMonitor(Arc<MonitorInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct MonitorInner {
     clock: SimClock,
     trace: Trace,
-    state: Mutex<State>,
+    state: Mutex<MonitorState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    invariants: Invariants,
-    broken: Option<String>,
+struct MonitorState {
+    invariants: InvariantChecker,
+    violation: Option<String>,
     /// Brokers whose durable data has been corrupted.
-    rotten: BTreeSet<u32>,
+    corrupted_brokers: BTreeSet<u32>,
     /// The WAL file of the newest durable entry, by broker.
     wal_files: BTreeMap<u32, u64>,
     /// For each Raft group, the brokers that have led it or applied one of its entries.
-    knows: BTreeMap<u64, BTreeSet<u32>>,
+    brokers_by_group: BTreeMap<u64, BTreeSet<u32>>,
     /// Raft groups that have had a leader.
-    led: BTreeSet<u64>,
-    tails: Tails,
+    groups_with_leader: BTreeSet<u64>,
+    log_ends: LogEndTracker,
     traps: Vec<Trap>,
     triggered: Vec<TriggeredTrap>,
 }
 
-impl Watch {
+impl ClusterMonitor {
     pub(super) fn new(clock: SimClock, trace: Trace) -> Self {
-        Self(Arc::new(Inner { clock, trace, state: Mutex::default() }))
+        Self(Arc::new(MonitorInner { clock, trace, state: Mutex::default() }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MonitorState> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the probe for one boot of a broker.
-    pub(super) fn probe(&self, broker: u32, life: u64, disk: FaultyDisk) -> Probe {
-        let watch = self.clone();
-        Probe::new(move |event| watch.hear(broker, life, &disk, event))
+    pub(super) fn probe(&self, broker: u32, boot_number: u64, disk: FaultyDisk) -> Probe {
+        let monitor = self.clone();
+        Probe::new(move |event| monitor.on_event(broker, boot_number, &disk, event))
     }
 
-    fn hear(&self, broker: u32, life: u64, disk: &FaultyDisk, event: &ProbeEvent) {
-        let at = Duration::from_nanos(self.0.clock.now_ns());
+    fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &ProbeEvent) {
+        let time = Duration::from_nanos(self.0.clock.now_ns());
         let mut state = self.state();
-        let sound = !state.rotten.contains(&broker);
-        let judged = state.invariants.see(&Sighting { broker, life, at, sound, event });
-        if let (Err(what), None) = (judged, &state.broken) {
-            state.broken = Some(what);
+        let disk_intact = !state.corrupted_brokers.contains(&broker);
+        let result =
+            state.invariants.observe(&ObservedEvent { broker, boot_number, time, disk_intact, event });
+        if let (Err(message), None) = (result, &state.violation) {
+            state.violation = Some(message);
         }
         if let ProbeEvent::Wal(WalEvent::EntryDurable { file, .. }) = event {
             state.wal_files.insert(broker, *file);
         }
-        if let ProbeEvent::Leads { of, .. } | ProbeEvent::Applied { of, .. } = event {
-            state.knows.entry(of.group).or_default().insert(broker);
+        if let ProbeEvent::BecameLeader { replica, .. } | ProbeEvent::Applied { replica, .. } = event {
+            state.brokers_by_group.entry(replica.group).or_default().insert(broker);
         }
-        if let ProbeEvent::Leads { of, .. } = event {
-            state.led.insert(of.group);
+        if let ProbeEvent::BecameLeader { replica, .. } = event {
+            state.groups_with_leader.insert(replica.group);
         }
-        if is_rare(event) {
-            self.0.trace.note(format_args!("broker-{broker} {event:?}"));
+        if is_traced(event) {
+            self.0.trace.record(format_args!("broker-{broker} {event:?}"));
         }
-        let Some(triggered) = state.trigger(broker, event) else { return };
-        if matches!(triggered.trap.strike, Strike::Kill | Strike::Power) {
+        let Some(triggered) = state.fire_trap(broker, event) else { return };
+        if matches!(triggered.trap.action, TrapAction::Kill | TrapAction::PowerOff) {
             // Power off the disk immediately, so that none of the broker's later writes take effect.
             disk.power_off();
         }
@@ -119,22 +120,22 @@ impl Watch {
     }
 
     /// Returns the number of Raft groups that have had a leader.
-    pub(super) fn groups_led(&self) -> usize {
-        self.state().led.len()
+    pub(super) fn groups_with_leader_count(&self) -> usize {
+        self.state().groups_with_leader.len()
     }
 
     /// Returns the first invariant violation, if any.
-    pub(super) fn broken(&self) -> Option<String> {
-        self.state().broken.clone()
+    pub(super) fn violation(&self) -> Option<String> {
+        self.state().violation.clone()
     }
 
     /// Arms a trap.
-    pub(super) fn set(&self, trap: Trap) {
+    pub(super) fn arm(&self, trap: Trap) {
         self.state().traps.push(trap);
     }
 
     /// Returns the number of armed traps.
-    pub(super) fn traps(&self) -> usize {
+    pub(super) fn trap_count(&self) -> usize {
         self.state().traps.len()
     }
 
@@ -149,64 +150,66 @@ impl Watch {
     }
 
     /// Returns the number of the WAL file that contains a broker's newest durable entry.
-    pub(super) fn wal_file(&self, broker: u32) -> Option<u64> {
+    pub(super) fn newest_wal_file(&self, broker: u32) -> Option<u64> {
         self.state().wal_files.get(&broker).copied()
     }
 
     /// Records that a broker's durable data was corrupted.
-    pub(super) fn rotted(&self, broker: u32) {
-        self.state().rotten.insert(broker);
+    pub(super) fn on_disk_corrupted(&self, broker: u32) {
+        self.state().corrupted_brokers.insert(broker);
     }
 
     /// Returns true if some Raft group has state only on this broker.
-    pub(super) fn is_alone(&self, broker: u32) -> bool {
-        self.state().knows.values().any(|brokers| brokers.len() == 1 && brokers.contains(&broker))
+    pub(super) fn has_only_replica(&self, broker: u32) -> bool {
+        self.state().brokers_by_group.values().any(|brokers| brokers.len() == 1 && brokers.contains(&broker))
     }
 
     /// Records that a broker's disk was wiped. The empty disk counts as intact again.
-    pub(super) fn wiped(&self, broker: u32) {
+    pub(super) fn on_disk_wiped(&self, broker: u32) {
         let mut state = self.state();
-        state.knows.values_mut().for_each(|brokers| _ = brokers.remove(&broker));
-        state.rotten.remove(&broker);
-        state.invariants.wiped(broker);
+        state.brokers_by_group.values_mut().for_each(|brokers| _ = brokers.remove(&broker));
+        state.corrupted_brokers.remove(&broker);
+        state.invariants.on_disk_wiped(broker);
     }
 }
 
-impl State {
-    fn trigger(&mut self, broker: u32, event: &ProbeEvent) -> Option<TriggeredTrap> {
-        let of_log = self.tails.moment(event);
-        let overwritten = of_log.filter(|moment| *moment == Moment::Shortened).map(|_| Moment::Overwritten);
-        let moments = [Moment::of(event), of_log, overwritten];
+impl MonitorState {
+    fn fire_trap(&mut self, broker: u32, event: &ProbeEvent) -> Option<TriggeredTrap> {
+        let log_end_point = self.log_ends.observe(event);
+        let overwritten = log_end_point
+            .filter(|trigger_point| *trigger_point == TriggerPoint::Shortened)
+            .map(|_| TriggerPoint::Overwritten);
+        let trigger_points = [TriggerPoint::from_event(event), log_end_point, overwritten];
         // Fire only one trap at a time, because the next trigger point may be a consequence of the first
         // fault.
         if !self.triggered.is_empty() {
             return None;
         }
-        let mut ripe = None;
-        for (at, trap) in self.traps.iter_mut().enumerate() {
-            if !moments.contains(&Some(trap.moment)) {
+        let mut due_index = None;
+        for (index, trap) in self.traps.iter_mut().enumerate() {
+            if !trigger_points.contains(&Some(trap.trigger_point)) {
                 continue;
             }
-            match trap.passes.checked_sub(1) {
-                Some(left) => trap.passes = left,
-                None => ripe = ripe.or(Some(at)),
+            match trap.skips.checked_sub(1) {
+                Some(remaining) => trap.skips = remaining,
+                None => due_index = due_index.or(Some(index)),
             }
         }
-        let trap = self.traps.remove(ripe?);
+        let trap = self.traps.remove(due_index?);
         Some(TriggeredTrap { broker, trap, event: format!("{event:?}") })
     }
 }
 
 /// Returns true if the event is infrequent enough to be recorded in the trace.
-fn is_rare(event: &ProbeEvent) -> bool {
+fn is_traced(event: &ProbeEvent) -> bool {
     matches!(
         event,
-        ProbeEvent::Leads { .. }
+        ProbeEvent::BecameLeader { .. }
             | ProbeEvent::Opened { .. }
-            | ProbeEvent::Unfit { .. }
+            | ProbeEvent::DataLost { .. }
             | ProbeEvent::Installing { .. }
             | ProbeEvent::Installed { .. }
-            | ProbeEvent::TransferBegun { .. }
+            | ProbeEvent::TransferStarted { .. }
             | ProbeEvent::TransferDone { .. }
     )
 }
@@ -218,31 +221,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trap_lets_moments_pass_and_strikes_once() {
+    fn trap_skips_configured_occurrences_and_fires_once() {
         let clock = SimClock::default();
-        let watch = Watch::new(clock.clone(), Trace::new(clock, false));
-        let disk = FaultyDisk::quiet();
-        watch.set(Trap { kind: FaultKind::AtVote, moment: Moment::Elected, passes: 1, strike: Strike::Cut });
-        let leads = |term| ProbeEvent::Leads { of: GroupReplica { group: 1, replica: 1 }, term };
-        let probe = |term| watch.hear(1, 1, &disk, &leads(term));
+        let monitor = ClusterMonitor::new(clock.clone(), Trace::new(clock, false));
+        let disk = FaultyDisk::without_crashes();
+        monitor.arm(Trap {
+            kind: FaultKind::AtVote,
+            trigger_point: TriggerPoint::Elected,
+            skips: 1,
+            action: TrapAction::Isolate,
+        });
+        let became_leader =
+            |term| ProbeEvent::BecameLeader { replica: GroupReplica { group: 1, replica: 1 }, term };
+        let probe = |term| monitor.on_event(1, 1, &disk, &became_leader(term));
         probe(1);
-        assert!(watch.take_triggered().is_empty());
+        assert!(monitor.take_triggered().is_empty());
         probe(2);
         probe(3);
-        assert_eq!(watch.take_triggered().iter().map(|triggered| triggered.broker).collect::<Vec<_>>(), [1]);
-        assert_eq!(watch.traps(), 0);
+        assert_eq!(
+            monitor.take_triggered().iter().map(|triggered| triggered.broker).collect::<Vec<_>>(),
+            [1]
+        );
+        assert_eq!(monitor.trap_count(), 0);
     }
 
     #[test]
-    fn the_first_broken_invariant_is_kept() {
+    fn first_invariant_violation_is_retained() {
         let clock = SimClock::default();
-        let watch = Watch::new(clock.clone(), Trace::new(clock, false));
-        let disk = FaultyDisk::quiet();
+        let monitor = ClusterMonitor::new(clock.clone(), Trace::new(clock, false));
+        let disk = FaultyDisk::without_crashes();
         for replica in [1, 2, 3] {
-            let of = GroupReplica { group: 1, replica };
-            watch.hear(1, 1, &disk, &ProbeEvent::Leads { of, term: 2 });
+            let group_replica = GroupReplica { group: 1, replica };
+            monitor.on_event(1, 1, &disk, &ProbeEvent::BecameLeader { replica: group_replica, term: 2 });
         }
-        let broken = watch.broken().expect("two leaders in one term should be a violation");
-        assert!(broken.contains("election-safety: broker 1: replicas 1 and 2"), "{broken}");
+        let violation = monitor.violation().expect("two leaders in one term should be a violation");
+        assert!(violation.contains("election-safety: broker 1: replicas 1 and 2"), "{violation}");
     }
 }

@@ -4,31 +4,34 @@ use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
 
-use super::run::{Turn, told};
+use super::run::{ChaosRunner, format_output};
 
-fn refused(output: &Output, words: &[&str]) -> Result<()> {
-    let told = told(output);
-    ensure!(output.status.code() == Some(2), "{told}");
-    for words in words {
-        ensure!(told.contains(words), "{words:?} not found in:\n{told}");
+fn assert_usage_error(output: &Output, fragments: &[&str]) -> Result<()> {
+    let printed = format_output(output);
+    ensure!(output.status.code() == Some(2), "{printed}");
+    for fragment in fragments {
+        ensure!(printed.contains(fragment), "{fragment:?} not found in:\n{printed}");
     }
     Ok(())
 }
 
 #[test]
-fn arguments_that_make_no_sense_are_refused() -> Result<()> {
-    let turn = Turn::take()?;
-    refused(&turn.run("--fabric cloud")?, &["fabrics are netns, proxy"])?;
-    refused(&turn.run("--nodes 4")?, &["3 or 5 brokers"])?;
-    refused(&turn.run("--faults help")?, &["families are kill,", "power-cut", "bit-flip"])?;
-    refused(&turn.run("--fabric proxy --binary /nowhere/altair")?, &["/nowhere/altair is not a file"])
+fn invalid_arguments_are_rejected() -> Result<()> {
+    let runner = ChaosRunner::acquire()?;
+    assert_usage_error(&runner.run("--fabric cloud")?, &["fabrics are netns, proxy"])?;
+    assert_usage_error(&runner.run("--nodes 4")?, &["3 or 5 brokers"])?;
+    assert_usage_error(&runner.run("--faults help")?, &["families are kill,", "power-cut", "bit-flip"])?;
+    assert_usage_error(
+        &runner.run("--fabric proxy --binary /nowhere/altair")?,
+        &["/nowhere/altair is not a file"],
+    )
 }
 
 /// The test sets `PATH` to an empty directory, so the tools that the `netns` fabric needs are not found.
 #[test]
-fn a_fabric_that_this_machine_cannot_make_is_refused_with_what_it_needs() -> Result<()> {
-    let turn = Turn::take()?;
+fn unavailable_fabric_is_rejected_and_the_missing_package_is_named() -> Result<()> {
+    let runner = ChaosRunner::acquire()?;
     let output =
-        turn.command("--fabric netns").env("PATH", turn.dir.path()).output().context("running chaos")?;
-    refused(&output, &["package util-linux", "--fabric proxy"])
+        runner.command("--fabric netns").env("PATH", runner.dir.path()).output().context("running chaos")?;
+    assert_usage_error(&output, &["package util-linux", "--fabric proxy"])
 }

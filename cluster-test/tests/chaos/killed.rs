@@ -8,114 +8,123 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-use super::run::{Turn, missing, told};
+use super::run::{ChaosRunner, format_output, is_fabric_unavailable};
 
 /// Generous, so that only a hang exceeds it.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BROKERS: usize = 3;
 
 /// Selects which of the two processes of a chaos run is killed.
 #[derive(Clone, Copy)]
-enum Who {
+enum HarnessProcess {
     /// The launcher process, which the user starts.
-    Outer,
+    Launcher,
     /// The sandboxed child process, which runs the rounds.
-    Inner,
+    Sandboxed,
 }
 
 #[test]
-fn killed_in_namespaces_it_leaves_nothing() -> Result<()> {
-    leaves_nothing("netns", Who::Outer)?;
-    leaves_nothing("netns", Who::Inner)
+fn killed_harness_leaks_nothing_on_the_netns_fabric() -> Result<()> {
+    assert_no_leaks_after_kill("netns", HarnessProcess::Launcher)?;
+    assert_no_leaks_after_kill("netns", HarnessProcess::Sandboxed)
 }
 
 #[test]
-fn killed_behind_proxies_it_leaves_nothing() -> Result<()> {
-    leaves_nothing("proxy", Who::Outer)?;
-    leaves_nothing("proxy", Who::Inner)
+fn killed_harness_leaks_nothing_on_the_proxy_fabric() -> Result<()> {
+    assert_no_leaks_after_kill("proxy", HarnessProcess::Launcher)?;
+    assert_no_leaks_after_kill("proxy", HarnessProcess::Sandboxed)
 }
 
-fn leaves_nothing(fabric: &str, who: Who) -> Result<()> {
-    if missing(fabric) {
+fn assert_no_leaks_after_kill(fabric: &str, target: HarnessProcess) -> Result<()> {
+    if is_fabric_unavailable(fabric) {
         return Ok(());
     }
-    let turn = Turn::take()?;
+    let runner = ChaosRunner::acquire()?;
     // An unrelated directory next to the run directories, which the cleanup must not remove.
-    let foreign = turn.dir.path().join("altair-chaos-notes");
-    std::fs::create_dir(&foreign)?;
-    let disks_before = loop_disks();
+    let unrelated_dir = runner.dir.path().join("altair-chaos-notes");
+    std::fs::create_dir(&unrelated_dir)?;
+    let loop_devices_before = count_loop_devices();
     // These faults keep the loop devices of the harness in use.
-    let mut run = turn.start(&format!("--fabric {fabric} --rounds 1 --secs 600 --faults power-cut,pause"))?;
-    let brokers = |at_least| move |found: &Found| found.brokers.len() >= at_least;
-    let found = wait("the cluster to start", &turn, brokers(BROKERS))?;
-    let victim = match who {
-        Who::Outer => run.id(),
-        Who::Inner => found.player.context("the sandboxed process is not running")?,
+    let mut run =
+        runner.spawn(&format!("--fabric {fabric} --rounds 1 --secs 600 --faults power-cut,pause"))?;
+    let has_brokers = |at_least| move |running: &RunProcesses| running.brokers.len() >= at_least;
+    let running = wait_until("the cluster to start", &runner, has_brokers(BROKERS))?;
+    let victim = match target {
+        HarnessProcess::Launcher => run.id(),
+        HarnessProcess::Sandboxed => running.sandboxed_pid.context("the sandboxed process is not running")?,
     };
-    kill_process(pid(victim)?, Signal::KILL)?;
+    kill_process(to_pid(victim)?, Signal::KILL)?;
     run.wait()?;
-    wait("all processes to exit", &turn, |found| found.brokers.is_empty() && found.player.is_none())?;
+    wait_until("all processes to exit", &runner, |running| {
+        running.brokers.is_empty() && running.sandboxed_pid.is_none()
+    })?;
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
-    ensure!(!mounts.contains(&*turn.dir.path().to_string_lossy()), "{mounts}");
-    wait("all loop devices to be released", &turn, |_| loop_disks() <= disks_before)?;
-    let cleaned = turn.run("--clean")?;
-    ensure!(cleaned.status.success(), "{}", told(&cleaned));
+    ensure!(!mounts.contains(&*runner.dir.path().to_string_lossy()), "{mounts}");
+    wait_until("all loop devices to be released", &runner, |_| count_loop_devices() <= loop_devices_before)?;
+    let cleaned = runner.run("--clean")?;
+    ensure!(cleaned.status.success(), "{}", format_output(&cleaned));
     // Artifacts saved with `--keep` do not count as leftovers.
-    let others = std::fs::read_dir(turn.dir.path())?.flatten().filter(|entry| entry.file_name() != "kept");
-    let left: Vec<_> = others.map(|entry| entry.path()).collect();
-    ensure!(left == [foreign], "{left:?}");
+    let others = std::fs::read_dir(runner.dir.path())?.flatten().filter(|entry| entry.file_name() != "kept");
+    let leftovers: Vec<_> = others.map(|entry| entry.path()).collect();
+    ensure!(leftovers == [unrelated_dir], "{leftovers:?}");
     Ok(())
 }
 
 /// The processes that belong to this test's chaos run.
-struct Found {
+struct RunProcesses {
     brokers: Vec<String>,
-    player: Option<u32>,
+    sandboxed_pid: Option<u32>,
 }
 
-fn wait(what: &str, turn: &Turn, met: impl Fn(&Found) -> bool) -> Result<Found> {
-    let until = Instant::now() + PATIENCE;
+fn wait_until(
+    description: &str,
+    runner: &ChaosRunner,
+    condition: impl Fn(&RunProcesses) -> bool,
+) -> Result<RunProcesses> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let found = processes(turn.dir.path())?;
-        if met(&found) {
-            return Ok(found);
+        let running = find_processes(runner.dir.path())?;
+        if condition(&running) {
+            return Ok(running);
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             bail!(
-                "timed out waiting for {what}: brokers {:?}, sandboxed process {:?}",
-                found.brokers,
-                found.player
+                "timed out waiting for {description}: brokers {:?}, sandboxed process {:?}",
+                running.brokers,
+                running.sandboxed_pid
             );
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Finds the processes whose command line contains the test directory.
-fn processes(dir: &Path) -> Result<Found> {
-    let (dir, mut found) = (dir.to_string_lossy(), Found { brokers: Vec::new(), player: None });
+fn find_processes(dir: &Path) -> Result<RunProcesses> {
+    let (dir, mut running) =
+        (dir.to_string_lossy(), RunProcesses { brokers: Vec::new(), sandboxed_pid: None });
     for entry in std::fs::read_dir("/proc")?.flatten() {
         // Skip entries that are not processes, and processes that have just exited.
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let Ok(line) = std::fs::read(entry.path().join("cmdline")) else { continue };
-        let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        if line.contains(&*dir) && line.contains(" serve --config ") {
-            found.brokers.push(line);
-        } else if line.contains(&*dir) && line.contains("--inside") && !line.starts_with("unshare") {
-            found.player = Some(pid);
+        let Ok(cmdline) = std::fs::read(entry.path().join("cmdline")) else { continue };
+        let cmdline = String::from_utf8_lossy(&cmdline).replace('\0', " ");
+        if cmdline.contains(&*dir) && cmdline.contains(" serve --config ") {
+            running.brokers.push(cmdline);
+        } else if cmdline.contains(&*dir) && cmdline.contains("--inside") && !cmdline.starts_with("unshare") {
+            running.sandboxed_pid = Some(pid);
         }
     }
-    Ok(found)
+    Ok(running)
 }
 
 /// Counts the loop devices that are backed by disk images of the harness.
-fn loop_disks() -> usize {
+fn count_loop_devices() -> usize {
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    let image = |path: &Path| std::fs::read_to_string(path.join("loop/backing_file")).unwrap_or_default();
-    devices.filter(|device| image(&device.path()).contains("altair-chaos-")).count()
+    let backing_file =
+        |path: &Path| std::fs::read_to_string(path.join("loop/backing_file")).unwrap_or_default();
+    devices.filter(|device| backing_file(&device.path()).contains("altair-chaos-")).count()
 }
 
-fn pid(number: u32) -> Result<Pid> {
+fn to_pid(number: u32) -> Result<Pid> {
     Pid::from_raw(i32::try_from(number)?).context("invalid process ID")
 }

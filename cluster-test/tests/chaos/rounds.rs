@@ -2,74 +2,76 @@
 
 use anyhow::{Result, ensure};
 
-use super::run::{Turn, line, missing, told};
+use super::run::{ChaosRunner, format_output, is_fabric_unavailable, json_summary};
 
 /// Runs one round with a kill, a pause and a network partition, and checks that it passes.
-fn is_clean(fabric: &str) -> Result<()> {
-    if missing(fabric) {
+fn assert_round_passes(fabric: &str) -> Result<()> {
+    if is_fabric_unavailable(fabric) {
         return Ok(());
     }
-    let turn = Turn::take()?;
+    let runner = ChaosRunner::acquire()?;
     let faults = "--faults kill,pause,isolate-from-brokers";
-    let output = turn.run(&format!("--fabric {fabric} --nodes 3 --rounds 1 --secs 15 --seed 5 {faults}"))?;
-    ensure!(output.status.code() == Some(0), "{}", told(&output));
-    let line = line(&output)?;
+    let output =
+        runner.run(&format!("--fabric {fabric} --nodes 3 --rounds 1 --secs 15 --seed 5 {faults}"))?;
+    ensure!(output.status.code() == Some(0), "{}", format_output(&output));
+    let summary = json_summary(&output)?;
     for key in ["lost", "duplicated", "violations", "broken", "skipped"] {
-        ensure!(line[key] == 0, "{key}: {line}");
+        ensure!(summary[key] == 0, "{key}: {summary}");
     }
     for key in ["rounds", "acked", "unavailable_ms_p50", "unavailable_ms_p99", "lone_writes"] {
-        ensure!(line[key].as_u64() > Some(0), "{key}: {line}");
+        ensure!(summary[key].as_u64() > Some(0), "{key}: {summary}");
     }
-    ensure!(line["installed"] == 3, "{line}");
+    ensure!(summary["installed"] == 3, "{summary}");
     // The artifacts were saved in the `--keep` directory, and nothing else is left behind.
-    let kept = turn.dir.path().join("kept").join(format!("{fabric}-5-round-1"));
+    let artifacts = runner.dir.path().join("kept").join(format!("{fabric}-5-round-1"));
     for file in ["history.jsonl", "report.json", "plan.txt", "broker-1.log"] {
-        ensure!(kept.join(file).is_file(), "{file} is missing from {}", kept.display());
+        ensure!(artifacts.join(file).is_file(), "{file} is missing from {}", artifacts.display());
     }
-    let left: Vec<_> = std::fs::read_dir(turn.dir.path())?.flatten().map(|entry| entry.file_name()).collect();
-    ensure!(left == ["kept"], "{left:?}");
+    let leftovers: Vec<_> =
+        std::fs::read_dir(runner.dir.path())?.flatten().map(|entry| entry.file_name()).collect();
+    ensure!(leftovers == ["kept"], "{leftovers:?}");
     Ok(())
 }
 
 #[test]
-fn a_round_behind_proxies_is_clean() -> Result<()> {
-    is_clean("proxy")
+fn round_passes_on_the_proxy_fabric() -> Result<()> {
+    assert_round_passes("proxy")
 }
 
 #[test]
-fn a_round_in_namespaces_is_clean() -> Result<()> {
-    is_clean("netns")
+fn round_passes_on_the_netns_fabric() -> Result<()> {
+    assert_round_passes("netns")
 }
 
 #[test]
-fn power_cuts_of_one_disk_and_of_all_lose_nothing_that_was_acked() -> Result<()> {
-    let turn = Turn::take()?;
+fn power_loss_on_one_or_all_disks_loses_no_acked_record() -> Result<()> {
+    let runner = ChaosRunner::acquire()?;
     let faults = "--faults power-cut,power-cut-all";
-    let output = turn.run(&format!("--fabric proxy --nodes 3 --rounds 1 --secs 20 --seed 5 {faults}"))?;
-    let line = line(&output)?;
-    if line["skipped"] == 4 {
+    let output = runner.run(&format!("--fabric proxy --nodes 3 --rounds 1 --secs 20 --seed 5 {faults}"))?;
+    let summary = json_summary(&output)?;
+    if summary["skipped"] == 4 {
         eprintln!("skipped: this machine cannot create disks that simulate power loss");
         return Ok(());
     }
-    ensure!(output.status.code() == Some(0) && line["installed"] == 4, "{}", told(&output));
+    ensure!(output.status.code() == Some(0) && summary["installed"] == 4, "{}", format_output(&output));
     Ok(())
 }
 
 /// The fault rolls all disks back by a few seconds. This loses acknowledged records in a way that the cluster
 /// cannot detect, so the history checker must report it.
 #[test]
-fn acknowledged_records_that_vanish_are_found() -> Result<()> {
-    let turn = Turn::take()?;
-    let output = turn.run("--fabric proxy --nodes 3 --rounds 1 --secs 5 --seed 3 --faults roll-back")?;
-    let (told, line) = (told(&output), line(&output)?);
-    ensure!(output.status.code() == Some(1), "{told}");
+fn loss_of_acknowledged_records_is_detected() -> Result<()> {
+    let runner = ChaosRunner::acquire()?;
+    let output = runner.run("--fabric proxy --nodes 3 --rounds 1 --secs 5 --seed 3 --faults roll-back")?;
+    let (printed, summary) = (format_output(&output), json_summary(&output)?);
+    ensure!(output.status.code() == Some(1), "{printed}");
     ensure!(
-        line["lost"].as_u64() > Some(0) && line["violations"].as_u64() >= line["lost"].as_u64(),
-        "{line}"
+        summary["lost"].as_u64() > Some(0) && summary["violations"].as_u64() >= summary["lost"].as_u64(),
+        "{summary}"
     );
-    ensure!(line["broken"] == 0, "{line}");
-    for words in ["lost-write", "FAILED", "replay: cargo run", "--seed 3", "--round 1"] {
-        ensure!(told.contains(words), "{words:?} not found in:\n{told}");
+    ensure!(summary["broken"] == 0, "{summary}");
+    for fragment in ["lost-write", "FAILED", "replay: cargo run", "--seed 3", "--round 1"] {
+        ensure!(printed.contains(fragment), "{fragment:?} not found in:\n{printed}");
     }
     Ok(())
 }

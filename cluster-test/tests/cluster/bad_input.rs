@@ -9,15 +9,15 @@ use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair, run};
 use disk::OsDisk;
 use local_cluster::supervise::{ProcessState, http_get};
-use raft_store::{FORMAT, NodeIdentity};
+use raft_store::{DATA_DIR_FORMAT, NodeIdentity};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Maximum time for which the broker may keep a connection open after receiving invalid input.
-const PATIENCE: Duration = Duration::from_secs(40);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Returns random bytes and malformed HTTP/1, HTTP/2, TLS and Kafka requests.
-fn nonsense() -> Vec<Vec<u8>> {
+fn malformed_payloads() -> Vec<Vec<u8>> {
     let mut noise = Vec::new();
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     for _ in 0..65_536 {
@@ -54,14 +54,17 @@ fn nonsense() -> Vec<Vec<u8>> {
 }
 
 /// Sends `payload`, then waits until the broker closes the connection, with or without a response.
-async fn say(address: SocketAddr, words: &[u8]) -> Result<()> {
+async fn send_and_await_close(address: SocketAddr, payload: &[u8]) -> Result<()> {
     let mut stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
     // The broker may close the connection during the write, which is acceptable.
-    let _ = stream.write_all(words).await;
+    let _ = stream.write_all(payload).await;
     let _ = stream.shutdown().await;
-    let mut answer = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.take(1 << 20).read_to_end(&mut answer)).await;
-    ensure!(read.is_ok(), "{address} kept the connection open for {PATIENCE:?} after the client closed it");
+    let mut response = Vec::new();
+    let read = tokio::time::timeout(CLOSE_TIMEOUT, stream.take(1 << 20).read_to_end(&mut response)).await;
+    ensure!(
+        read.is_ok(),
+        "{address} kept the connection open for {CLOSE_TIMEOUT:?} after the client closed it"
+    );
     Ok(())
 }
 
@@ -72,34 +75,34 @@ fn resident_bytes(pid: u32) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_at_every_port_ends_that_connection_only() -> Result<()> {
+async fn malformed_input_on_any_port_closes_only_that_connection() -> Result<()> {
     let mut cluster = TestCluster::start(1).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 1, 1).await?;
-    let at = cluster.brokers.addresses(1)?;
+    cluster.create_topic(&client, "orders", 1, 1).await?;
+    let addresses = cluster.brokers.addresses(1)?;
     let ProcessState::Running { pid } = cluster.brokers.state(1)? else {
         panic!("the broker is not running")
     };
-    for words in nonsense() {
-        for address in [at.grpc, at.http, at.peer] {
-            say(address, &words).await?;
+    for payload in malformed_payloads() {
+        for address in [addresses.grpc, addresses.http, addresses.peer] {
+            send_and_await_close(address, &payload).await?;
         }
     }
     let before = resident_bytes(pid)?;
     for _ in 0..20 {
-        for words in nonsense() {
-            for address in [at.grpc, at.http, at.peer] {
-                say(address, &words).await?;
+        for payload in malformed_payloads() {
+            for address in [addresses.grpc, addresses.http, addresses.peer] {
+                send_and_await_close(address, &payload).await?;
             }
         }
     }
     let after = resident_bytes(pid)?;
     ensure!(after < before + (32 << 20), "resident memory grew from {before} to {after} bytes");
-    let ready = http_get(at.http, "/health/ready", Duration::from_secs(5)).await?;
+    let ready = http_get(addresses.http, "/health/ready", Duration::from_secs(5)).await?;
     ensure!(ready.status == 200, "{ready:?}");
     let log = std::fs::read_to_string(cluster.brokers.dir(1)?.join("broker.log"))?;
     ensure!(!log.contains("panicked"), "{log}");
-    cluster.topic(&client, "after", 1, 1).await?;
+    cluster.create_topic(&client, "after", 1, 1).await?;
     ensure!(
         cluster.brokers.stop(1, Duration::from_secs(20)).await?,
         "the broker did not shut down gracefully"
@@ -108,7 +111,7 @@ async fn garbage_at_every_port_ends_that_connection_only() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_broker_on_one_data_directory_is_refused() -> Result<()> {
+async fn second_broker_on_the_same_data_directory_fails_to_start() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let data = cluster.brokers.dir(1)?.join("data");
     let args = [
@@ -123,32 +126,35 @@ async fn a_second_broker_on_one_data_directory_is_refused() -> Result<()> {
         "peer.addr=127.0.0.1:0".to_owned(),
     ];
     let output = run(altair(), args, None).await?;
-    let said =
+    let printed =
         String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-    ensure!(!output.status.success(), "the second broker started: {said}");
-    ensure!(said.contains("another broker runs in"), "{said}");
+    ensure!(!output.status.success(), "the second broker started: {printed}");
+    ensure!(printed.contains("another broker runs in"), "{printed}");
     let ready = http_get(cluster.brokers.addresses(1)?.http, "/health/ready", Duration::from_secs(5)).await?;
     ensure!(ready.status == 200, "the first broker is no longer ready: {ready:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_with_the_data_of_another_cluster_is_refused() -> Result<()> {
+async fn broker_with_data_from_another_cluster_fails_to_start() -> Result<()> {
     // Copy the data directory of a single-broker cluster, then give it to a member of a three-broker cluster.
-    let stray = {
-        let mut alone = TestCluster::start(1).await?;
-        alone.brokers.stop(1, Duration::from_secs(20)).await?;
-        let keep = tempfile::tempdir()?;
-        let copied =
-            Command::new("cp").arg("-a").arg(alone.brokers.dir(1)?.join("data")).arg(keep.path()).status()?;
+    let foreign_data = {
+        let mut other_cluster = TestCluster::start(1).await?;
+        other_cluster.brokers.stop(1, Duration::from_secs(20)).await?;
+        let copy_dir = tempfile::tempdir()?;
+        let copied = Command::new("cp")
+            .arg("-a")
+            .arg(other_cluster.brokers.dir(1)?.join("data"))
+            .arg(copy_dir.path())
+            .status()?;
         ensure!(copied.success());
-        keep
+        copy_dir
     };
     let mut cluster = TestCluster::start(3).await?;
     cluster.brokers.stop(3, Duration::from_secs(20)).await?;
     let data = cluster.brokers.dir(3)?.join("data");
     std::fs::remove_dir_all(&data)?;
-    let moved = Command::new("cp").arg("-a").arg(stray.path().join("data")).arg(&data).status()?;
+    let moved = Command::new("cp").arg("-a").arg(foreign_data.path().join("data")).arg(&data).status()?;
     ensure!(moved.success());
     let properties = std::fs::read_to_string(data.join("meta.properties"))?;
     cluster.brokers.start(3)?;
@@ -162,38 +168,39 @@ async fn a_broker_with_the_data_of_another_cluster_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_whose_directory_lost_its_name_is_told_what_to_do() -> Result<()> {
+async fn missing_meta_properties_fails_startup_with_a_hint() -> Result<()> {
     let mut cluster = TestCluster::start(1).await?;
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
     let properties = cluster.brokers.dir(1)?.join("data/meta.properties");
-    let kept = std::fs::read(&properties)?;
+    let original = std::fs::read(&properties)?;
     std::fs::remove_file(&properties)?;
     cluster.brokers.start(1)?;
     let error = cluster.brokers.wait_ready(1, Duration::from_secs(30)).await.unwrap_err().to_string();
     ensure!(error.contains("no meta.properties") && error.contains("put that file back"), "{error}");
-    std::fs::write(&properties, kept)?;
+    std::fs::write(&properties, original)?;
     cluster.brokers.start(1)?;
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_an_older_version_is_closed_to_that_version_and_one_of_a_newer_is_refused()
--> Result<()> {
+async fn older_data_format_is_upgraded_and_newer_format_is_rejected() -> Result<()> {
     let mut cluster = TestCluster::start(1).await?;
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
     let data = cluster.brokers.dir(1)?.join("data");
-    let found = || -> Result<_> { NodeIdentity::load(&OsDisk, &data)?.context("meta.properties is missing") };
-    NodeIdentity { format: 1, ..found()? }.save(&OsDisk, &data)?;
+    let load_identity =
+        || -> Result<_> { NodeIdentity::load(&OsDisk, &data)?.context("meta.properties is missing") };
+    NodeIdentity { format: 1, ..load_identity()? }.save(&OsDisk, &data)?;
     cluster.brokers.start(1)?;
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;
-    ensure!(found()?.format == FORMAT);
+    ensure!(load_identity()?.format == DATA_DIR_FORMAT);
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
-    let name = raft_store::layout::meta_properties(&data);
-    let text = std::fs::read_to_string(&name)?;
+    let path = raft_store::layout::meta_properties(&data);
+    let text = std::fs::read_to_string(&path)?;
     let (body, _) = text.split_once("crc32c=").context("meta.properties has no checksum")?;
-    let newer = body.replace(&format!("format={FORMAT}\n"), &format!("format={}\n", FORMAT + 1));
-    std::fs::write(&name, format!("{newer}crc32c={:08x}\n", crc32c::crc32c(newer.as_bytes())))?;
+    let newer =
+        body.replace(&format!("format={DATA_DIR_FORMAT}\n"), &format!("format={}\n", DATA_DIR_FORMAT + 1));
+    std::fs::write(&path, format!("{newer}crc32c={:08x}\n", crc32c::crc32c(newer.as_bytes())))?;
     cluster.brokers.start(1)?;
     let error = cluster.brokers.wait_ready(1, Duration::from_secs(30)).await.unwrap_err().to_string();
     ensure!(error.contains("no older than"), "{error}");
@@ -201,20 +208,20 @@ async fn a_directory_of_an_older_version_is_closed_to_that_version_and_one_of_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_config_mistake_is_refused_with_file_line_and_the_nearest_name() -> Result<()> {
+async fn invalid_config_is_rejected_with_file_line_and_suggestion() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("altair.yaml");
-    for (text, wanted) in [
+    for (text, expected) in [
         ("node:\n  id: 1\nstorage:\n  segment_byte: 1MiB\n", ["altair.yaml", "segment_bytes", "4"]),
         ("node:\n  id: seven\n", ["altair.yaml", "id", "2"]),
         ("cluster:\n  seeds: [\"127.0.0.1:1\"]\n", ["cluster.bootstrap_expect", "cluster.seeds", "try:"]),
     ] {
         std::fs::write(&path, text)?;
         let output = run(altair(), ["serve", "--config", &path.display().to_string()], None).await?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(2), "{:?}: {said}", output.status);
-        for word in wanted {
-            ensure!(said.contains(word), "{word:?} not found in:\n{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(2), "{:?}: {stderr}", output.status);
+        for fragment in expected {
+            ensure!(stderr.contains(fragment), "{fragment:?} not found in:\n{stderr}");
         }
     }
     Ok(())

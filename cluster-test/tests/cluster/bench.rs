@@ -8,48 +8,49 @@ use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use serde_json::Value;
 
 /// Generous upper bound on the time for a topic deletion to reach every broker.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs one benchmark and returns its JSON result.
-async fn bench(cluster: &TestCluster, args: &[&str]) -> Result<Value> {
+async fn run_bench(cluster: &TestCluster, args: &[&str]) -> Result<Value> {
     let addr = cluster.brokers.bootstrap().join(",");
-    let all = [&["bench"], args, &["--addr", &addr, "-o", "json"]].concat();
-    let output = run(altair_cli(), all, None).await?;
+    let full_args = [&["bench"], args, &["--addr", &addr, "-o", "json"]].concat();
+    let output = run(altair_cli(), full_args, None).await?;
     ensure!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).context("the result is not valid JSON")
 }
 
-fn number(result: &Value, field: &str) -> f64 {
-    result.pointer(field).and_then(Value::as_f64).unwrap_or(f64::NAN)
+fn number_at(result: &Value, pointer: &str) -> f64 {
+    result.pointer(pointer).and_then(Value::as_f64).unwrap_or(f64::NAN)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn benchmarks_measure_real_records_and_delete_their_topics() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    let short = ["--duration", "1s", "--warmup", "0s", "--partitions", "3"];
+    let short_run = ["--duration", "1s", "--warmup", "0s", "--partitions", "3"];
 
-    let paced =
-        bench(&cluster, &[&["produce", "--rate", "200", "--acks", "leader"], &short[..]].concat()).await?;
+    let produce =
+        run_bench(&cluster, &[&["produce", "--rate", "200", "--acks", "leader"], &short_run[..]].concat())
+            .await?;
     // A slow machine may not reach the requested rate, but it must not be exceeded.
-    ensure!((1.0..=202.0).contains(&number(&paced, "/records")), "{paced}");
-    ensure!(number(&paced, "/ack_ms/p50") > 0.0 && paced["corrected"] == true, "{paced}");
-    ensure!(number(&paced, "/local_brokers") >= 3.0, "{paced}");
+    ensure!((1.0..=202.0).contains(&number_at(&produce, "/records")), "{produce}");
+    ensure!(number_at(&produce, "/ack_ms/p50") > 0.0 && produce["corrected"] == true, "{produce}");
+    ensure!(number_at(&produce, "/local_brokers") >= 3.0, "{produce}");
 
-    let written = ["consume", "--preload", "2MiB", "--record-size", "1000", "--partitions", "3"];
-    let read = bench(&cluster, &written).await?;
-    ensure!(number(&read, "/bytes") >= f64::from(2 << 20), "{read}");
-    ensure!(number(&read, "/bytes") == number(&read, "/records") * 1000.0, "{read}");
+    let consume_args = ["consume", "--preload", "2MiB", "--record-size", "1000", "--partitions", "3"];
+    let consume = run_bench(&cluster, &consume_args).await?;
+    ensure!(number_at(&consume, "/bytes") >= f64::from(2 << 20), "{consume}");
+    ensure!(number_at(&consume, "/bytes") == number_at(&consume, "/records") * 1000.0, "{consume}");
 
-    let through = bench(&cluster, &[&["e2e", "--rate", "200"], &short[..]].concat()).await?;
-    ensure!(number(&through, "/end_to_end_ms/p50") > 0.0, "{through}");
-    ensure!(number(&through, "/arrived_bytes_per_second") > 0.0, "{through}");
-    ensure!(number(&through, "/end_to_end_ms/max") >= number(&through, "/ack_ms/p50") / 2.0, "{through}");
+    let e2e = run_bench(&cluster, &[&["e2e", "--rate", "200"], &short_run[..]].concat()).await?;
+    ensure!(number_at(&e2e, "/end_to_end_ms/p50") > 0.0, "{e2e}");
+    ensure!(number_at(&e2e, "/arrived_bytes_per_second") > 0.0, "{e2e}");
+    ensure!(number_at(&e2e, "/end_to_end_ms/max") >= number_at(&e2e, "/ack_ms/p50") / 2.0, "{e2e}");
 
     // The broker that serves this request may apply the deletion slightly later than the one that executed
     // it.
-    eventually("all benchmark topics to be deleted", PATIENCE, || async {
-        client.admin().metadata(Vec::new()).await.ok().filter(|all| all.topics.is_empty())
+    eventually("all benchmark topics to be deleted", TIMEOUT, || async {
+        client.admin().metadata(Vec::new()).await.ok().filter(|metadata| metadata.topics.is_empty())
     })
     .await?;
     Ok(())

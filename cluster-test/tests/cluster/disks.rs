@@ -12,20 +12,20 @@ use wire::error_code::ErrorCode;
 
 /// Free space that remains after the test fills the disk: less than 5% of the filesystem, but enough for the
 /// broker to keep running.
-const LEFT_FREE: u64 = 60 << 20;
+const REMAINING_FREE_BYTES: u64 = 60 << 20;
 
 /// A small separate filesystem, unmounted when dropped.
 struct Mount(std::path::PathBuf);
 
 impl Mount {
     /// `None` if this machine does not allow mounts.
-    fn tmpfs(at: &std::path::Path, size: &str) -> Result<Option<Self>> {
-        std::fs::create_dir_all(at)?;
-        let done = Command::new("mount")
+    fn tmpfs(path: &std::path::Path, size: &str) -> Result<Option<Self>> {
+        std::fs::create_dir_all(path)?;
+        let output = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
-            .arg(at)
+            .arg(path)
             .output()?;
-        Ok(done.status.success().then(|| Self(at.to_owned())))
+        Ok(output.status.success().then(|| Self(path.to_owned())))
     }
 }
 
@@ -36,7 +36,7 @@ impl Drop for Mount {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
+async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
     let mut cluster = TestCluster::prepare(1, &[]).await?;
     let data = cluster.brokers.dir(1)?.join("data");
     let Some(_mount) = Mount::tmpfs(&data, "2500m")? else {
@@ -45,7 +45,7 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
     };
     cluster.brokers.start_all(Duration::from_secs(60)).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 1, 1).await?;
+    cluster.create_topic(&client, "orders", 1, 1).await?;
     let producer =
         client.producer(ProducerConfig { delivery_timeout_ms: 2_000, ..ProducerConfig::default() })?;
     let record = || ProducerRecord::new("orders", Bytes::from_static(b"one")).partition(0);
@@ -54,22 +54,22 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
     // Fill the disk from outside the broker until the free space is below the broker's reserve (5% here).
     let ballast = data.join("ballast");
     let free = disk::OsDisk::new().space(&data)?.free;
-    let size = free.saturating_sub(LEFT_FREE).to_string();
+    let size = free.saturating_sub(REMAINING_FREE_BYTES).to_string();
     let filled = Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().context("fallocate")?;
     ensure!(filled.success());
-    let refused = eventually("a write to be rejected", Duration::from_secs(30), || async {
+    let error = eventually("a write to be rejected", Duration::from_secs(30), || async {
         let delivery = producer.send(record()).await.ok()?;
         delivery.await.err()
     })
     .await?;
     // The producer retried until its deadline; the reason contains the broker's error.
-    ensure!(refused.to_string().contains(ErrorCode::StorageFull.code()), "{refused}");
-    ensure!(refused.definite(), "a write that is rejected before the append must fail definitely: {refused}");
+    ensure!(error.to_string().contains(ErrorCode::StorageFull.code()), "{error}");
+    ensure!(error.definite(), "a write that is rejected before the append must fail definitely: {error}");
 
     let mut consumer = client.consumer(client::ConsumerConfig::default())?;
     consumer.assign([("orders", 0)]).await?;
-    let read = consumer.poll(Duration::from_secs(10)).await?;
-    ensure!(!read.is_empty(), "reads must succeed while the disk is full");
+    let records = consumer.poll(Duration::from_secs(10)).await?;
+    ensure!(!records.is_empty(), "reads must succeed while the disk is full");
 
     std::fs::remove_file(&ballast)?;
     eventually("writes to resume", Duration::from_secs(30), || async {
@@ -81,14 +81,14 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> {
+async fn fsync_error_stops_the_broker_and_logs_the_cause() -> Result<()> {
     if Command::new("strace").arg("-V").output().is_err() {
         eprintln!("skipped: this test needs strace");
         return Ok(());
     }
     let mut cluster = TestCluster::start(1).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 1, 1).await?;
+    cluster.create_topic(&client, "orders", 1, 1).await?;
     let local_cluster::supervise::ProcessState::Running { pid } = cluster.brokers.state(1)? else {
         panic!("the broker is not running")
     };
@@ -108,7 +108,7 @@ async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> 
         .spawn()?;
     let producer =
         client.producer(ProducerConfig { delivery_timeout_ms: 1_000, ..ProducerConfig::default() })?;
-    let ended = eventually("the broker to exit", Duration::from_secs(30), || async {
+    let exit_code = eventually("the broker to exit", Duration::from_secs(30), || async {
         let record = ProducerRecord::new("orders", Bytes::from_static(b"one")).partition(0);
         if let Ok(delivery) = producer.send(record).await {
             let _ = delivery.await;
@@ -121,11 +121,11 @@ async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> 
     .await;
     let _ = tracer.kill();
     let _ = tracer.wait();
-    ensure!(ended? == Some(1), "the broker must exit on its own with code 1");
+    ensure!(exit_code? == Some(1), "the broker must exit on its own with code 1");
     let log = cluster.brokers.log_tail(1);
-    let last = log.lines().last().unwrap_or_default();
+    let last_line = log.lines().last().unwrap_or_default();
     ensure!(
-        last.contains("fdatasync") || last.contains("sync"),
+        last_line.contains("fdatasync") || last_line.contains("sync"),
         "the last log line does not name the cause: {log}"
     );
     cluster.restart(1).await

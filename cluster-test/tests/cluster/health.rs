@@ -13,110 +13,126 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 /// Generous, so that only a hang exceeds it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit codes of `altair-cli`.
-const UNAVAILABLE: i32 = 6;
-const UNHEALTHY: i32 = 10;
+const EXIT_UNAVAILABLE: i32 = 6;
+const EXIT_UNHEALTHY: i32 = 10;
 
 /// Runs `altair-cli` against these brokers.
-async fn cli(cluster: &TestCluster, brokers: &[u32], line: &str) -> Result<Output> {
+async fn cli(cluster: &TestCluster, brokers: &[u32], command: &str) -> Result<Output> {
     let addresses: Vec<String> = brokers
         .iter()
         .map(|id| Ok(cluster.brokers.addresses(*id)?.grpc.to_string()))
         .collect::<Result<_>>()?;
     let addresses = addresses.join(",");
-    run(altair_cli(), ["--addr", addresses.as_str()].into_iter().chain(line.split(' ')), None).await
+    run(altair_cli(), ["--addr", addresses.as_str()].into_iter().chain(command.split(' ')), None).await
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 /// Waits until the cluster status satisfies `condition`, and returns that status.
-async fn status(
+async fn wait_for_status(
     client: &Client,
-    what: &str,
-    wanted: impl Fn(&pb::ClusterStatusResponse) -> bool,
+    description: &str,
+    condition: impl Fn(&pb::ClusterStatusResponse) -> bool,
 ) -> Result<pb::ClusterStatusResponse> {
-    eventually(what, PATIENCE, || async {
+    eventually(description, TIMEOUT, || async {
         let status = client.admin().cluster_status(pb::ClusterStatusRequest {}).await.ok()?;
-        wanted(&status).then_some(status)
+        condition(&status).then_some(status)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> Result<()> {
+async fn cluster_without_quorum_is_unhealthy_and_names_the_missing_brokers() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 3, 3).await?;
-    cluster.healthy(&client).await?;
+    cluster.create_topic(&client, "orders", 3, 3).await?;
+    cluster.wait_healthy(&client).await?;
     let created = cli(&cluster, &[1], "group create mail --topic orders --mode queue").await?;
-    ensure!(created.status.success(), "{}", said(&created));
+    ensure!(created.status.success(), "{}", combined_output(&created));
     cluster.brokers.kill(2).await?;
     cluster.brokers.kill(3).await?;
 
-    let left = Client::connect(ClientConfig::new([cluster.brokers.addresses(1)?.grpc.to_string()])).await?;
-    let is_known = |status: &pb::ClusterStatusResponse| {
+    let survivor =
+        Client::connect(ClientConfig::new([cluster.brokers.addresses(1)?.grpc.to_string()])).await?;
+    let reports_outage = |status: &pb::ClusterStatusResponse| {
         status.stale_ms.is_some() && status.leaderless.len() + status.without_majority.len() == 3
     };
-    let lost = status(&left, "a stale status in which no partition is writable", is_known).await?;
-    ensure!(lost.verdict == "unhealthy" && lost.controller_id.is_none(), "{lost:?}");
-    ensure!(lost.brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Alive).count() == 1);
+    let outage =
+        wait_for_status(&survivor, "a stale status in which no partition is writable", reports_outage)
+            .await?;
+    ensure!(outage.verdict == "unhealthy" && outage.controller_id.is_none(), "{outage:?}");
+    ensure!(outage.brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Alive).count() == 1);
 
     let health = cli(&cluster, &[1], "cluster health").await?;
-    ensure!(health.status.code() == Some(UNHEALTHY), "{}", said(&health));
+    ensure!(health.status.code() == Some(EXIT_UNHEALTHY), "{}", combined_output(&health));
     for broker in ["broker 2 ", "broker 3 "] {
-        ensure!(said(&health).contains(broker), "{broker}is not mentioned: {}", said(&health));
+        ensure!(
+            combined_output(&health).contains(broker),
+            "{broker}is not mentioned: {}",
+            combined_output(&health)
+        );
     }
     let listed = cli(&cluster, &[1], "topic list").await?;
-    ensure!(listed.status.success() && said(&listed).contains("this is as of"), "{}", said(&listed));
-    ensure!(said(&listed).contains("3 unavailable"), "{}", said(&listed));
+    ensure!(
+        listed.status.success() && combined_output(&listed).contains("this is as of"),
+        "{}",
+        combined_output(&listed)
+    );
+    ensure!(combined_output(&listed).contains("3 unavailable"), "{}", combined_output(&listed));
     let queue = cli(&cluster, &[1], "explain queue mail").await?;
     ensure!(
-        queue.status.code() == Some(UNHEALTHY) && said(&queue).contains("no-majority"),
+        queue.status.code() == Some(EXIT_UNHEALTHY) && combined_output(&queue).contains("no-majority"),
         "{}",
-        said(&queue)
+        combined_output(&queue)
     );
-    let denied = cli(&cluster, &[1], "topic describe nothing").await?;
+    let unknown_topic = cli(&cluster, &[1], "topic describe nothing").await?;
     ensure!(
-        denied.status.code() == Some(UNAVAILABLE),
+        unknown_topic.status.code() == Some(EXIT_UNAVAILABLE),
         "without a quorum, the broker cannot know whether the topic exists: {}",
-        said(&denied)
+        combined_output(&unknown_topic)
     );
     // The broker may retry for up to 10 s. Producers use a shorter timeout, so the broker must respond within
     // it, or they would never see why they get no producer ID.
     let address = cluster.brokers.addresses(1)?.grpc.to_string();
-    let impatient = ClientConfig { request_timeout_ms: 5_000, ..ClientConfig::new([address.clone()]) };
-    let one = Client::connect(impatient).await?.pinned(address);
-    let no_id = one.init_producer(pb::InitProducerRequest::default()).await;
-    ensure!(no_id.as_ref().is_err_and(|error| error.code() == ErrorCode::NoQuorum), "{no_id:?}");
+    let short_timeout = ClientConfig { request_timeout_ms: 5_000, ..ClientConfig::new([address.clone()]) };
+    let pinned = Client::connect(short_timeout).await?.pinned(address);
+    let init_result = pinned.init_producer(pb::InitProducerRequest::default()).await;
+    ensure!(init_result.as_ref().is_err_and(|error| error.code() == ErrorCode::NoQuorum), "{init_result:?}");
     let read = cli(&cluster, &[1], "consume orders --timeout 4s").await?;
-    ensure!(read.status.code() == Some(UNAVAILABLE), "{}", said(&read));
-    ensure!(!said(&read).contains("producer"), "a consumer was given a hint for producers: {}", said(&read));
+    ensure!(read.status.code() == Some(EXIT_UNAVAILABLE), "{}", combined_output(&read));
+    ensure!(
+        !combined_output(&read).contains("producer"),
+        "a consumer was given a hint for producers: {}",
+        combined_output(&read)
+    );
 
     cluster.brokers.start(2)?;
     cluster.brokers.start(3)?;
-    cluster.healthy(&left).await
+    cluster.wait_healthy(&survivor).await
 }
 
 /// `cluster health --wait` gates rolling restarts, so the cluster must be fully healthy at the moment when
 /// the command succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<()> {
+async fn health_wait_returns_only_when_every_broker_reports_healthy() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 30, 3).await?;
+    cluster.create_topic(&client, "orders", 30, 3).await?;
     for _ in 0..3 {
-        cluster.brokers.stop_all(PATIENCE).await;
+        cluster.brokers.stop_all(TIMEOUT).await;
         for id in cluster.brokers.ids() {
             cluster.brokers.start(id)?;
         }
         let waited = cli(&cluster, &[1, 2, 3], "--timeout 60s cluster health --wait").await?;
-        ensure!(waited.status.success(), "{}", said(&waited));
-        let now = cli(&cluster, &[1, 2, 3], "cluster status -o json").await?;
-        let now: Value = serde_json::from_slice(&now.stdout).context("the status is not valid JSON")?;
-        ensure!(now["verdict"] == "healthy", "{now:#}");
+        ensure!(waited.status.success(), "{}", combined_output(&waited));
+        let current = cli(&cluster, &[1, 2, 3], "cluster status -o json").await?;
+        let current: Value =
+            serde_json::from_slice(&current.stdout).context("the status is not valid JSON")?;
+        ensure!(current["verdict"] == "healthy", "{current:#}");
     }
     // Planned restarts must not log errors, because operators alert on them.
     for id in cluster.brokers.ids() {
@@ -124,36 +140,40 @@ async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<(
         let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).collect();
         ensure!(errors.is_empty(), "broker {id}: {errors:#?}");
     }
-    let more = cli(&cluster, &[1, 2, 3], "cluster health --brokers 4").await?;
-    ensure!(more.status.code() == Some(UNHEALTHY), "{}", said(&more));
-    ensure!(said(&more).contains("3 of 4 brokers are there"), "{}", said(&more));
+    let too_few_brokers = cli(&cluster, &[1, 2, 3], "cluster health --brokers 4").await?;
+    ensure!(too_few_brokers.status.code() == Some(EXIT_UNHEALTHY), "{}", combined_output(&too_few_brokers));
+    ensure!(
+        combined_output(&too_few_brokers).contains("3 of 4 brokers are there"),
+        "{}",
+        combined_output(&too_few_brokers)
+    );
     Ok(())
 }
 
 /// The paused brokers make each health check take seconds, so the timeout expires in the middle of a check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_health_in_vain_ends_with_what_is_wrong() -> Result<()> {
+async fn health_wait_reports_the_problems_on_timeout() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.healthy(&client).await?;
+    cluster.wait_healthy(&client).await?;
     cluster.brokers.pause(2)?;
     cluster.brokers.pause(3)?;
     let waited = cli(&cluster, &[1], "--timeout 9s cluster health --wait").await;
     cluster.brokers.resume(2)?;
     cluster.brokers.resume(3)?;
     let waited = waited?;
-    ensure!(waited.status.code() == Some(UNHEALTHY), "{}", said(&waited));
+    ensure!(waited.status.code() == Some(EXIT_UNHEALTHY), "{}", combined_output(&waited));
     ensure!(
-        said(&waited).contains("broker 2 "),
+        combined_output(&waited).contains("broker 2 "),
         "the report of broker 1 must name broker 2: {}",
-        said(&waited)
+        combined_output(&waited)
     );
     Ok(())
 }
 
 /// For each partition that has replicas on both of the given brokers, transfers leadership to its third
 /// replica. Returns the number of such partitions.
-async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> Result<usize> {
+async fn move_leaders_to_third_replica(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> Result<usize> {
     let all: Vec<u32> = cluster.brokers.ids().collect();
     let listed = cli(cluster, &all, &format!("partition list {topic} -o json")).await?;
     let listed: Value =
@@ -164,10 +184,11 @@ async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> R
         let others: Vec<&Value> =
             replicas.iter().filter(|id| both.iter().all(|broker| **id != *broker)).collect();
         if let [third] = others[..] {
-            let line = format!("partition transfer-leader {topic}/{} --to {third}", partition["partition"]);
+            let command =
+                format!("partition transfer-leader {topic}/{} --to {third}", partition["partition"]);
             // On a busy machine, the election may outlast the broker's timeout for the transfer, so retry.
-            eventually("the leadership transfer", PATIENCE, || async {
-                cli(cluster, &all, &line).await.ok()?.status.success().then_some(())
+            eventually("the leadership transfer", TIMEOUT, || async {
+                cli(cluster, &all, &command).await.ok()?.status.success().then_some(())
             })
             .await?;
             count += 1;
@@ -177,64 +198,73 @@ async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitions_whose_leader_is_alone_are_counted_and_take_no_writes() -> Result<()> {
+async fn partitions_without_a_majority_are_reported_and_reject_writes() -> Result<()> {
     let mut cluster = TestCluster::start(5).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 20, 3).await?;
-    cluster.healthy(&client).await?;
+    cluster.create_topic(&client, "orders", 20, 3).await?;
+    cluster.wait_healthy(&client).await?;
     // One broker stays down and another restarts with an empty disk, which leaves some partitions with a
     // single replica. Non-voters of the metadata group are chosen first, so that this group keeps its quorum.
     let mut brokers = client.admin().list_brokers(pb::ListBrokersRequest {}).await?.brokers;
     brokers.sort_by_key(|broker| broker.metadata_role == "voter");
-    let (gone, emptied) = (brokers[0].id, brokers[1].id);
-    let at_risk = lead_elsewhere(&cluster, "orders", [gone, emptied]).await?;
-    ensure!(at_risk > 0, "no partition has replicas on brokers {gone} and {emptied}");
-    cluster.brokers.kill(gone).await?;
-    cluster.brokers.kill(emptied).await?;
-    std::fs::remove_dir_all(cluster.brokers.dir(emptied)?.join("data"))?;
-    cluster.restart(emptied).await?;
+    let (dead, wiped) = (brokers[0].id, brokers[1].id);
+    let at_risk = move_leaders_to_third_replica(&cluster, "orders", [dead, wiped]).await?;
+    ensure!(at_risk > 0, "no partition has replicas on brokers {dead} and {wiped}");
+    cluster.brokers.kill(dead).await?;
+    cluster.brokers.kill(wiped).await?;
+    std::fs::remove_dir_all(cluster.brokers.dir(wiped)?.join("data"))?;
+    cluster.restart(wiped).await?;
 
-    let known =
+    let reports_lost_majority =
         |status: &pb::ClusterStatusResponse| status.stale_ms.is_none() && !status.without_majority.is_empty();
-    let stuck = status(&client, "partitions without a majority", known).await?;
+    let stuck = wait_for_status(&client, "partitions without a majority", reports_lost_majority).await?;
     ensure!(stuck.verdict == "unhealthy", "{stuck:?}");
     let partition = stuck
         .without_majority
         .first()
         .context("no partition is reported as having lost its majority")?
         .partition;
-    let line = format!("produce orders -p {partition} --delivery-timeout 8s x");
-    let others: Vec<u32> = cluster.brokers.ids().filter(|id| *id != gone).collect();
-    let refused = cli(&cluster, &others, &line).await?;
-    ensure!(!refused.status.success(), "{}", said(&refused));
-    ensure!(said(&refused).contains("waiting, and trying again"), "{}", said(&refused));
-    ensure!(said(&refused).contains("has no majority of its replicas"), "{}", said(&refused));
+    let command = format!("produce orders -p {partition} --delivery-timeout 8s x");
+    let others: Vec<u32> = cluster.brokers.ids().filter(|id| *id != dead).collect();
+    let rejected = cli(&cluster, &others, &command).await?;
+    ensure!(!rejected.status.success(), "{}", combined_output(&rejected));
+    ensure!(
+        combined_output(&rejected).contains("waiting, and trying again"),
+        "{}",
+        combined_output(&rejected)
+    );
+    ensure!(
+        combined_output(&rejected).contains("has no majority of its replicas"),
+        "{}",
+        combined_output(&rejected)
+    );
 
-    cluster.brokers.start(gone)?;
-    cluster.healthy(&client).await
+    cluster.brokers.start(dead)?;
+    cluster.wait_healthy(&client).await
 }
 
 /// Brokers must stay ready while their partitions accept writes. Otherwise a load balancer would take all of
 /// them out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_whose_partitions_work_are_ready_without_a_majority_for_metadata() -> Result<()> {
+async fn brokers_with_writable_partitions_stay_ready_without_metadata_quorum() -> Result<()> {
     let mut cluster = TestCluster::start(5).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 20, 3).await?;
-    cluster.healthy(&client).await?;
-    let mut left = client.admin().list_brokers(pb::ListBrokersRequest {}).await?.brokers;
-    left.sort_by_key(|broker| broker.metadata_role != "voter");
-    let voters = left.iter().filter(|broker| broker.metadata_role == "voter").count();
-    for voter in left.drain(..=voters / 2) {
+    cluster.create_topic(&client, "orders", 20, 3).await?;
+    cluster.wait_healthy(&client).await?;
+    let mut remaining = client.admin().list_brokers(pb::ListBrokersRequest {}).await?.brokers;
+    remaining.sort_by_key(|broker| broker.metadata_role != "voter");
+    let voters = remaining.iter().filter(|broker| broker.metadata_role == "voter").count();
+    for voter in remaining.drain(..=voters / 2) {
         cluster.brokers.kill(voter.id).await?;
     }
-    let addresses = left.iter().map(|broker| cluster.brokers.addresses(broker.id));
+    let addresses = remaining.iter().map(|broker| cluster.brokers.addresses(broker.id));
     let addresses: Vec<_> = addresses.collect::<Result<_, _>>()?;
     let survivors = addresses.iter().map(|address| address.grpc.to_string());
     let survivors = Client::connect(ClientConfig::new(survivors)).await?;
-    status(&survivors, "the loss of the metadata quorum", |status| status.stale_ms.is_some()).await?;
+    wait_for_status(&survivors, "the loss of the metadata quorum", |status| status.stale_ms.is_some())
+        .await?;
     for address in addresses {
-        eventually("the broker to be ready", PATIENCE, || async {
+        eventually("the broker to be ready", TIMEOUT, || async {
             let ready = http_get(address.http, "/health/ready", Duration::from_secs(5)).await.ok()?;
             (ready.status == 200).then_some(())
         })

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// The commands to check, ordered so that each one finds the resources that it needs. `log dump` is omitted
 /// because it needs a stopped broker, and `completion` because it prints no JSON.
-const LINES: [&str; 28] = [
+const COMMANDS: [&str; 28] = [
     "topic create orders --partitions 2",
     "topic list",
     "topic describe orders",
@@ -39,18 +39,22 @@ const LINES: [&str; 28] = [
     "version",
 ];
 
-async fn output(cluster: &TestCluster, line: &str, form: &str) -> Result<String> {
+async fn cli_stdout(cluster: &TestCluster, command: &str, output_format: &str) -> Result<String> {
     let addresses = cluster.brokers.bootstrap().join(",");
-    let args = line.split(' ').chain(["-o", form, "--addr", &addresses]);
+    let args = command.split(' ').chain(["-o", output_format, "--addr", &addresses]);
     let output = run(altair_cli(), args, None).await?;
-    ensure!(output.status.success(), "{line} -o {form}: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{command} -o {output_format}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns the items of the list in `document`, or `document` itself if it is a single object.
-fn objects(document: Value, known: &BTreeSet<&str>) -> Result<Vec<Value>> {
+fn result_objects(document: Value, documented: &BTreeSet<&str>) -> Result<Vec<Value>> {
     let fields = document.as_object().context("the output is not a JSON object")?;
-    let list = fields.iter().find(|(name, value)| value.is_array() && !known.contains(name.as_str()));
+    let list = fields.iter().find(|(name, value)| value.is_array() && !documented.contains(name.as_str()));
     Ok(match list {
         Some((_, Value::Array(items))) => items.clone(),
         _ => vec![document],
@@ -58,20 +62,20 @@ fn objects(document: Value, known: &BTreeSet<&str>) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_json_field_of_every_command_is_explained() -> Result<()> {
+async fn every_json_field_of_every_command_is_documented() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
-    for line in LINES {
-        let help = output(&cluster, line, "help").await?;
+    for command in COMMANDS {
+        let help = cli_stdout(&cluster, command, "help").await?;
         let rows = help.lines().skip(1).take_while(|row| !row.is_empty());
-        let known: BTreeSet<&str> =
+        let documented: BTreeSet<&str> =
             rows.filter_map(|row| row.split(' ').next()).chain(["schema_version"]).collect();
-        let document = serde_json::from_str(&output(&cluster, line, "json").await?)?;
-        let objects = objects(document, &known)?;
-        ensure!(!objects.is_empty(), "{line} printed no objects");
+        let document = serde_json::from_str(&cli_stdout(&cluster, command, "json").await?)?;
+        let objects = result_objects(document, &documented)?;
+        ensure!(!objects.is_empty(), "{command} printed no objects");
         for name in objects.iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys) {
             ensure!(
-                known.contains(name.as_str()),
-                "{line} -o json prints {name:?}, which -o help does not document"
+                documented.contains(name.as_str()),
+                "{command} -o json prints {name:?}, which -o help does not document"
             );
         }
     }

@@ -17,9 +17,9 @@ const RECORDS_BEFORE_KILL: u64 = 200;
 
 /// Writes the package index of this machine to `dir`, or the sample from the repository if the machine has
 /// none. Returns the path of the file.
-fn index(dir: &Path) -> Result<PathBuf> {
-    let own = Command::new("apt-cache").arg("dumpavail").output();
-    let text = match own {
+fn write_package_index(dir: &Path) -> Result<PathBuf> {
+    let local_index = Command::new("apt-cache").arg("dumpavail").output();
+    let text = match local_index {
         Ok(output) if output.status.success() && output.stdout.len() > 1_000_000 => output.stdout,
         _ => std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("data/packages.txt"))?,
     };
@@ -29,23 +29,23 @@ fn index(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Splits an index into stanzas in the same way as `--delimiter '\n\n'`.
-fn stanzas(text: &str) -> Vec<&str> {
+fn split_stanzas(text: &str) -> Vec<&str> {
     text.split("\n\n").filter(|stanza| !stanza.is_empty()).collect()
 }
 
-fn package(stanza: &str) -> Option<&str> {
+fn package_name(stanza: &str) -> Option<&str> {
     stanza.lines().find_map(|line| line.strip_prefix("Package: "))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Result<()> {
+async fn package_index_round_trips_byte_for_byte_across_a_leader_failure() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "packages", PARTITIONS, 3).await?;
-    let path = index(cluster.dir())?;
+    cluster.create_topic(&client, "packages", PARTITIONS, 3).await?;
+    let path = write_package_index(cluster.dir())?;
     let text = std::fs::read_to_string(&path)?;
-    let wanted = stanzas(&text);
-    ensure!(wanted.len() > 100, "only {} stanzas", wanted.len());
+    let input_stanzas = split_stanzas(&text);
+    ensure!(input_stanzas.len() > 100, "only {} stanzas", input_stanzas.len());
 
     let partitions: Vec<TopicPartition> = (0..PARTITIONS)
         .map(|number| TopicPartition { topic: "packages".to_owned(), partition: number.into() })
@@ -70,13 +70,13 @@ async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Re
     let produced = run(altair_cli(), produce, None);
     let kill = async {
         eventually("the first records", Duration::from_secs(60), || async {
-            let ends = consumer.end_offsets(&partitions).await.ok()?;
-            (ends.values().sum::<u64>() >= RECORDS_BEFORE_KILL).then_some(())
+            let end_offsets = consumer.end_offsets(&partitions).await.ok()?;
+            (end_offsets.values().sum::<u64>() >= RECORDS_BEFORE_KILL).then_some(())
         })
         .await?;
-        let victim = cluster.leader(&client, "packages", 0, None).await?;
+        let victim = cluster.wait_for_leader(&client, "packages", 0, None).await?;
         cluster.brokers.kill(victim).await?;
-        cluster.leader(&client, "packages", 0, Some(victim)).await?;
+        cluster.wait_for_leader(&client, "packages", 0, Some(victim)).await?;
         cluster.restart(victim).await
     };
     let (produced, killed) = tokio::join!(produced, kill);
@@ -84,13 +84,17 @@ async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Re
     let produced = produced?;
     ensure!(produced.status.success(), "{}", String::from_utf8_lossy(&produced.stderr));
 
-    let read = by_key(&mut consumer, wanted.len()).await?;
-    let ends = consumer.end_offsets(&partitions).await?;
-    ensure!(ends.values().sum::<u64>() == wanted.len() as u64, "{ends:?} for {} stanzas", wanted.len());
+    let read = consume_by_key(&mut consumer, input_stanzas.len()).await?;
+    let end_offsets = consumer.end_offsets(&partitions).await?;
+    ensure!(
+        end_offsets.values().sum::<u64>() == input_stanzas.len() as u64,
+        "{end_offsets:?} for {} stanzas",
+        input_stanzas.len()
+    );
 
     let mut expected: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
-    for stanza in wanted {
-        let key = package(stanza).with_context(|| format!("no package name in {stanza:?}"))?;
+    for stanza in input_stanzas {
+        let key = package_name(stanza).with_context(|| format!("no package name in {stanza:?}"))?;
         expected.entry(key.to_owned()).or_default().push(stanza.as_bytes().to_vec());
     }
     for (key, stanzas) in &expected {
@@ -105,15 +109,18 @@ async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Re
 
 /// Consumes until `count` records have arrived or the consumer has been idle for 30 s. Returns the values of
 /// each key in the order in which they were read.
-async fn by_key(consumer: &mut client::Consumer, count: usize) -> Result<BTreeMap<String, Vec<Vec<u8>>>> {
+async fn consume_by_key(
+    consumer: &mut client::Consumer,
+    count: usize,
+) -> Result<BTreeMap<String, Vec<Vec<u8>>>> {
     let mut read: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
-    let mut came = 0;
-    let mut silent = 0;
-    while came < count && silent < 60 {
+    let mut received = 0;
+    let mut empty_polls = 0;
+    while received < count && empty_polls < 60 {
         let records = consumer.poll(Duration::from_millis(500)).await?;
-        silent = if records.is_empty() { silent + 1 } else { 0 };
+        empty_polls = if records.is_empty() { empty_polls + 1 } else { 0 };
         for record in records {
-            came += 1;
+            received += 1;
             let key = String::from_utf8(record.key.as_deref().context("a record has no key")?.to_vec())?;
             read.entry(key).or_default().push(record.value.as_deref().unwrap_or_default().to_vec());
         }

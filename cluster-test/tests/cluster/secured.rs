@@ -9,23 +9,23 @@ use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair, altair_cli, eventually};
 
 /// A substring of every secret in these tests, which is used to search for leaks.
-pub(crate) const PLANTED: &str = "planted";
+pub(crate) const SECRET_MARKER: &str = "planted";
 pub(crate) const PASSWORD: &str = "planted-password-of-admin";
 
-async fn secured(brokers: u32) -> Result<TestCluster> {
-    secured_with(brokers, &[]).await
+async fn start_secured(brokers: u32) -> Result<TestCluster> {
+    start_secured_with(brokers, &[]).await
 }
 
 /// Starts a cluster with authentication enabled and the given extra settings, and waits until the admin user
 /// can log in.
-pub(crate) async fn secured_with(brokers: u32, more: &[(&str, &str)]) -> Result<TestCluster> {
+pub(crate) async fn start_secured_with(brokers: u32, extra_settings: &[(&str, &str)]) -> Result<TestCluster> {
     let settings = [
         ("security.enabled", "true"),
         ("security.admin.password", PASSWORD),
         ("telemetry.log_level", "debug"),
         ("push.allow", "[127.0.0.1/32]"),
     ];
-    let settings = [&settings, more].concat();
+    let settings = [&settings, extra_settings].concat();
     let cluster = TestCluster::start_with(brokers, &settings).await?;
     eventually("the admin user to be able to log in", Duration::from_secs(30), || async {
         let output = cli(&cluster, "admin", PASSWORD, "user whoami", "").await.ok()?;
@@ -40,12 +40,12 @@ pub(crate) async fn cli(
     cluster: &TestCluster,
     user: &str,
     password: &str,
-    line: &str,
+    args: &str,
     input: &str,
 ) -> Result<Output> {
     let mut command = Command::new(altair_cli());
     command
-        .args(line.split(' '))
+        .args(args.split(' '))
         .env("ALTAIR_ADDR", cluster.brokers.bootstrap().join(","))
         .env("ALTAIR_USER", user)
         .env("ALTAIR_PASSWORD", password)
@@ -54,29 +54,29 @@ pub(crate) async fn cli(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let (mut child, input) = (command.spawn().context("starting altair-cli")?, input.to_owned());
-    let ended = tokio::task::spawn_blocking(move || {
+    let output = tokio::task::spawn_blocking(move || {
         // The write may fail, because a command that does not read stdin may already have exited.
         let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
         child.wait_with_output()
     });
-    Ok(ended.await??)
+    Ok(output.await??)
 }
 
-pub(crate) fn said(output: &Output) -> String {
+pub(crate) fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()> {
-    let cluster = secured(1).await?;
+async fn secrets_do_not_leak_into_logs_cli_output_or_process_arguments() -> Result<()> {
+    let cluster = start_secured(1).await?;
     // A webhook endpoint that never responds.
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?;
     let subscribe = format!(
         "-v sub create billing --topic orders --url http://{}/ --header-env authorization=SHOP_TOKEN",
         endpoint.local_addr()?
     );
-    let mut seen = Vec::new();
-    let lines = [
+    let mut outputs = Vec::new();
+    let commands = [
         (
             "admin",
             PASSWORD,
@@ -93,42 +93,42 @@ async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()>
         ("alice", "planted-later", "-v audit search -o json", ""),
         ("alice", "planted-later", "-v audit search --text planted -o json", ""),
     ];
-    for (user, password, line, input) in lines {
+    for (user, password, line, input) in commands {
         let output = cli(&cluster, user, password, line, input).await?;
-        let shown = said(&output);
-        ensure!(output.status.success() == (password != "planted-wrong"), "{line}: {shown}");
+        let printed = combined_output(&output);
+        ensure!(output.status.success() == (password != "planted-wrong"), "{line}: {printed}");
         // The output of `--text` is not checked, because the search term itself is the secret marker.
-        seen.push((line.to_owned(), if line.contains("--text") { String::new() } else { shown }));
+        outputs.push((line.to_owned(), if line.contains("--text") { String::new() } else { printed }));
     }
     let dir = cluster.brokers.dir(1)?.to_owned();
     let log = std::fs::read_to_string(dir.join("broker.log"))?;
     ensure!(log.contains("a login failed"), "the failed login must be logged");
-    seen.push(("the broker log".into(), log));
+    outputs.push(("the broker log".into(), log));
     let config = dir.join("altair.yaml");
     let checked = Command::new(altair()).args(["check-config", "--config"]).arg(&config).output()?;
-    ensure!(checked.status.success(), "{}", said(&checked));
-    seen.push(("check-config".into(), said(&checked)));
+    ensure!(checked.status.success(), "{}", combined_output(&checked));
+    outputs.push(("check-config".into(), combined_output(&checked)));
     for process in std::fs::read_dir("/proc")?.flatten() {
         let name = process.file_name().to_string_lossy().into_owned();
         let arguments = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
         let arguments = String::from_utf8_lossy(&arguments).replace('\0', " ");
         if arguments.contains("altair") {
-            seen.push((format!("arguments of process {name}"), arguments));
+            outputs.push((format!("arguments of process {name}"), arguments));
         }
     }
-    for (at, text) in seen {
-        let line = text.lines().find(|line| line.contains(PLANTED));
-        ensure!(line.is_none(), "{at} leaks a secret: {line:?}");
+    for (source, text) in outputs {
+        let line = text.lines().find(|line| line.contains(SECRET_MARKER));
+        ensure!(line.is_none(), "{source} leaks a secret: {line:?}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_on_a_secured_cluster_is_clean_and_whoever_recovers_it_gets_an_answer() -> Result<()> {
-    let mut cluster = secured(3).await?;
-    let run = "verify run --duration 5s --partitions 3 --with transfers --yes";
-    let output = cli(&cluster, "admin", PASSWORD, run, "").await?;
-    ensure!(output.status.success(), "{}", said(&output));
+async fn secured_cluster_passes_verify_and_recovery_is_confirmed_and_audited() -> Result<()> {
+    let mut cluster = start_secured(3).await?;
+    let verify_command = "verify run --duration 5s --partitions 3 --with transfers --yes";
+    let output = cli(&cluster, "admin", PASSWORD, verify_command, "").await?;
+    ensure!(output.status.success(), "{}", combined_output(&output));
     cluster.brokers.kill(1).await?;
     cluster.brokers.kill(2).await?;
     eventually("the loss of the quorum to be detected", Duration::from_secs(30), || async {
@@ -139,15 +139,15 @@ async fn a_run_on_a_secured_cluster_is_clean_and_whoever_recovers_it_gets_an_ans
     // The command must get a response, even though the audit log is unwritable (which delays the response)
     // and the broker restarts for the recovery.
     let output = cli(&cluster, "admin", PASSWORD, "cluster recover --unsafe --yes", "").await?;
-    ensure!(output.status.success(), "{}", said(&output));
+    ensure!(output.status.success(), "{}", combined_output(&output));
     // Once the audit log is writable again, it must record who ran the recovery.
-    for (what, line, told) in [
+    for (description, command, expected) in [
         ("the recovery of all partitions, including the audit log", "partition recover --all --unsafe", ""),
         ("the audit entry of the recovery", "audit search --principal admin", "recover_cluster"),
     ] {
-        eventually(what, Duration::from_secs(60), || async {
-            let output = cli(&cluster, "admin", PASSWORD, line, "").await.ok()?;
-            (output.status.success() && said(&output).contains(told)).then_some(())
+        eventually(description, Duration::from_secs(60), || async {
+            let output = cli(&cluster, "admin", PASSWORD, command, "").await.ok()?;
+            (output.status.success() && combined_output(&output).contains(expected)).then_some(())
         })
         .await?;
     }

@@ -14,149 +14,165 @@ use tokio_util::sync::CancellationToken;
 use verify::check::check;
 use verify::history::Recorder;
 use verify::workload::{
-    BareSpec, DrainSpec, FinalReadSpec, MemberSpec, Progress, ProgressWatch, TopicTarget, Workload,
-    WorkloadSpec, drain, final_read,
+    FinalReadSpec, GroupDrainSpec, MemberSpec, Progress, ProgressHandle, RawWriterSpec, TopicTarget,
+    Workload, WorkloadSpec, drain_group, final_read,
 };
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::versions::{FIRST, released};
+use crate::versions::{OLDEST_RELEASE, unpack_release};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
 const BROKERS: u32 = 3;
 /// Generous, so that only a hang exceeds it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn workload(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
+fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
     let clients = Arc::new(move |worker| ClientConfig {
         random_seed: Some(u64::from(worker)),
         ..ClientConfig::new(bootstrap.clone())
     });
     let member = MemberSpec { session_timeout_ms: 10_000, ..MemberSpec::default() };
     let mut spec = WorkloadSpec::new(5, clients, topics);
-    (spec.members, spec.bare) = (vec![member; 2], vec![BareSpec::default()]);
+    (spec.members, spec.raw_writers) = (vec![member; 2], vec![RawWriterSpec::default()]);
     spec
 }
 
 /// Waits until every worker and every partition has made progress.
-async fn everyone_moves(progress: &ProgressWatch) -> Result<()> {
+async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
     let before = progress.snapshot();
-    let moved =
-        |now: &Progress| now.idle_workers(&before).is_empty() && now.idle_partitions(&before).is_empty();
-    eventually("progress of every worker and partition", PATIENCE, || async {
-        moved(&progress.snapshot()).then_some(())
+    let has_progressed = |current: &Progress| {
+        current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
+    };
+    eventually("progress of every worker and partition", TIMEOUT, || async {
+        has_progressed(&progress.snapshot()).then_some(())
     })
     .await
 }
 
 /// Waits until all replicas are in sync. Only then may the next broker be stopped.
-async fn in_sync(cluster: &TestCluster, client: &Client) -> Result<()> {
-    eventually("replicas in sync on every broker", PATIENCE, || async {
+async fn wait_for_full_isr(cluster: &TestCluster, client: &Client) -> Result<()> {
+    eventually("replicas in sync on every broker", TIMEOUT, || async {
         for partition in 0..PARTITIONS {
-            let now = cluster.describe(client, TOPIC, partition).await?;
-            now.leader.filter(|_| now.isr.len() == 3)?;
+            let current = cluster.describe_partition(client, TOPIC, partition).await?;
+            current.leader.filter(|_| current.isr.len() == 3)?;
         }
         Some(())
     })
     .await?;
-    cluster.healthy(client).await
+    cluster.wait_healthy(client).await
 }
 
-async fn replace(cluster: &mut TestCluster, client: &Client, id: u32, program: &Path) -> Result<()> {
-    ensure!(cluster.brokers.stop(id, PATIENCE).await?, "broker {id} had to be killed");
-    cluster.run_program(id, program)?;
+async fn restart_with_binary(
+    cluster: &mut TestCluster,
+    client: &Client,
+    id: u32,
+    binary: &Path,
+) -> Result<()> {
+    ensure!(cluster.brokers.stop(id, TIMEOUT).await?, "broker {id} had to be killed");
+    cluster.set_binary(id, binary)?;
     cluster.restart(id).await?;
-    in_sync(cluster, client).await
+    wait_for_full_isr(cluster, client).await
 }
 
-async fn phase(client: &Client) -> Result<(String, BTreeSet<u32>)> {
+async fn upgrade_phase(client: &Client) -> Result<(String, BTreeSet<u32>)> {
     let status = client.admin().upgrade_status(pb::UpgradeStatusRequest {}).await?;
     ensure!(status.feature_level == 1 && status.back_to.as_deref() == Some("0.1.0"), "{status:?}");
-    let is_new = |broker: &&pb::BrokerVersion| broker.feature_level > Some(status.feature_level);
-    let new = status.brokers.iter().filter(is_new).map(|broker| broker.id).collect();
-    Ok((status.phase, new))
+    let is_upgraded = |broker: &&pb::BrokerVersion| broker.feature_level > Some(status.feature_level);
+    let upgraded = status.brokers.iter().filter(is_upgraded).map(|broker| broker.id).collect();
+    Ok((status.phase, upgraded))
 }
 
 /// Checks that features of the new version are rejected with a hint before finalization, and that the command
 /// named in the hint explains the next step.
-async fn refuses_what_is_new(cluster: &TestCluster, client: &Client) -> Result<()> {
+async fn assert_new_features_rejected(cluster: &TestCluster, client: &Client) -> Result<()> {
     let queue = client.queues().create_queue(NewQueue::new("billing").topic(TOPIC)).await;
     let user = pb::PutUserRequest { name: "alice".to_owned(), ..Default::default() };
     let user = client.security().put_user(user).await.map(drop);
     let topic = pb::UndeleteTopicRequest { name: "gone".to_owned(), ..Default::default() };
     let topic = client.admin().undelete_topic(topic).await.map(drop);
-    for refused in [queue.map(drop), user, topic] {
-        let error = refused.err().context("a feature that the old version lacks was accepted")?.into_api();
-        let says_how = error.code.command() == Some("altair-cli cluster upgrade status");
-        ensure!(error.code == ErrorCode::NotSupported && says_how, "{error:?}");
+    for result in [queue.map(drop), user, topic] {
+        let error = result.err().context("a feature that the old version lacks was accepted")?.into_api();
+        let has_hint = error.code.command() == Some("altair-cli cluster upgrade status");
+        ensure!(error.code == ErrorCode::NotSupported && has_hint, "{error:?}");
     }
     let addresses = cluster.brokers.bootstrap().join(",");
-    let told = run(altair_cli(), ["--addr", &addresses, "cluster", "upgrade", "status"], None).await?;
-    let (table, next) = (String::from_utf8(told.stdout)?, String::from_utf8(told.stderr)?);
+    let output = run(altair_cli(), ["--addr", &addresses, "cluster", "upgrade", "status"], None).await?;
+    let (table, next_step) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
     ensure!(table.contains("queues") && table.contains("go back"), "{table}");
-    ensure!(next.contains("cluster upgrade finalize"), "{next}");
+    ensure!(next_step.contains("cluster upgrade finalize"), "{next_step}");
     Ok(())
 }
 
-async fn there_and_back(
+async fn upgrade_and_roll_back(
     (cluster, client): (&mut TestCluster, &Client),
     old: &Path,
-    progress: &ProgressWatch,
+    progress: &ProgressHandle,
 ) -> Result<()> {
-    everyone_moves(progress).await.context("before the upgrade")?;
+    wait_for_progress(progress).await.context("before the upgrade")?;
     for id in 1..=BROKERS {
-        replace(cluster, client, id, &altair()).await.with_context(|| format!("upgrading broker {id}"))?;
-        everyone_moves(progress).await.with_context(|| format!("with broker {id} upgraded"))?;
+        restart_with_binary(cluster, client, id, &altair())
+            .await
+            .with_context(|| format!("upgrading broker {id}"))?;
+        wait_for_progress(progress).await.with_context(|| format!("with broker {id} upgraded"))?;
         let expected = if id == BROKERS { "ready" } else { "rolling" };
-        ensure!(phase(client).await? == (expected.to_owned(), (1..=id).collect()));
+        ensure!(upgrade_phase(client).await? == (expected.to_owned(), (1..=id).collect()));
     }
-    refuses_what_is_new(cluster, client).await?;
+    assert_new_features_rejected(cluster, client).await?;
     for id in 1..=BROKERS {
-        replace(cluster, client, id, old).await.with_context(|| format!("rolling back broker {id}"))?;
-        everyone_moves(progress).await.with_context(|| format!("with broker {id} rolled back"))?;
+        restart_with_binary(cluster, client, id, old)
+            .await
+            .with_context(|| format!("rolling back broker {id}"))?;
+        wait_for_progress(progress).await.with_context(|| format!("with broker {id} rolled back"))?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_is_taken_back_under_load_and_no_record_is_lost_or_repeated() -> Result<()> {
+async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
     // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
-    let mut cluster = TestCluster::prepare_programs(BROKERS, &[("peer.dead_ms", "5000")]).await?;
-    let Some(old) = released(FIRST, cluster.dir())? else {
+    let mut cluster = TestCluster::prepare_upgradable(BROKERS, &[("peer.dead_ms", "5000")]).await?;
+    let Some(old) = unpack_release(OLDEST_RELEASE, cluster.dir())? else {
         eprintln!(
             "skipped: the released binary ../shared/compat/3974dc9/altair.zst was not found next to \
                  the checkout"
         );
         return Ok(());
     };
-    cluster.brokers.ids().try_for_each(|id| cluster.run_program(id, &old))?;
-    cluster.brokers.start_all(PATIENCE).await?;
+    cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &old))?;
+    cluster.brokers.start_all(TIMEOUT).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, TOPIC, PARTITIONS, 3).await?;
+    cluster.create_topic(&client, TOPIC, PARTITIONS, 3).await?;
 
     let topics = vec![TopicTarget::new(TOPIC, PARTITIONS)];
-    let begun = Instant::now();
-    let recorder =
-        Recorder::memory(Arc::new(move || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)));
-    let spec = workload(cluster.brokers.bootstrap(), topics.clone());
+    let started_at = Instant::now();
+    let recorder = Recorder::memory(Arc::new(move || {
+        u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }));
+    let spec = workload_spec(cluster.brokers.bootstrap(), topics.clone());
     let (group, workers) = (spec.members[0].group.clone(), spec.workers());
     let workload = Workload::new(spec, recorder.clone())?;
     let (progress, stop) = (workload.progress(), CancellationToken::new());
-    let moves = async {
-        let outcome = there_and_back((&mut cluster, &client), &old, &progress).await;
+    let rollout = async {
+        let outcome = upgrade_and_roll_back((&mut cluster, &client), &old, &progress).await;
         stop.cancel();
         outcome
     };
-    let (_, outcome) = tokio::join!(workload.run(stop.clone()), moves);
+    let (_, outcome) = tokio::join!(workload.run(stop.clone()), rollout);
     outcome?;
 
-    let reached = || ClientConfig::new(cluster.brokers.bootstrap());
-    let rest =
-        DrainSpec { client: reached(), worker: workers, group, topics: topics.clone(), patience: PATIENCE };
-    drain(&rest, &recorder).await?;
-    let read = final_read(&FinalReadSpec::new(reached(), topics), &recorder).await?;
-    ensure!(read.troubles.is_empty() && read.replicas == 9, "{read:?}");
+    let client_config = || ClientConfig::new(cluster.brokers.bootstrap());
+    let drain_spec = GroupDrainSpec {
+        client: client_config(),
+        worker: workers,
+        group,
+        topics: topics.clone(),
+        timeout: TIMEOUT,
+    };
+    drain_group(&drain_spec, &recorder).await?;
+    let read = final_read(&FinalReadSpec::new(client_config(), topics), &recorder).await?;
+    ensure!(read.problems.is_empty() && read.replicas == 9, "{read:?}");
     let history = recorder.history()?;
     let verdict = check(&history, &history.expectations.unwrap_or_default());
     ensure!(verdict.findings.is_empty(), "{:#?}", verdict.findings);

@@ -6,23 +6,23 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 /// Returns the root directory of the workspace.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Reads a file whose path is relative to the workspace root.
-pub(crate) fn text(path: &str) -> String {
-    std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+pub(crate) fn read_file(path: &str) -> String {
+    std::fs::read_to_string(workspace_root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Parses a YAML document.
-pub(crate) fn yaml(text: &str) -> Value {
+pub(crate) fn parse_yaml(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
 /// Returns whether `program` is installed. If it is not, prints a message that the calling test is skipped.
 #[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
-pub(crate) fn installed(program: &str, package: &str) -> bool {
+pub(crate) fn is_installed(program: &str, package: &str) -> bool {
     let found =
         Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
     if !found {
@@ -36,9 +36,9 @@ pub(crate) fn installed(program: &str, package: &str) -> bool {
 /// # Panics
 ///
 /// Panics if the command fails.
-pub(crate) fn output(folder: &str, program: &str, args: &[&str]) -> String {
-    let output = Command::new(program).args(args).current_dir(root().join(folder)).output().unwrap();
-    let [said, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    assert!(output.status.success(), "{program} {args:?}: {}\n{said}\n{errors}", output.status);
-    said
+pub(crate) fn run_tool(dir: &str, program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).current_dir(workspace_root().join(dir)).output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert!(output.status.success(), "{program} {args:?}: {}\n{stdout}\n{stderr}", output.status);
+    stdout
 }

@@ -6,27 +6,27 @@ use std::process::{Command, Output};
 
 /// Runs the script with a stub `getconf` that reports `library`, and a stub `cargo` that fails as soon as the
 /// build starts.
-fn image_on(library: &str) -> Output {
-    let programs = tempfile::tempdir().unwrap();
+fn run_image_script(library: &str) -> Output {
+    let stub_dir = tempfile::tempdir().unwrap();
     for (name, script) in [
         ("getconf", format!("#!/bin/sh\necho '{library}'\n")),
         ("cargo", "#!/bin/sh\necho the build begins\nexit 1\n".to_owned()),
     ] {
-        let path = programs.path().join(name);
+        let path = stub_dir.path().join(name);
         std::fs::write(&path, script).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap());
+    let path = format!("{}:{}", stub_dir.path().display(), std::env::var("PATH").unwrap());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/image.sh");
     Command::new("bash").arg(script).env("PATH", path).output().unwrap()
 }
 
 #[test]
-fn an_image_that_would_find_no_other_broker_is_refused_before_it_is_built() {
+fn image_script_rejects_old_glibc_before_building() {
     for (library, builds) in [("glibc 2.31", false), ("glibc 2.4", false), ("glibc 2.34", true), ("", true)] {
-        let output = image_on(library);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.stdout == b"the build begins\n", builds, "{library}: {said}");
-        assert_eq!(said.contains("try: build it on"), !builds, "{library}: {said}");
+        let output = run_image_script(library);
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.stdout == b"the build begins\n", builds, "{library}: {stderr}");
+        assert_eq!(stderr.contains("try: build it on"), !builds, "{library}: {stderr}");
     }
 }

@@ -3,35 +3,36 @@
 use cluster_test::harness::altair;
 use serde_json::Value;
 
-use super::files::{root, text, yaml};
+use super::files::{parse_yaml, read_file, workspace_root};
 
 /// Returns the first resource of this kind in the plain (non-Helm) manifests.
-pub(crate) fn resource(kind: &str) -> Value {
-    let manifests = text("deploy/kubernetes/altair.yaml");
-    let all = manifests.split("\n---\n").map(yaml);
-    all.into_iter()
+pub(crate) fn find_resource(kind: &str) -> Value {
+    let manifests = read_file("deploy/kubernetes/altair.yaml");
+    let resources = manifests.split("\n---\n").map(parse_yaml);
+    resources
+        .into_iter()
         .find(|resource| resource["kind"] == kind)
         .unwrap_or_else(|| panic!("no {kind} in the manifests"))
 }
 
 /// Returns the broker container of the StatefulSet.
-pub(crate) fn container() -> Value {
-    resource("StatefulSet")["spec"]["template"]["spec"]["containers"][0].clone()
+pub(crate) fn broker_container() -> Value {
+    find_resource("StatefulSet")["spec"]["template"]["spec"]["containers"][0].clone()
 }
 
 /// Returns the broker configuration that `altair check-config` resolves for the pod with this ordinal.
-fn config(number: u32) -> Value {
+fn effective_config(ordinal: u32) -> Value {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("altair.yaml");
-    std::fs::write(&file, resource("ConfigMap")["data"]["altair.yaml"].as_str().unwrap()).unwrap();
+    std::fs::write(&file, find_resource("ConfigMap")["data"]["altair.yaml"].as_str().unwrap()).unwrap();
     let mut command = std::process::Command::new(altair());
     command.args(["check-config", "-o", "json", "--config"]).arg(file);
-    for variable in container()["env"].as_array().unwrap() {
+    for variable in broker_container()["env"].as_array().unwrap() {
         let field = variable["valueFrom"]["fieldRef"]["fieldPath"].as_str().unwrap();
         let value = match field {
-            "metadata.name" => format!("altair-{number}"),
+            "metadata.name" => format!("altair-{ordinal}"),
             "metadata.namespace" => "shop".to_owned(),
-            "metadata.labels['apps.kubernetes.io/pod-index']" => number.to_string(),
+            "metadata.labels['apps.kubernetes.io/pod-index']" => ordinal.to_string(),
             "metadata.labels['topology.kubernetes.io/zone']" => String::new(),
             other => panic!("unexpected field path {other}"),
         };
@@ -43,29 +44,29 @@ fn config(number: u32) -> Value {
 }
 
 #[test]
-fn the_number_of_a_pod_is_that_of_its_broker() {
-    assert_eq!(resource("StatefulSet")["spec"]["ordinals"]["start"], 1);
-    let seeds = [1, 2, 3].map(|number| format!("altair-{number}.altair-peers.shop.svc:7500")).join(",");
-    for number in 1..=3 {
-        let settings = config(number)["settings"].take();
-        for (key, wanted) in [
-            ("node.id", number.to_string()),
-            ("peer.advertise", format!("altair-{number}.altair-peers.shop.svc:7500")),
+fn pod_ordinal_is_the_broker_id() {
+    assert_eq!(find_resource("StatefulSet")["spec"]["ordinals"]["start"], 1);
+    let seeds = [1, 2, 3].map(|ordinal| format!("altair-{ordinal}.altair-peers.shop.svc:7500")).join(",");
+    for ordinal in 1..=3 {
+        let settings = effective_config(ordinal)["settings"].take();
+        for (key, expected) in [
+            ("node.id", ordinal.to_string()),
+            ("peer.advertise", format!("altair-{ordinal}.altair-peers.shop.svc:7500")),
             ("cluster.seeds", seeds.clone()),
             ("cluster.bootstrap_expect", "3".to_owned()),
         ] {
-            assert_eq!(settings[key]["value"], wanted, "{key}");
+            assert_eq!(settings[key]["value"], expected, "{key}");
         }
     }
 }
 
 /// The Helm chart has symbolic links to the shared monitoring files.
 #[test]
-fn the_chart_brings_the_alerts_and_dashboards() {
-    let files = root().join("deploy/helm/altair/files");
+fn helm_chart_includes_the_alerts_and_dashboards() {
+    let files = workspace_root().join("deploy/helm/altair/files");
     assert_eq!(
         std::fs::read_to_string(files.join("alerts.yml")).unwrap(),
-        text("deploy/monitoring/alerts.yml")
+        read_file("deploy/monitoring/alerts.yml")
     );
     assert!(files.join("grafana/cluster.json").is_file());
 }

@@ -9,10 +9,10 @@ use cluster_test::harness::TestCluster;
 use local_cluster::supervise::{free_addresses, http_get};
 use serde_json::Value;
 
-use super::files::text;
+use super::files::read_file;
 
 /// Generous timeout for a Prometheus API request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running Prometheus process, which is killed on drop.
 pub(crate) struct Prometheus {
@@ -32,19 +32,19 @@ impl Prometheus {
     /// Starts a Prometheus that scrapes the brokers every second and fires alerts immediately (`for: 0s`).
     pub(crate) fn start(cluster: &TestCluster) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let mut config = text("deploy/monitoring/prometheus.yml").replace("15s", "1s");
+        let mut config = read_file("deploy/monitoring/prometheus.yml").replace("15s", "1s");
         for (id, port) in cluster.brokers.ids().zip(8080..) {
             let (target, address) = (format!("altair-{id}:{port}"), cluster.brokers.addresses(id)?.http);
             ensure!(config.contains(&target), "{target} is not a target in prometheus.yml");
             config = config.replace(&target, &address.to_string());
         }
-        let rules = text("deploy/monitoring/alerts.yml");
-        let at_once = rules.lines().map(|line| match line.trim_start().starts_with("for: ") {
+        let rules = read_file("deploy/monitoring/alerts.yml");
+        let immediate_rules = rules.lines().map(|line| match line.trim_start().starts_with("for: ") {
             true => "        for: 0s",
             false => line,
         });
         std::fs::write(dir.path().join("prometheus.yml"), config)?;
-        std::fs::write(dir.path().join("alerts.yml"), at_once.collect::<Vec<_>>().join("\n"))?;
+        std::fs::write(dir.path().join("alerts.yml"), immediate_rules.collect::<Vec<_>>().join("\n"))?;
         let address = *free_addresses(1)?.first().context("no free port")?;
         // `--pdeathsig` makes the kernel kill Prometheus if the test process is killed.
         let process = Command::new("setpriv")
@@ -59,9 +59,9 @@ impl Prometheus {
     }
 
     /// Sends a GET request to the Prometheus API and returns the `data` field of the response.
-    pub(crate) async fn ask(&self, path: &str) -> Result<Value> {
-        let answer = http_get(self.address, path, PATIENCE).await?;
-        let body: Value = serde_json::from_str(&answer.body).context("the response is not valid JSON")?;
+    pub(crate) async fn api_get(&self, path: &str) -> Result<Value> {
+        let response = http_get(self.address, path, REQUEST_TIMEOUT).await?;
+        let body: Value = serde_json::from_str(&response.body).context("the response is not valid JSON")?;
         ensure!(body["status"] == "success", "{path}: {body}");
         Ok(body["data"].clone())
     }
@@ -69,14 +69,14 @@ impl Prometheus {
     /// Evaluates an instant query and returns the resulting series.
     pub(crate) async fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let found = self.ask(&format!("/api/v1/query?query={encoded}")).await?;
-        Ok(found["result"].as_array().context("the response has no list of series")?.clone())
+        let data = self.api_get(&format!("/api/v1/query?query={encoded}")).await?;
+        Ok(data["result"].as_array().context("the response has no list of series")?.clone())
     }
 
     /// Returns the names of the firing alerts.
-    pub(crate) async fn firing(&self) -> Result<Vec<String>> {
-        let found = self.ask("/api/v1/alerts").await?;
-        let alerts = found["alerts"].as_array().context("the response has no list of alerts")?;
+    pub(crate) async fn firing_alerts(&self) -> Result<Vec<String>> {
+        let data = self.api_get("/api/v1/alerts").await?;
+        let alerts = data["alerts"].as_array().context("the response has no list of alerts")?;
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
         Ok(firing.filter_map(|alert| Some(alert["labels"]["alertname"].as_str()?.to_owned())).collect())
     }

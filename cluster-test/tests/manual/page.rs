@@ -3,31 +3,31 @@
 use std::path::{Path, PathBuf};
 
 /// A page of the manual, identified by its path relative to the workspace root.
-pub(crate) struct Page {
+pub(crate) struct ManualPage {
     pub(crate) path: &'static str,
     text: String,
 }
 
 /// A fenced code block.
 #[derive(Debug)]
-pub(crate) struct Block<'a> {
+pub(crate) struct CodeBlock<'a> {
     pub(crate) language: &'a str,
     pub(crate) lines: Vec<&'a str>,
     /// Line number of the block's first line in the page.
-    pub(crate) number: usize,
+    pub(crate) line_number: usize,
     /// The last sentence before the block. Empty if the block directly follows another block.
-    pub(crate) before: String,
+    pub(crate) intro: String,
 }
 
 /// Returns the root directory of the workspace.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-impl Page {
+impl ManualPage {
     pub(crate) fn read(path: &'static str) -> Self {
-        let text =
-            std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let text = std::fs::read_to_string(workspace_root().join(path))
+            .unwrap_or_else(|error| panic!("{path}: {error}"));
         Self { path, text }
     }
 
@@ -35,23 +35,23 @@ impl Page {
         &self.text
     }
 
-    pub(crate) fn blocks(&self) -> Vec<Block<'_>> {
-        let (mut found, mut paragraph) = (Vec::new(), String::new());
+    pub(crate) fn blocks(&self) -> Vec<CodeBlock<'_>> {
+        let (mut blocks, mut paragraph) = (Vec::new(), String::new());
         let mut lines = (1..).zip(self.text.lines());
-        while let Some((number, line)) = lines.next() {
+        while let Some((line_number, line)) = lines.next() {
             match line.strip_prefix("```") {
                 Some(language) => {
                     let lines =
                         lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect();
-                    let before = paragraph.rsplit(". ").next().unwrap_or_default().trim().to_owned();
+                    let intro = paragraph.rsplit(". ").next().unwrap_or_default().trim().to_owned();
                     paragraph.clear();
-                    found.push(Block { language, lines, number: number + 1, before });
+                    blocks.push(CodeBlock { language, lines, line_number: line_number + 1, intro });
                 }
                 None if line.starts_with('#') => paragraph.clear(),
                 None => paragraph = format!("{paragraph} {line}"),
             }
         }
-        found
+        blocks
     }
 
     /// Returns the rows of the table whose first column header is `title`, without the header and separator
@@ -68,12 +68,12 @@ impl Page {
 }
 
 #[test]
-fn blocks_and_tables_are_found_with_what_stands_before_them() {
+fn page_parser_extracts_code_blocks_and_tables() {
     let text = "# A\nOne thing. On each\nmachine:\n\n```sh\na\nb\n```\n\n```yaml\n```\n| x | y |\n|---|---|\n| `1` | |\n";
-    let page = Page { path: "a.md", text: text.to_owned() };
+    let page = ManualPage { path: "a.md", text: text.to_owned() };
     let blocks = page.blocks();
-    let told: Vec<_> =
-        blocks.iter().map(|b| (b.language, b.number, b.before.as_str(), b.lines.len())).collect();
-    assert_eq!(told, [("sh", 6, "On each machine:", 2), ("yaml", 11, "", 0)]);
+    let actual: Vec<_> =
+        blocks.iter().map(|b| (b.language, b.line_number, b.intro.as_str(), b.lines.len())).collect();
+    assert_eq!(actual, [("sh", 6, "On each machine:", 2), ("yaml", 11, "", 0)]);
     assert_eq!(page.table("x"), [["1", ""]]);
 }

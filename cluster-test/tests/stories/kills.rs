@@ -4,93 +4,93 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::Client;
-use cluster_test::harness::{TestCluster, Writer, eventually};
+use cluster_test::harness::{BackgroundWriter, TestCluster, eventually};
 use tokio::time::Instant;
 use wire::pb::DeleteTopicRequest;
 
 /// Maximum time without an ack after a kill. The requirement is 2 s; the rest is for a test machine that is
 /// busy with other work.
-const GAP_MAX: Duration = Duration::from_secs(5);
+const MAX_ACK_GAP: Duration = Duration::from_secs(5);
 
-const RUN: Duration = Duration::from_secs(2);
+const LOAD_DURATION: Duration = Duration::from_secs(2);
 
-async fn acks_for(time: Duration) {
+async fn run_load_for(duration: Duration) {
     // This sleep sets the duration of the load. It does not wait for a condition.
-    tokio::time::sleep(time).await;
+    tokio::time::sleep(duration).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_loses_nothing_and_its_partitions_take_writes_again() -> Result<()> {
+async fn leader_failover_loses_no_records_and_writes_resume() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 3, 3).await?;
-    let writer = Writer::start(&client, "orders", 3)?;
-    acks_for(RUN).await;
+    cluster.create_topic(&client, "orders", 3, 3).await?;
+    let writer = BackgroundWriter::start(&client, "orders", 3)?;
+    run_load_for(LOAD_DURATION).await;
 
-    let victim = cluster.leader(&client, "orders", 0, None).await?;
-    let killed = Instant::now();
+    let victim = cluster.wait_for_leader(&client, "orders", 0, None).await?;
+    let killed_at = Instant::now();
     cluster.brokers.kill(victim).await?;
-    acks_for(RUN + GAP_MAX).await;
+    run_load_for(LOAD_DURATION + MAX_ACK_GAP).await;
     cluster.restart(victim).await?;
-    acks_for(RUN).await;
+    run_load_for(LOAD_DURATION).await;
 
-    let ledger = writer.finish().await?;
-    let gap = ledger.longest_gap(killed);
-    assert!(gap < GAP_MAX, "no ack for {gap:?} after broker {victim} was killed");
-    ledger.check(&client).await?;
-    cluster.healthy(&client).await
+    let writes = writer.finish().await?;
+    let gap = writes.longest_gap(killed_at);
+    assert!(gap < MAX_ACK_GAP, "no ack for {gap:?} after broker {victim} was killed");
+    writes.check(&client).await?;
+    cluster.wait_healthy(&client).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_brokers_killed_at_once_serve_everything_that_was_acked() -> Result<()> {
+async fn acked_records_survive_killing_all_brokers_at_once() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 4, 3).await?;
+    cluster.create_topic(&client, "orders", 4, 3).await?;
     for _round in 0..2 {
-        let writer = Writer::start(&client, "orders", 4)?;
-        acks_for(RUN).await;
+        let writer = BackgroundWriter::start(&client, "orders", 4)?;
+        run_load_for(LOAD_DURATION).await;
         for id in cluster.brokers.ids() {
             cluster.brokers.kill(id).await?;
         }
         cluster.brokers.start_all(Duration::from_secs(60)).await?;
-        acks_for(RUN).await;
-        let ledger = writer.finish().await?;
-        assert!(ledger.acked() > 20, "only {} records were acked", ledger.acked());
-        ledger.check(&client).await?;
+        run_load_for(LOAD_DURATION).await;
+        let writes = writer.finish().await?;
+        assert!(writes.acked() > 20, "only {} records were acked", writes.acked());
+        writes.check(&client).await?;
         client.admin().delete_topic(DeleteTopicRequest { name: "orders".to_owned(), dry_run: false }).await?;
-        cluster.topic(&client, "orders", 4, 3).await?;
+        cluster.create_topic(&client, "orders", 4, 3).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_killed_again_and_again_rejoins_without_help() -> Result<()> {
+async fn repeatedly_killed_brokers_rejoin_automatically() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 6, 3).await?;
-    let writer = Writer::start(&client, "orders", 6)?;
+    cluster.create_topic(&client, "orders", 6, 3).await?;
+    let writer = BackgroundWriter::start(&client, "orders", 6)?;
     // The varying delays make the kills land before, during and after the startup recovery of a broker.
     for (victim, alive_ms) in [(1, 700), (2, 150), (3, 400), (1, 30), (2, 900), (3, 1)] {
-        acks_for(Duration::from_millis(alive_ms)).await;
+        run_load_for(Duration::from_millis(alive_ms)).await;
         cluster.brokers.kill(victim).await?;
-        acks_for(Duration::from_millis(1000)).await;
+        run_load_for(Duration::from_millis(1000)).await;
         cluster.restart(victim).await?;
     }
-    acks_for(RUN).await;
-    let ledger = writer.finish().await?;
-    ledger.check(&client).await?;
-    cluster.healthy(&client).await
+    run_load_for(LOAD_DURATION).await;
+    let writes = writer.finish().await?;
+    writes.check(&client).await?;
+    cluster.wait_healthy(&client).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_told_to_stop_hands_its_leaderships_over_first() -> Result<()> {
+async fn graceful_shutdown_transfers_leadership_first() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
     // The gap must be far shorter than in a failover, because no failure has to be detected. A busy machine
     // may slow down one attempt, so the test makes up to three.
     let mut gaps = Vec::new();
     for topic in ["orders", "again", "once-more"] {
-        let gap = gap_around_a_stop(&mut cluster, &client, topic).await?;
+        let gap = measure_ack_gap_during_shutdown(&mut cluster, &client, topic).await?;
         if gap < Duration::from_millis(700) {
             return Ok(());
         }
@@ -100,33 +100,37 @@ async fn a_broker_that_is_told_to_stop_hands_its_leaderships_over_first() -> Res
 }
 
 /// Gracefully stops the leader of a partition and returns the longest interval without an ack.
-async fn gap_around_a_stop(cluster: &mut TestCluster, client: &Client, topic: &str) -> Result<Duration> {
-    cluster.topic(client, topic, 3, 3).await?;
-    let writer = Writer::start(client, topic, 3)?;
-    acks_for(RUN).await;
-    let victim = cluster.leader(client, topic, 0, None).await?;
-    let asked = Instant::now();
+async fn measure_ack_gap_during_shutdown(
+    cluster: &mut TestCluster,
+    client: &Client,
+    topic: &str,
+) -> Result<Duration> {
+    cluster.create_topic(client, topic, 3, 3).await?;
+    let writer = BackgroundWriter::start(client, topic, 3)?;
+    run_load_for(LOAD_DURATION).await;
+    let victim = cluster.wait_for_leader(client, topic, 0, None).await?;
+    let stop_requested_at = Instant::now();
     assert!(cluster.brokers.stop(victim, Duration::from_secs(30)).await?, "broker {victim} had to be killed");
-    acks_for(RUN).await;
-    let ledger = writer.finish().await?;
-    let gap = ledger.longest_gap(asked);
-    ledger.check(client).await?;
+    run_load_for(LOAD_DURATION).await;
+    let writes = writer.finish().await?;
+    let gap = writes.longest_gap(stop_requested_at);
+    writes.check(client).await?;
     cluster.restart(victim).await?;
-    cluster.healthy(client).await?;
+    cluster.wait_healthy(client).await?;
     Ok(gap)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_back_to_the_preferred_broker_once_it_has_caught_up() -> Result<()> {
+async fn leadership_returns_to_the_preferred_leader_after_it_catches_up() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 3, 3).await?;
-    let preferred = cluster.leader(&client, "orders", 1, None).await?;
+    cluster.create_topic(&client, "orders", 3, 3).await?;
+    let preferred = cluster.wait_for_leader(&client, "orders", 1, None).await?;
     cluster.brokers.kill(preferred).await?;
-    cluster.leader(&client, "orders", 1, Some(preferred)).await?;
+    cluster.wait_for_leader(&client, "orders", 1, Some(preferred)).await?;
     cluster.restart(preferred).await?;
     eventually("leadership to return to the preferred leader", Duration::from_secs(60), || async {
-        let partition = cluster.describe(&client, "orders", 1).await?;
+        let partition = cluster.describe_partition(&client, "orders", 1).await?;
         (partition.leader == Some(partition.preferred_leader) && partition.isr.len() == 3).then_some(())
     })
     .await

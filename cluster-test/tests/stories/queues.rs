@@ -7,87 +7,88 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use client::{Client, ClientError, NewQueue};
-use cluster_test::harness::{TestCluster, Writer, eventually};
+use cluster_test::harness::{BackgroundWriter, TestCluster, eventually};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const PARTITIONS: u32 = 3;
 const WORKERS: usize = 4;
 /// Generous, so that only a hang exceeds it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long records are produced before the kill, and again after it.
-const RUN: Duration = Duration::from_secs(2);
+const LOAD_DURATION: Duration = Duration::from_secs(2);
 
 /// The partition and offset of a record.
-type Place = (u32, u64);
+type RecordId = (u32, u64);
 
 /// The deliveries and acknowledgments that the workers observed.
 #[derive(Debug, Default)]
-struct Notes {
+struct DeliveryLog {
     /// Each delivered record, with the start time of the `receive` call that returned it.
-    came: Vec<(Place, Instant)>,
+    deliveries: Vec<(RecordId, Instant)>,
     /// The time at which the acknowledgment of each record was first confirmed.
-    ended: BTreeMap<Place, Instant>,
+    acked_at: BTreeMap<RecordId, Instant>,
 }
 
 /// Receives and acknowledges records until the future is dropped.
-async fn work(client: Client, notes: Arc<Mutex<Notes>>) -> Result<(), ClientError> {
+async fn run_worker(client: Client, log: Arc<Mutex<DeliveryLog>>) -> Result<(), ClientError> {
     let worker = client.queue("billing").batch(20);
-    let note = |write: &dyn Fn(&mut Notes)| write(&mut notes.lock().unwrap_or_else(PoisonError::into_inner));
+    let update_log =
+        |update: &dyn Fn(&mut DeliveryLog)| update(&mut log.lock().unwrap_or_else(PoisonError::into_inner));
     loop {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let records = worker.receive().await?;
-        let place = |record: &client::QueueRecord| (record.partition, record.offset);
-        note(&|notes| notes.came.extend(records.iter().map(|record| (place(record), asked))));
+        let id_of = |record: &client::QueueRecord| (record.partition, record.offset);
+        update_log(&|log| log.deliveries.extend(records.iter().map(|record| (id_of(record), requested_at))));
         // Hold the records briefly, so that some are always in flight.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let said: Vec<_> = records.into_iter().map(|record| (place(&record), record.done())).collect();
-        for (place, settled) in said {
+        let acks: Vec<_> = records.into_iter().map(|record| (id_of(&record), record.done())).collect();
+        for (id, settled) in acks {
             // If the acknowledgment was rejected or lost, the record is redelivered.
             if settled.await.is_ok() {
-                note(&|notes| _ = notes.ended.entry(place).or_insert_with(Instant::now));
+                update_log(&|log| _ = log.acked_at.entry(id).or_insert_with(Instant::now));
             }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_takes_no_record_with_it_and_none_comes_after_its_end() -> Result<()> {
+async fn leader_failover_loses_no_queue_record_and_redelivers_no_acked_one() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", PARTITIONS, 3).await?;
+    cluster.create_topic(&client, "orders", PARTITIONS, 3).await?;
     let queue = NewQueue::new("billing").topic("orders").lease(Duration::from_secs(2));
     client.queues().create_queue(queue).await.context("creating the queue")?;
-    let notes = Arc::new(Mutex::new(Notes::default()));
+    let log = Arc::new(Mutex::new(DeliveryLog::default()));
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
-        workers.spawn(work(cluster.client().await?, notes.clone()));
+        workers.spawn(run_worker(cluster.client().await?, log.clone()));
     }
-    let writer = Writer::start(&client, "orders", PARTITIONS)?;
-    tokio::time::sleep(RUN).await;
-    let victim = cluster.leader(&client, "orders", 0, None).await?;
+    let writer = BackgroundWriter::start(&client, "orders", PARTITIONS)?;
+    tokio::time::sleep(LOAD_DURATION).await;
+    let victim = cluster.wait_for_leader(&client, "orders", 0, None).await?;
     cluster.brokers.kill(victim).await?;
-    tokio::time::sleep(RUN).await;
+    tokio::time::sleep(LOAD_DURATION).await;
     cluster.restart(victim).await?;
-    let ledger = writer.finish().await?;
+    let writes = writer.finish().await?;
 
-    let acked: Vec<Place> = ledger.places().collect();
-    eventually("the workers to acknowledge every record", PATIENCE, || async {
-        let notes = notes.lock().unwrap_or_else(PoisonError::into_inner);
-        acked.iter().all(|place| notes.ended.contains_key(place)).then_some(())
+    let produced: Vec<RecordId> = writes.acked_offsets().collect();
+    eventually("the workers to acknowledge every record", TIMEOUT, || async {
+        let log = log.lock().unwrap_or_else(PoisonError::into_inner);
+        produced.iter().all(|id| log.acked_at.contains_key(id)).then_some(())
     })
     .await?;
-    if let Some(ended) = workers.try_join_next() {
-        ended?.context("a worker failed")?;
+    if let Some(worker_result) = workers.try_join_next() {
+        worker_result?.context("a worker failed")?;
     }
     workers.shutdown().await;
-    let notes = notes.lock().unwrap_or_else(PoisonError::into_inner);
-    for (place, asked) in &notes.came {
-        let ended = notes.ended.get(place).filter(|ended| *ended < asked);
+    let log = log.lock().unwrap_or_else(PoisonError::into_inner);
+    for (id, requested_at) in &log.deliveries {
+        let acked_at = log.acked_at.get(id).filter(|acked_at| *acked_at < requested_at);
         ensure!(
-            ended.is_none(),
-            "{place:?} was redelivered {:?} after its acknowledgment",
-            ended.map(|ended| *asked - *ended)
+            acked_at.is_none(),
+            "{id:?} was redelivered {:?} after its acknowledgment",
+            acked_at.map(|acked_at| *requested_at - *acked_at)
         );
     }
     Ok(())

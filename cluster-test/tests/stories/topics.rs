@@ -11,17 +11,17 @@ use wire::pb::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn impossible_topics_are_refused_by_name() -> Result<()> {
+async fn invalid_topic_requests_fail_with_specific_error_codes() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 2, 3).await?;
+    cluster.create_topic(&client, "orders", 2, 3).await?;
     let request = |name: &str, partitions: u32, rf: u32| CreateTopicRequest {
         name: name.to_owned(),
         partitions,
         replication_factor: rf,
         ..CreateTopicRequest::default()
     };
-    for (asked, wanted) in [
+    for (invalid_request, expected) in [
         (request("orders", 1, 1), ErrorCode::TopicExists),
         (request("", 1, 1), ErrorCode::InvalidTopicName),
         (request("a/b", 1, 1), ErrorCode::InvalidTopicName),
@@ -30,9 +30,10 @@ async fn impossible_topics_are_refused_by_name() -> Result<()> {
         (request("wide", 1, 5), ErrorCode::NotEnoughBrokers),
         (request("wider", 1, 100), ErrorCode::InvalidReplicationFactor),
     ] {
-        let name = asked.name.clone();
-        let error = client.admin().create_topic(asked).await.expect_err("the request must be rejected");
-        ensure!(error.code() == wanted, "{name}: {error}");
+        let name = invalid_request.name.clone();
+        let error =
+            client.admin().create_topic(invalid_request).await.expect_err("the request must be rejected");
+        ensure!(error.code() == expected, "{name}: {error}");
     }
     let unknown = client
         .admin()
@@ -44,10 +45,10 @@ async fn impossible_topics_are_refused_by_name() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_replica_ends_with_the_same_log() -> Result<()> {
+async fn all_replicas_reach_the_same_high_watermark() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 2, 3).await?;
+    cluster.create_topic(&client, "orders", 2, 3).await?;
     let producer = client.producer(ProducerConfig::default())?;
     for number in 0..500_u32 {
         let record = ProducerRecord::new("orders", format!("value-{number}")).key(format!("key-{number}"));
@@ -61,13 +62,18 @@ async fn every_replica_ends_with_the_same_log() -> Result<()> {
         Duration::from_secs(30),
         || async {
             let replicas = client.admin().describe_partitions(request.clone()).await.ok()?.replicas;
-            let mut ends = std::collections::BTreeMap::new();
+            let mut high_watermarks = std::collections::BTreeMap::new();
             for replica in &replicas {
-                ends.entry(replica.partition).or_insert_with(Vec::new).push(replica.high_watermark);
+                high_watermarks
+                    .entry(replica.partition)
+                    .or_insert_with(Vec::new)
+                    .push(replica.high_watermark);
             }
-            let complete = ends.len() == 2
-                && ends.values().all(|all| all.len() == 3 && all.iter().all(|end| end == &all[0]));
-            let total: u64 = ends.values().filter_map(|all| all.first()).sum();
+            let complete = high_watermarks.len() == 2
+                && high_watermarks
+                    .values()
+                    .all(|offsets| offsets.len() == 3 && offsets.iter().all(|end| end == &offsets[0]));
+            let total: u64 = high_watermarks.values().filter_map(|offsets| offsets.first()).sum();
             (complete && total == 500).then_some(())
         },
     )
@@ -75,10 +81,10 @@ async fn every_replica_ends_with_the_same_log() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_offset_past_the_end_is_out_of_range() -> Result<()> {
+async fn offset_past_the_log_end_is_out_of_range() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 1, 1).await?;
+    cluster.create_topic(&client, "orders", 1, 1).await?;
     let mut consumer = client
         .consumer(ConsumerConfig { offset_reset: client::OffsetReset::Error, ..ConsumerConfig::default() })?;
     consumer.assign([("orders", 0)]).await?;
@@ -92,10 +98,10 @@ async fn an_offset_past_the_end_is_out_of_range() -> Result<()> {
 /// A topic that is created while a broker restarts must get the full replication factor, so that it survives
 /// a later failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Result<()> {
+async fn topic_created_during_a_restart_gets_the_full_replication_factor() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.healthy(&client).await?;
+    cluster.wait_healthy(&client).await?;
     cluster.brokers.kill(3).await?;
     eventually("broker 3 to be fenced", Duration::from_secs(30), || async {
         let brokers = client.admin().list_brokers(ListBrokersRequest {}).await.ok()?.brokers;
@@ -104,11 +110,11 @@ async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Resu
     .await?;
     let request =
         CreateTopicRequest { name: "orders".to_owned(), partitions: 1, ..CreateTopicRequest::default() };
-    let early = client.admin().create_topic(request.clone()).await;
+    let first_attempt = client.admin().create_topic(request.clone()).await;
     cluster.restart(3).await?;
-    cluster.healthy(&client).await?;
+    cluster.wait_healthy(&client).await?;
     // Rejecting the request while a broker is down is also correct.
-    if let Err(error) = early {
+    if let Err(error) = first_attempt {
         ensure!(error.code() == ErrorCode::NotEnoughBrokers, "{error}");
         client.admin().create_topic(request).await?;
     }

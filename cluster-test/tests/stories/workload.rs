@@ -12,81 +12,84 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::history::{AckLevel, Answer, History, Op, Outcome, Recorder};
 use verify::workload::{
-    FinalReadSpec, Placement, Progress, ProgressWatch, TopicTarget, Workload, WorkloadSpec, WriterSpec,
+    FinalReadSpec, Partitioning, Progress, ProgressHandle, TopicTarget, Workload, WorkloadSpec, WriterSpec,
     final_read,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
+fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
     let clients = Arc::new(move |worker| ClientConfig {
         random_seed: Some(u64::from(worker)),
         ..ClientConfig::new(bootstrap.clone())
     });
     let mut spec = WorkloadSpec::new(11, clients, topics);
-    let weak = |acks| WriterSpec {
+    let writer_with_acks = |acks| WriterSpec {
         producer: ProducerConfig { acks, ..WriterSpec::default().producer },
-        placement: Placement::Random,
+        partitioning: Partitioning::Random,
         ..WriterSpec::default()
     };
     spec.writers[0].restart_after = Some(150);
-    spec.writers[1].placement = Placement::Keyed(20);
-    spec.writers.extend([weak(Acks::Leader), weak(Acks::None)]);
+    spec.writers[1].partitioning = Partitioning::Keyed(20);
+    spec.writers.extend([writer_with_acks(Acks::Leader), writer_with_acks(Acks::None)]);
     spec
 }
 
-async fn everyone_moves(progress: &ProgressWatch) -> Result<()> {
+async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
     let before = progress.snapshot();
-    let moved =
-        |now: &Progress| now.idle_workers(&before).is_empty() && now.idle_partitions(&before).is_empty();
-    eventually("progress of every worker and partition", PATIENCE, || async {
-        moved(&progress.snapshot()).then_some(())
+    let has_progressed = |current: &Progress| {
+        current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
+    };
+    eventually("progress of every worker and partition", TIMEOUT, || async {
+        has_progressed(&progress.snapshot()).then_some(())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_workload_goes_on_over_a_killed_leader_and_every_replica_holds_what_was_acked() -> Result<()> {
+async fn workload_survives_a_leader_failure_and_all_replicas_hold_acked_records() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    cluster.topic(&client, "orders", 3, 3).await?;
+    cluster.create_topic(&client, "orders", 3, 3).await?;
     let topics = vec![TopicTarget::new("orders", 3)];
-    let begun = Instant::now();
-    let recorder =
-        Recorder::memory(Arc::new(move || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)));
-    let workload = Workload::new(spec(cluster.brokers.bootstrap(), topics.clone()), recorder.clone())?;
+    let started_at = Instant::now();
+    let recorder = Recorder::memory(Arc::new(move || {
+        u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }));
+    let workload =
+        Workload::new(workload_spec(cluster.brokers.bootstrap(), topics.clone()), recorder.clone())?;
     let (progress, stop) = (workload.progress(), CancellationToken::new());
     let faults = async {
-        everyone_moves(&progress).await?;
-        let victim = cluster.leader(&client, "orders", 0, None).await?;
+        wait_for_progress(&progress).await?;
+        let victim = cluster.wait_for_leader(&client, "orders", 0, None).await?;
         cluster.brokers.kill(victim).await?;
-        everyone_moves(&progress).await.context("with one broker down")?;
+        wait_for_progress(&progress).await.context("with one broker down")?;
         cluster.restart(victim).await?;
-        everyone_moves(&progress).await.context("after the broker restarted")?;
-        eventually("enough committed records for the check", PATIENCE, || async {
-            let now = progress.snapshot();
-            (now.partitions.values().map(|partition| partition.acked).sum::<u64>() > 100).then_some(())
+        wait_for_progress(&progress).await.context("after the broker restarted")?;
+        eventually("enough committed records for the check", TIMEOUT, || async {
+            let current = progress.snapshot();
+            (current.partitions.values().map(|partition| partition.acked).sum::<u64>() > 100).then_some(())
         })
         .await
     };
-    let ends_the_workload = async {
+    let inject_faults_then_stop = async {
         let outcome = faults.await;
         stop.cancel();
         outcome
     };
-    let (_, faults) = tokio::join!(workload.run(stop.clone()), ends_the_workload);
+    let (_, faults) = tokio::join!(workload.run(stop.clone()), inject_faults_then_stop);
     faults?;
 
     let spec = FinalReadSpec::new(ClientConfig::new(cluster.brokers.bootstrap()), topics);
     let read = final_read(&spec, &recorder).await?;
-    assert!(read.troubles.is_empty(), "{:?}", read.troubles);
+    assert!(read.problems.is_empty(), "{:?}", read.problems);
     assert_eq!(read.replicas, 9);
-    holds_what_was_acked(&recorder.history()?);
+    assert_replicas_hold_acked_records(&recorder.history()?);
     Ok(())
 }
 
 /// Checks that every committed record is at its offset on every replica, and that all replicas are identical.
-fn holds_what_was_acked(history: &History) {
+fn assert_replicas_hold_acked_records(history: &History) {
     let mut contents = BTreeMap::new();
     let mut committed = Vec::new();
     let mut polled = BTreeSet::new();
@@ -98,8 +101,8 @@ fn holds_what_was_acked(history: &History) {
             (Op::Send(op), Outcome::Ok(Answer::Send(receipt))) if op.acks == AckLevel::All => {
                 committed.push((op.part, receipt.off[0], op.vals[0]));
             }
-            (Op::Poll(_), Outcome::Ok(Answer::Poll(answer))) => {
-                let records = answer.parts.iter().flat_map(|part| part.recs.iter());
+            (Op::Poll(_), Outcome::Ok(Answer::Poll(response))) => {
+                let records = response.parts.iter().flat_map(|part| part.recs.iter());
                 polled.extend(records.map(|(_, value)| *value));
             }
             _ => {}
@@ -113,10 +116,10 @@ fn holds_what_was_acked(history: &History) {
         }
     }
     for part in 0..3 {
-        let copies: Vec<_> = contents.range((part, 0)..(part + 1, 0)).collect();
-        assert_eq!(copies.len(), 3);
+        let replicas: Vec<_> = contents.range((part, 0)..(part + 1, 0)).collect();
+        assert_eq!(replicas.len(), 3);
         assert!(
-            copies.windows(2).all(|pair| pair[0].1 == pair[1].1),
+            replicas.windows(2).all(|pair| pair[0].1 == pair[1].1),
             "the replicas of partition {part} differ"
         );
     }

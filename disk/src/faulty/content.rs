@@ -7,52 +7,53 @@
 
 use std::collections::BTreeMap;
 
-use super::seed::Seed;
+use super::seed::SplitMix64;
 
 /// Page size of the simulated page cache, in bytes.
-pub(super) const PAGE: usize = 4096;
+pub(super) const PAGE_SIZE: usize = 4096;
 /// Sector size of the simulated device, in bytes: its unit of atomic writes.
-pub(super) const SECTOR: usize = 512;
-const _: () = assert!(PAGE == 8 * SECTOR, "the dirty sectors of a page must fit in a one-byte bitmap");
+pub(super) const SECTOR_SIZE: usize = 512;
+const _: () =
+    assert!(PAGE_SIZE == 8 * SECTOR_SIZE, "the dirty sectors of a page must fit in a one-byte bitmap");
 
-type Image = Box<[u8; PAGE]>;
+type PageData = Box<[u8; PAGE_SIZE]>;
 
 /// A page's content before its unsynced writes. `image` is `None` if the page was all zeros or past the end
 /// of the file.
 #[derive(Debug, Default)]
-struct Before {
-    image: Option<Image>,
+struct PreImage {
+    image: Option<PageData>,
     /// Bitmap of the sectors written since the last sync.
-    sectors: u8,
+    dirty_sectors: u8,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Content {
-    pages: BTreeMap<u64, Image>,
+pub(super) struct FileContent {
+    pages: BTreeMap<u64, PageData>,
     /// Pre-images of the pages with unsynced writes.
-    before: BTreeMap<u64, Before>,
+    dirty: BTreeMap<u64, PreImage>,
     /// Pre-images of the pages whose sync failed. The page cache treats them as clean, but they never reached
     /// the device, which is why callers must stop (I3).
-    lost: BTreeMap<u64, Before>,
+    lost: BTreeMap<u64, PreImage>,
     len: u64,
     durable_len: u64,
 }
 
 /// The part of one page that a byte range covers.
-struct Span {
+struct PageSpan {
     page: u64,
     /// Offset of the first byte within the page.
-    from: usize,
+    start: usize,
     /// Length in bytes.
     count: usize,
 }
 
-impl Content {
+impl FileContent {
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    pub(super) fn pages(&self) -> u64 {
+    pub(super) fn page_count(&self) -> u64 {
         self.pages.len() as u64
     }
 
@@ -61,18 +62,18 @@ impl Content {
         if len == 0 {
             return 0;
         }
-        let (first, last) = (offset / PAGE as u64, (offset + len - 1) / PAGE as u64);
+        let (first, last) = (offset / PAGE_SIZE as u64, (offset + len - 1) / PAGE_SIZE as u64);
         (last - first + 1) - self.pages.range(first..=last).count() as u64
     }
 
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> usize {
-        let there = self.len.saturating_sub(offset);
-        let count = usize::try_from(there).unwrap_or(usize::MAX).min(buf.len());
+        let available = self.len.saturating_sub(offset);
+        let count = usize::try_from(available).unwrap_or(usize::MAX).min(buf.len());
         let mut done = 0;
         for span in spans(offset, count) {
             let target = &mut buf[done..done + span.count];
             match self.pages.get(&span.page) {
-                Some(page) => target.copy_from_slice(&page[span.from..span.from + span.count]),
+                Some(page) => target.copy_from_slice(&page[span.start..span.start + span.count]),
                 None => target.fill(0),
             }
             done += span.count;
@@ -81,120 +82,120 @@ impl Content {
     }
 
     /// Writes `buf` at `offset`. `track_unsynced` is false if crashes are not simulated.
-    pub(super) fn write(&mut self, buf: &[u8], offset: u64, track: bool) {
+    pub(super) fn write(&mut self, buf: &[u8], offset: u64, track_unsynced: bool) {
         if buf.is_empty() {
             return;
         }
         let mut done = 0;
         for span in spans(offset, buf.len()) {
-            if track {
-                self.remember(&span);
+            if track_unsynced {
+                self.mark_dirty(&span);
             }
             let page = self.pages.entry(span.page).or_insert_with(zero_page);
-            page[span.from..span.from + span.count].copy_from_slice(&buf[done..done + span.count]);
+            page[span.start..span.start + span.count].copy_from_slice(&buf[done..done + span.count]);
             done += span.count;
         }
         self.len = self.len.max(offset + buf.len() as u64);
-        if !track {
+        if !track_unsynced {
             self.durable_len = self.len;
         }
     }
 
-    pub(super) fn set_len(&mut self, len: u64, track: bool) {
+    pub(super) fn set_len(&mut self, len: u64, track_unsynced: bool) {
         if len < self.len {
-            let keep = len.div_ceil(PAGE as u64);
-            let cut: Vec<u64> = self.pages.range(keep..).map(|(&page, _)| page).collect();
-            for page in cut {
-                if track {
-                    self.remember(&Span { page, from: 0, count: PAGE });
+            let kept_pages = len.div_ceil(PAGE_SIZE as u64);
+            let truncated: Vec<u64> = self.pages.range(kept_pages..).map(|(&page, _)| page).collect();
+            for page in truncated {
+                if track_unsynced {
+                    self.mark_dirty(&PageSpan { page, start: 0, count: PAGE_SIZE });
                 }
                 self.pages.remove(&page);
             }
-            self.zero_after(len, track);
+            self.zero_after(len, track_unsynced);
         }
         self.len = len;
-        let behind = self.pages.range(len.div_ceil(PAGE as u64)..).next();
-        assert!(behind.is_none(), "no page may remain past the end of a truncated file");
-        if !track {
+        let past_end = self.pages.range(len.div_ceil(PAGE_SIZE as u64)..).next();
+        assert!(past_end.is_none(), "no page may remain past the end of a truncated file");
+        if !track_unsynced {
             self.durable_len = len;
         }
     }
 
     /// Zeros the rest of the last page, so that the bytes read as zeros if the file grows again.
-    fn zero_after(&mut self, len: u64, track: bool) {
-        let (page, from) = split(len);
-        if from == 0 || !self.pages.contains_key(&page) {
+    fn zero_after(&mut self, len: u64, track_unsynced: bool) {
+        let (page, start) = split_offset(len);
+        if start == 0 || !self.pages.contains_key(&page) {
             return;
         }
-        if track {
-            self.remember(&Span { page, from, count: PAGE - from });
+        if track_unsynced {
+            self.mark_dirty(&PageSpan { page, start, count: PAGE_SIZE - start });
         }
         if let Some(page) = self.pages.get_mut(&page) {
-            page[from..].fill(0);
+            page[start..].fill(0);
         }
     }
 
-    fn remember(&mut self, span: &Span) {
-        let before = match self.before.entry(span.page) {
+    fn mark_dirty(&mut self, span: &PageSpan) {
+        let pre_image = match self.dirty.entry(span.page) {
             std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::btree_map::Entry::Vacant(entry) => {
                 let lost = self.lost.remove(&span.page);
-                let clean = || Before { image: self.pages.get(&span.page).cloned(), sectors: 0 };
+                let clean = || PreImage { image: self.pages.get(&span.page).cloned(), dirty_sectors: 0 };
                 // Dirtiness is tracked per page, so the next successful sync also writes the sectors that a
                 // failed sync left unwritten.
                 entry.insert(lost.unwrap_or_else(clean))
             }
         };
         assert!(
-            span.count > 0 && span.from + span.count <= PAGE,
+            span.count > 0 && span.start + span.count <= PAGE_SIZE,
             "a span must be non-empty and lie within one page"
         );
-        let (first, last) = (span.from / SECTOR, (span.from + span.count - 1) / SECTOR);
+        let (first, last) = (span.start / SECTOR_SIZE, (span.start + span.count - 1) / SECTOR_SIZE);
         for sector in first..=last {
-            before.sectors |= 1 << sector;
+            pre_image.dirty_sectors |= 1 << sector;
         }
     }
 
     /// Simulates a successful sync.
     pub(super) fn sync(&mut self) {
-        self.before.clear();
+        self.dirty.clear();
         self.durable_len = self.len;
     }
 
     /// Simulates a failed sync: dirty pages are marked clean although they never reached the device.
     pub(super) fn fail_sync(&mut self) {
-        for (page, before) in std::mem::take(&mut self.before) {
-            self.lost.entry(page).or_insert(before);
+        for (page, pre_image) in std::mem::take(&mut self.dirty) {
+            self.lost.entry(page).or_insert(pre_image);
         }
     }
 
     /// Simulates a power failure: each unsynced sector is kept, lost or torn.
-    pub(super) fn crash(&mut self, seed: &mut Seed) {
+    pub(super) fn crash(&mut self, rng: &mut SplitMix64) {
         let live_len = self.len;
         let len = if live_len == self.durable_len {
             live_len
         } else {
             let (low, high) = (live_len.min(self.durable_len), live_len.max(self.durable_len));
-            match seed.below(3) {
+            match rng.next_below(3) {
                 0 => self.durable_len,
                 1 => live_len,
-                _ => low + seed.below(high - low + 1),
+                _ => low + rng.next_below(high - low + 1),
             }
         };
-        for (page, before) in std::mem::take(&mut self.lost) {
-            self.restore(page, &before, &mut |_| 0);
+        for (page, pre_image) in std::mem::take(&mut self.lost) {
+            self.restore(page, &pre_image, &mut |_| 0);
         }
         // Pick one mode for the entire crash, so that "everything was written" and "nothing was written" are
         // common outcomes.
-        let mood = seed.below(4);
-        for (page, before) in std::mem::take(&mut self.before) {
-            self.restore(page, &before, &mut |seed_bytes| match mood {
+        let crash_mode = rng.next_below(4);
+        for (page, pre_image) in std::mem::take(&mut self.dirty) {
+            self.restore(page, &pre_image, &mut |sector_len| match crash_mode {
                 0 => 0,
-                1 => seed_bytes,
-                _ => match seed.below(8) {
+                1 => sector_len,
+                _ => match rng.next_below(8) {
                     0..=3 => 0,
-                    4..=6 => seed_bytes,
-                    _ => usize::try_from(seed.below(SECTOR as u64)).unwrap_or(0),
+                    4..=6 => sector_len,
+                    _ => usize::try_from(rng.next_below(SECTOR_SIZE as u64)).unwrap_or(0),
                 },
             });
         }
@@ -206,15 +207,19 @@ impl Content {
 
     /// Restores a page's pre-image, except for the first `persisted_len(SECTOR_SIZE)` bytes of each dirty
     /// sector.
-    fn restore(&mut self, page: u64, before: &Before, landed: &mut dyn FnMut(usize) -> usize) {
-        let mut image = before.image.clone().unwrap_or_else(zero_page);
+    fn restore(&mut self, page: u64, pre_image: &PreImage, persisted_len: &mut dyn FnMut(usize) -> usize) {
+        let mut image = pre_image.image.clone().unwrap_or_else(zero_page);
         let live = self.pages.remove(&page);
-        for sector in 0..PAGE / SECTOR {
-            let from = sector * SECTOR;
-            let kept = if before.sectors & (1 << sector) == 0 { SECTOR } else { landed(SECTOR) };
+        for sector in 0..PAGE_SIZE / SECTOR_SIZE {
+            let start = sector * SECTOR_SIZE;
+            let kept = if pre_image.dirty_sectors & (1 << sector) == 0 {
+                SECTOR_SIZE
+            } else {
+                persisted_len(SECTOR_SIZE)
+            };
             match &live {
-                Some(live) => image[from..from + kept].copy_from_slice(&live[from..from + kept]),
-                None => image[from..from + kept].fill(0),
+                Some(live) => image[start..start + kept].copy_from_slice(&live[start..start + kept]),
+                None => image[start..start + kept].fill(0),
             }
         }
         if image.iter().any(|&byte| byte != 0) {
@@ -228,36 +233,36 @@ impl Content {
         if offset >= self.len {
             return false;
         }
-        let (page, at) = split(offset);
+        let (page, index) = split_offset(offset);
         let mask = 1_u8 << (bit % 8);
-        self.pages.entry(page).or_insert_with(zero_page)[at] ^= mask;
-        for images in [&mut self.before, &mut self.lost] {
-            if let Some(image) = images.get_mut(&page).and_then(|before| before.image.as_mut()) {
-                image[at] ^= mask;
+        self.pages.entry(page).or_insert_with(zero_page)[index] ^= mask;
+        for images in [&mut self.dirty, &mut self.lost] {
+            if let Some(image) = images.get_mut(&page).and_then(|pre_image| pre_image.image.as_mut()) {
+                image[index] ^= mask;
             }
         }
         true
     }
 }
 
-fn zero_page() -> Image {
-    Box::new([0; PAGE])
+fn zero_page() -> PageData {
+    Box::new([0; PAGE_SIZE])
 }
 
 /// Splits a file offset into a page number and an offset within that page.
-fn split(offset: u64) -> (u64, usize) {
-    (offset / PAGE as u64, usize::try_from(offset % PAGE as u64).unwrap_or(0))
+fn split_offset(offset: u64) -> (u64, usize) {
+    (offset / PAGE_SIZE as u64, usize::try_from(offset % PAGE_SIZE as u64).unwrap_or(0))
 }
 
-fn spans(offset: u64, len: usize) -> impl Iterator<Item = Span> {
+fn spans(offset: u64, len: usize) -> impl Iterator<Item = PageSpan> {
     let mut done = 0;
     std::iter::from_fn(move || {
         if done == len {
             return None;
         }
-        let (page, from) = split(offset + done as u64);
-        let count = (PAGE - from).min(len - done);
+        let (page, start) = split_offset(offset + done as u64);
+        let count = (PAGE_SIZE - start).min(len - done);
         done += count;
-        Some(Span { page, from, count })
+        Some(PageSpan { page, start, count })
     })
 }

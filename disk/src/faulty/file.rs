@@ -4,31 +4,31 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use super::content::{Content, PAGE};
-use super::plan::{OpKind, failed};
-use super::world::Shared;
+use super::content::{FileContent, PAGE_SIZE};
+use super::plan::{OpKind, io_error};
+use super::world::SharedDisk;
 use crate::{DIRECT_ALIGN, DiskError, DiskFile, DiskLock, Result, locked};
 
 /// Chunk size for writing zeros, in bytes.
-const ZERO_CHUNK: usize = 1 << 16;
+const ZERO_CHUNK_BYTES: usize = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct FaultyFile {
-    pub(super) shared: Arc<Shared>,
-    pub(super) content: Arc<Mutex<Content>>,
+    pub(super) shared: Arc<SharedDisk>,
+    pub(super) content: Arc<Mutex<FileContent>>,
     pub(super) path: PathBuf,
-    pub(super) life: u64,
+    pub(super) generation: u64,
     pub(super) writable: bool,
     pub(super) direct: bool,
 }
 
 impl FaultyFile {
-    fn check_direct(&self, kind: OpKind, buf: &[u8], offset: u64) -> Result<()> {
+    fn check_alignment(&self, kind: OpKind, buf: &[u8], offset: u64) -> Result<()> {
         let aligned = buf.as_ptr().align_offset(DIRECT_ALIGN) == 0
             && buf.len().is_multiple_of(DIRECT_ALIGN)
             && offset.is_multiple_of(DIRECT_ALIGN as u64);
         if self.direct && !aligned {
-            return Err(failed(kind, &self.path, "direct I/O must be aligned"));
+            return Err(io_error(kind, &self.path, "direct I/O must be aligned"));
         }
         Ok(())
     }
@@ -42,30 +42,30 @@ impl FaultyFile {
     }
 
     /// Writes the chunks contiguously as a single operation.
-    fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
+    fn write(&self, chunks: &[&[u8]], offset: u64) -> Result<()> {
         self.check_writable(OpKind::Write)?;
-        let total: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let mut world = self.shared.begin(OpKind::Write, &self.path, Some(self.life))?;
-        let fails = world.plan.write_fails();
-        let landing =
-            if fails { usize::try_from(world.seed.below(total as u64 + 1)).unwrap_or(0) } else { total };
+        let total: usize = chunks.iter().map(|chunk| chunk.len()).sum();
+        let mut state = self.shared.begin_op(OpKind::Write, &self.path, Some(self.generation))?;
+        let fails = state.plan.write_fails();
+        let write_len =
+            if fails { usize::try_from(state.rng.next_below(total as u64 + 1)).unwrap_or(0) } else { total };
         let mut content = locked(&self.content);
-        let added = content.pages_added(offset, landing as u64);
-        if (world.pages_used + added) * PAGE as u64 > world.plan.capacity {
+        let added = content.pages_added(offset, write_len as u64);
+        if (state.pages_used + added) * PAGE_SIZE as u64 > state.plan.capacity {
             return Err(DiskError::Full { path: self.path.clone() });
         }
-        world.pages_used += added;
-        world.plan.stats.bytes_written += landing as u64;
-        drop(world);
-        let (mut at, mut left) = (offset, landing);
-        for piece in pieces {
-            let count = piece.len().min(left);
-            content.write(&piece[..count], at, self.shared.track);
-            at += count as u64;
-            left -= count;
+        state.pages_used += added;
+        state.plan.stats.bytes_written += write_len as u64;
+        drop(state);
+        let (mut position, mut remaining) = (offset, write_len);
+        for chunk in chunks {
+            let count = chunk.len().min(remaining);
+            content.write(&chunk[..count], position, self.shared.track_unsynced);
+            position += count as u64;
+            remaining -= count;
         }
         if fails {
-            return Err(failed(OpKind::Write, &self.path, "injected failure"));
+            return Err(io_error(OpKind::Write, &self.path, "injected failure"));
         }
         Ok(())
     }
@@ -73,17 +73,17 @@ impl FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
-        self.check_direct(OpKind::Read, buf, offset)?;
-        let mut world = self.shared.begin(OpKind::Read, &self.path, Some(self.life))?;
-        if world.plan.read_fails() {
-            return Err(failed(OpKind::Read, &self.path, "injected failure"));
+        self.check_alignment(OpKind::Read, buf, offset)?;
+        let mut state = self.shared.begin_op(OpKind::Read, &self.path, Some(self.generation))?;
+        if state.plan.read_fails() {
+            return Err(io_error(OpKind::Read, &self.path, "injected failure"));
         }
-        drop(world);
+        drop(state);
         Ok(locked(&self.content).read(buf, offset))
     }
 
     fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool> {
-        if self.shared.world().plan.cold {
+        if self.shared.state().plan.cold_cache {
             return Ok(false);
         }
         Ok(self.read_at(buf, offset)? == buf.len())
@@ -95,17 +95,17 @@ impl DiskFile for FaultyFile {
 
     fn write_vectored_at(&self, bufs: &[&[u8]], offset: u64) -> Result<()> {
         for buf in bufs {
-            self.check_direct(OpKind::Write, buf, offset)?;
+            self.check_alignment(OpKind::Write, buf, offset)?;
         }
         self.write(bufs, offset)
     }
 
     fn sync_data(&self) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Sync, &self.path, Some(self.life))?;
+        let mut state = self.shared.begin_op(OpKind::Sync, &self.path, Some(self.generation))?;
         let mut content = locked(&self.content);
-        if world.plan.sync_fails(&self.path) {
+        if state.plan.sync_fails(&self.path) {
             content.fail_sync();
-            return Err(failed(OpKind::Sync, &self.path, "injected failure"));
+            return Err(io_error(OpKind::Sync, &self.path, "injected failure"));
         }
         content.sync();
         Ok(())
@@ -113,41 +113,41 @@ impl DiskFile for FaultyFile {
 
     fn start_writeback(&self, _offset: u64, _len: u64) -> Result<()> {
         // Write-back gives no guarantee, and whether an unsynced sector survives a crash is random anyway.
-        drop(self.shared.begin(OpKind::Open, &self.path, Some(self.life))?);
+        drop(self.shared.begin_op(OpKind::Open, &self.path, Some(self.generation))?);
         Ok(())
     }
 
     fn release_cache(&self, _offset: u64, _len: u64) -> Result<()> {
-        drop(self.shared.begin(OpKind::Open, &self.path, Some(self.life))?);
+        drop(self.shared.begin_op(OpKind::Open, &self.path, Some(self.generation))?);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> Result<()> {
         self.check_writable(OpKind::SetLen)?;
-        let mut world = self.shared.begin(OpKind::SetLen, &self.path, Some(self.life))?;
+        let mut state = self.shared.begin_op(OpKind::SetLen, &self.path, Some(self.generation))?;
         let mut content = locked(&self.content);
-        let before = content.pages();
-        content.set_len(len, self.shared.track);
-        let freed = before.saturating_sub(content.pages());
-        world.pages_used = world.pages_used.saturating_sub(freed);
+        let pages_before = content.page_count();
+        content.set_len(len, self.shared.track_unsynced);
+        let freed = pages_before.saturating_sub(content.page_count());
+        state.pages_used = state.pages_used.saturating_sub(freed);
         Ok(())
     }
 
-    fn zero(&self, offset: u64, len: u64) -> Result<()> {
-        let zeros = [0; ZERO_CHUNK];
+    fn zero_range(&self, offset: u64, len: u64) -> Result<()> {
+        let zeros = [0; ZERO_CHUNK_BYTES];
         let count = usize::try_from(len).unwrap_or(usize::MAX);
-        let mut pieces: Vec<&[u8]> = vec![&zeros; count / ZERO_CHUNK];
-        pieces.push(&zeros[..count % ZERO_CHUNK]);
-        self.write(&pieces, offset)
+        let mut chunks: Vec<&[u8]> = vec![&zeros; count / ZERO_CHUNK_BYTES];
+        chunks.push(&zeros[..count % ZERO_CHUNK_BYTES]);
+        self.write(&chunks, offset)
     }
 
-    fn reserve(&self, len: u64) -> Result<()> {
+    fn preallocate(&self, len: u64) -> Result<()> {
         let written = locked(&self.content).len();
-        self.zero(written, len.saturating_sub(written))
+        self.zero_range(written, len.saturating_sub(written))
     }
 
     fn len(&self) -> Result<u64> {
-        drop(self.shared.begin(OpKind::Read, &self.path, Some(self.life))?);
+        drop(self.shared.begin_op(OpKind::Read, &self.path, Some(self.generation))?);
         Ok(locked(&self.content).len())
     }
 
@@ -155,7 +155,7 @@ impl DiskFile for FaultyFile {
         let read = self.read_at(buf, offset)?;
         if read < buf.len() {
             let (path, wanted) = (self.path.clone(), buf.len());
-            return Err(DiskError::ShortRead { path, offset, wanted, len: offset + read as u64 });
+            return Err(DiskError::ShortRead { path, offset, requested: wanted, len: offset + read as u64 });
         }
         Ok(())
     }
@@ -167,18 +167,18 @@ impl DiskFile for FaultyFile {
 
 #[derive(Debug)]
 pub(super) struct FaultyLock {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedDisk>,
     pub(super) path: PathBuf,
-    pub(super) life: u64,
+    pub(super) generation: u64,
 }
 
 impl DiskLock for FaultyLock {}
 
 impl Drop for FaultyLock {
     fn drop(&mut self) {
-        let mut world = self.shared.world();
-        if world.life == self.life {
-            world.locks.remove(&self.path);
+        let mut state = self.shared.state();
+        if state.generation == self.generation {
+            state.locks.remove(&self.path);
         }
     }
 }

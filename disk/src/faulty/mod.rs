@@ -23,23 +23,23 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use content::PAGE;
+use content::PAGE_SIZE;
 use file::{FaultyFile, FaultyLock};
-use names::{Names, Node, is_root};
-pub use plan::{DiskStats, Op, OpKind, Verdict};
-use plan::{Plan, failed};
-use seed::Seed;
-use world::{Shared, World};
+use names::{Namespace, Node, is_root};
+pub use plan::{DiskOp, DiskStats, FaultAction, OpKind};
+use plan::{FaultPlan, io_error};
+use seed::SplitMix64;
+use world::{DiskState, SharedDisk};
 
-use crate::{DirEntry, Disk, DiskError, DiskFile, DiskLock, OpenOptions, Result, Space, locked};
+use crate::{DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions, Result, locked};
 
 /// Default size of the simulated filesystem; see [`FaultyDisk::set_capacity`].
-const CAPACITY: u64 = 1 << 40;
+const DEFAULT_CAPACITY: u64 = 1 << 40;
 
 /// A simulated disk with fault injection. Clones share the same disk.
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
-    shared: Arc<Shared>,
+    shared: Arc<SharedDisk>,
 }
 
 impl FaultyDisk {
@@ -52,123 +52,123 @@ impl FaultyDisk {
     /// Creates a disk that cannot simulate crashes and keeps only the current content, for
     /// `storage.mode: memory`.
     #[must_use]
-    pub fn quiet() -> Self {
+    pub fn without_crashes() -> Self {
         Self::build(0, false)
     }
 
-    fn build(seed: u64, track: bool) -> Self {
-        let world = World {
-            seed: Seed::new(seed),
-            names: Names::new(track),
+    fn build(seed: u64, track_unsynced: bool) -> Self {
+        let state = DiskState {
+            rng: SplitMix64::new(seed),
+            namespace: Namespace::new(track_unsynced),
             files: BTreeMap::new(),
-            next_file: 1,
+            next_inode: 1,
             locks: BTreeSet::new(),
-            life: 1,
-            plan: Plan::new(CAPACITY),
+            generation: 1,
+            plan: FaultPlan::new(DEFAULT_CAPACITY),
             pages_used: 0,
         };
-        Self { shared: Arc::new(Shared { world: Mutex::new(world), track }) }
+        Self { shared: Arc::new(SharedDisk { state: Mutex::new(state), track_unsynced }) }
     }
 
     /// Simulates a power failure. Unsynced data may be lost or torn, open handles become invalid, scheduled
     /// faults are cleared and power is restored. The capacity and the hook are kept.
     pub fn crash(&self) {
-        let mut world = self.shared.world();
-        let mut seed = world.seed.clone();
-        world.names.crash(&mut seed);
-        for content in world.files.values() {
-            locked(content).crash(&mut seed);
+        let mut state = self.shared.state();
+        let mut rng = state.rng.clone();
+        state.namespace.crash(&mut rng);
+        for content in state.files.values() {
+            locked(content).crash(&mut rng);
         }
-        world.seed = seed;
-        world.drop_unreachable();
-        world.next_life();
+        state.rng = rng;
+        state.drop_unreachable();
+        state.next_generation();
     }
 
     /// Simulates a process kill without a power failure: handles and locks become invalid, but the page cache
     /// survives.
     pub fn kill(&self) {
-        self.shared.world().next_life();
+        self.shared.state().next_generation();
     }
 
     /// Makes every operation fail until the next [`FaultyDisk::crash`] or [`FaultyDisk::kill`].
     pub fn power_off(&self) {
-        self.shared.world().plan.off = true;
+        self.shared.state().plan.powered_off = true;
     }
 
     /// Cuts the power just before the `nth` mutating operation from now (1 is the next). See
     /// [`OpKind::is_mutating`].
     pub fn power_off_at(&self, nth: u64) {
-        self.shared.world().plan.off_in = Some(nth);
+        self.shared.state().plan.power_off_in = Some(nth);
     }
 
     /// Makes the `nth` file or directory sync from now (1 is the next) fail with an I/O error.
     pub fn fail_sync(&self, nth: u64) {
-        let mut world = self.shared.world();
-        world.plan.sync_fails_in = Some(nth);
-        world.plan.sync_fails_below = None;
+        let mut state = self.shared.state();
+        state.plan.sync_fails_in = Some(nth);
+        state.plan.sync_fails_under = None;
     }
 
     /// Like [`FaultyDisk::fail_sync`], but counts only syncs of paths under `directory`.
-    pub fn fail_sync_below(&self, directory: &Path, nth: u64) {
-        let mut world = self.shared.world();
-        world.plan.sync_fails_in = Some(nth);
-        world.plan.sync_fails_below = Some(directory.to_path_buf());
+    pub fn fail_sync_under(&self, directory: &Path, nth: u64) {
+        let mut state = self.shared.state();
+        state.plan.sync_fails_in = Some(nth);
+        state.plan.sync_fails_under = Some(directory.to_path_buf());
     }
 
     /// Makes the `nth` write from now (1 is the next) fail with an I/O error after a partial write.
     pub fn fail_write(&self, nth: u64) {
-        self.shared.world().plan.write_fails_in = Some(nth);
+        self.shared.state().plan.write_fails_in = Some(nth);
     }
 
     /// Makes the `nth` read from now (1 is the next) fail with an I/O error.
     pub fn fail_read(&self, nth: u64) {
-        self.shared.world().plan.read_fails_in = Some(nth);
+        self.shared.state().plan.read_fails_in = Some(nth);
     }
 
     /// Sets the size of the filesystem; writes beyond it fail with [`DiskError::Full`].
     pub fn set_capacity(&self, bytes: u64) {
-        self.shared.world().plan.capacity = bytes;
+        self.shared.state().plan.capacity = bytes;
     }
 
     /// Makes the disk reject direct I/O, as tmpfs does.
-    pub fn set_direct_refused(&self, refused: bool) {
-        self.shared.world().plan.direct_refused = refused;
+    pub fn set_direct_io_unsupported(&self, unsupported: bool) {
+        self.shared.state().plan.direct_io_unsupported = unsupported;
     }
 
     /// Simulates a cold page cache: [`DiskFile::read_nowait`] always misses.
-    pub fn set_cold(&self, cold: bool) {
-        self.shared.world().plan.cold = cold;
+    pub fn set_cold_cache(&self, cold: bool) {
+        self.shared.state().plan.cold_cache = cold;
     }
 
     /// Sets the sync latency. This disk never sleeps; the simulator reads the value with
     /// [`FaultyDisk::sync_latency`].
-    pub fn set_slow(&self, latency: Duration) {
-        self.shared.world().plan.slow = latency;
+    pub fn set_sync_latency(&self, latency: Duration) {
+        self.shared.state().plan.sync_latency = latency;
     }
 
     /// Returns the latency set by [`FaultyDisk::set_sync_latency`].
     #[must_use]
-    pub fn slow(&self) -> Duration {
-        self.shared.world().plan.slow
+    pub fn sync_latency(&self) -> Duration {
+        self.shared.state().plan.sync_latency
     }
 
     /// Installs a hook that runs before each operation and can make it fail. The hook must not use this disk.
-    pub fn set_hook(&self, hook: impl Fn(&Op<'_>) -> Verdict + Send + Sync + 'static) {
-        self.shared.world().plan.hook = Some(Arc::new(hook));
+    pub fn set_hook(&self, hook: impl Fn(&DiskOp<'_>) -> FaultAction + Send + Sync + 'static) {
+        self.shared.state().plan.hook = Some(Arc::new(hook));
     }
 
     /// Removes the hook.
     pub fn clear_hook(&self) {
-        self.shared.world().plan.hook = None;
+        self.shared.state().plan.hook = None;
     }
 
     /// Flips bit `bit % 8` of the byte at `offset`, both in the page cache and on the device. Returns false
     /// if the byte does not exist.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> bool {
-        let world = self.shared.world();
-        match world.names.get(path) {
-            Some(Node::File(number)) => {
-                world.files.get(&number).is_some_and(|content| locked(content).flip_bit(offset, bit))
+        let state = self.shared.state();
+        match state.namespace.get(path) {
+            Some(Node::File(inode)) => {
+                state.files.get(&inode).is_some_and(|content| locked(content).flip_bit(offset, bit))
             }
             _ => false,
         }
@@ -177,171 +177,171 @@ impl FaultyDisk {
     /// Returns the operation counters since the disk was created.
     #[must_use]
     pub fn stats(&self) -> DiskStats {
-        self.shared.world().plan.stats
+        self.shared.state().plan.stats
     }
 
     /// Returns the number of bytes of memory that hold file content.
     #[must_use]
     pub fn bytes_used(&self) -> u64 {
-        self.shared.world().pages_used * PAGE as u64
+        self.shared.state().pages_used * PAGE_SIZE as u64
     }
 }
 
 impl Disk for FaultyDisk {
     fn open(&self, path: &Path, options: OpenOptions) -> Result<Arc<dyn DiskFile>> {
-        let mut world = self.shared.begin(OpKind::Open, path, None)?;
-        if options.direct && world.plan.direct_refused {
-            return Err(DiskError::DirectRefused { path: path.to_path_buf() });
+        let mut state = self.shared.begin_op(OpKind::Open, path, None)?;
+        if options.direct && state.plan.direct_io_unsupported {
+            return Err(DiskError::DirectIoUnsupported { path: path.to_path_buf() });
         }
-        let number = match world.names.get(path) {
-            Some(Node::Directory) => return Err(failed(OpKind::Open, path, "is a directory")),
+        let inode = match state.namespace.get(path) {
+            Some(Node::Directory) => return Err(io_error(OpKind::Open, path, "is a directory")),
             Some(Node::File(_)) if options.create_new => {
                 return Err(DiskError::AlreadyExists { path: path.to_path_buf() });
             }
-            Some(Node::File(number)) => number,
+            Some(Node::File(inode)) => inode,
             None if options.create || options.create_new => {
-                world.plan.admit(OpKind::Create, path)?;
-                world.create(path)?
+                state.plan.admit(OpKind::Create, path)?;
+                state.create(path)?
             }
             None => return Err(DiskError::NotFound { path: path.to_path_buf() }),
         };
-        let Some(content) = world.files.get(&number).cloned() else {
+        let Some(content) = state.files.get(&inode).cloned() else {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         };
         let writable = options.write || options.create || options.create_new;
-        let life = world.life;
-        drop(world);
+        let generation = state.generation;
+        drop(state);
         let path = path.to_path_buf();
         Ok(Arc::new(FaultyFile {
             shared: self.shared.clone(),
             content,
             path,
-            life,
+            generation,
             writable,
             direct: options.direct,
         }))
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Create, path, None)?;
+        let mut state = self.shared.begin_op(OpKind::Create, path, None)?;
         let mut missing: Vec<&Path> = Vec::new();
         for ancestor in path.ancestors().filter(|ancestor| !is_root(ancestor)) {
-            match world.names.get(ancestor) {
+            match state.namespace.get(ancestor) {
                 Some(Node::Directory) => break,
                 Some(Node::File(_)) => {
-                    return Err(failed(OpKind::Create, ancestor, "is not a directory"));
+                    return Err(io_error(OpKind::Create, ancestor, "is not a directory"));
                 }
                 None => missing.push(ancestor),
             }
         }
         for directory in missing.into_iter().rev() {
-            world.names.link(directory, Node::Directory);
+            state.namespace.link(directory, Node::Directory);
         }
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::SyncDir, path, None)?;
-        if world.names.get(path) != Some(Node::Directory) {
+        let mut state = self.shared.begin_op(OpKind::SyncDir, path, None)?;
+        if state.namespace.get(path) != Some(Node::Directory) {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         }
-        if world.plan.sync_fails(path) {
-            return Err(failed(OpKind::SyncDir, path, "injected failure"));
+        if state.plan.sync_fails(path) {
+            return Err(io_error(OpKind::SyncDir, path, "injected failure"));
         }
-        world.names.sync(path);
-        if self.shared.track {
-            world.release_unnamed();
+        state.namespace.sync(path);
+        if self.shared.track_unsynced {
+            state.release_unlinked();
         }
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Rename, from, None)?;
-        world.parent_must_exist(to)?;
-        let Some(node) = world.names.get(from) else {
+        let mut state = self.shared.begin_op(OpKind::Rename, from, None)?;
+        state.check_parent_exists(to)?;
+        let Some(node) = state.namespace.get(from) else {
             return Err(DiskError::NotFound { path: from.to_path_buf() });
         };
-        let replaced = world.names.get(to);
+        let replaced = state.namespace.get(to);
         if replaced == Some(Node::Directory) {
-            return Err(failed(OpKind::Rename, to, "is a directory"));
+            return Err(io_error(OpKind::Rename, to, "is a directory"));
         }
-        for (path, below) in world.names.files_below(from) {
+        for (path, child_node) in state.namespace.subtree(from) {
             if let Ok(rest) = path.strip_prefix(from)
                 && rest != Path::new("")
             {
-                world.names.rename(&path, &to.join(rest), below);
+                state.namespace.rename(&path, &to.join(rest), child_node);
             }
         }
-        world.names.rename(from, to, node);
-        if let Some(Node::File(number)) = replaced {
-            world.release(number);
+        state.namespace.rename(from, to, node);
+        if let Some(Node::File(inode)) = replaced {
+            state.release(inode);
         }
         Ok(())
     }
 
-    fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Create, to, None)?;
-        world.parent_must_exist(to)?;
-        if world.names.get(to).is_some() {
+    fn hard_link(&self, from: &Path, to: &Path) -> Result<()> {
+        let mut state = self.shared.begin_op(OpKind::Create, to, None)?;
+        state.check_parent_exists(to)?;
+        if state.namespace.get(to).is_some() {
             return Err(DiskError::AlreadyExists { path: to.to_path_buf() });
         }
-        match world.names.get(from) {
-            Some(node @ Node::File(_)) => world.names.link(to, node),
-            Some(Node::Directory) => return Err(failed(OpKind::Create, from, "is a directory")),
+        match state.namespace.get(from) {
+            Some(node @ Node::File(_)) => state.namespace.link(to, node),
+            Some(Node::Directory) => return Err(io_error(OpKind::Create, from, "is a directory")),
             None => return Err(DiskError::NotFound { path: from.to_path_buf() }),
         }
         Ok(())
     }
 
-    fn links(&self, path: &Path) -> Result<u64> {
-        let world = self.shared.begin(OpKind::Read, path, None)?;
-        match world.names.get(path) {
-            Some(Node::File(number)) => {
-                Ok(world.names.live_files().filter(|other| *other == number).count() as u64)
+    fn link_count(&self, path: &Path) -> Result<u64> {
+        let state = self.shared.begin_op(OpKind::Read, path, None)?;
+        match state.namespace.get(path) {
+            Some(Node::File(inode)) => {
+                Ok(state.namespace.live_files().filter(|other_inode| *other_inode == inode).count() as u64)
             }
-            Some(Node::Directory) => Err(failed(OpKind::Read, path, "is a directory")),
+            Some(Node::Directory) => Err(io_error(OpKind::Read, path, "is a directory")),
             None => Err(DiskError::NotFound { path: path.to_path_buf() }),
         }
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Remove, path, None)?;
-        match world.names.get(path) {
-            Some(Node::File(number)) => {
-                world.names.unlink(path);
-                world.release(number);
+        let mut state = self.shared.begin_op(OpKind::Remove, path, None)?;
+        match state.namespace.get(path) {
+            Some(Node::File(inode)) => {
+                state.namespace.unlink(path);
+                state.release(inode);
                 Ok(())
             }
-            Some(Node::Directory) => Err(failed(OpKind::Remove, path, "is a directory")),
+            Some(Node::Directory) => Err(io_error(OpKind::Remove, path, "is a directory")),
             None => Err(DiskError::NotFound { path: path.to_path_buf() }),
         }
     }
 
     fn remove_dir_all(&self, path: &Path) -> Result<()> {
-        let mut world = self.shared.begin(OpKind::Remove, path, None)?;
+        let mut state = self.shared.begin_op(OpKind::Remove, path, None)?;
         // Remove children before their parent directory, as a real filesystem does.
-        for (name, node) in world.names.files_below(path).into_iter().rev() {
-            world.names.unlink(&name);
-            if let Node::File(number) = node {
-                world.release(number);
+        for (name, node) in state.namespace.subtree(path).into_iter().rev() {
+            state.namespace.unlink(&name);
+            if let Node::File(inode) = node {
+                state.release(inode);
             }
         }
         Ok(())
     }
 
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>> {
-        let world = self.shared.begin(OpKind::Read, path, None)?;
-        if world.names.get(path) != Some(Node::Directory) {
+        let state = self.shared.begin_op(OpKind::Read, path, None)?;
+        if state.namespace.get(path) != Some(Node::Directory) {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         }
-        let mut entries: Vec<DirEntry> = world
-            .names
+        let mut entries: Vec<DirEntry> = state
+            .namespace
             .children(path)
             .into_iter()
             .map(|(name, node)| match node {
                 Node::Directory => DirEntry { name, is_dir: true, len: 0 },
-                Node::File(number) => {
-                    let len = world.files.get(&number).map_or(0, |content| locked(content).len());
+                Node::File(inode) => {
+                    let len = state.files.get(&inode).map_or(0, |content| locked(content).len());
                     DirEntry { name, is_dir: false, len }
                 }
             })
@@ -350,26 +350,26 @@ impl Disk for FaultyDisk {
         Ok(entries)
     }
 
-    fn space(&self, path: &Path) -> Result<Space> {
-        let world = self.shared.begin(OpKind::Read, path, None)?;
-        let total = world.plan.capacity;
-        Ok(Space { free: total.saturating_sub(world.pages_used * PAGE as u64), total })
+    fn space(&self, path: &Path) -> Result<FilesystemSpace> {
+        let state = self.shared.begin_op(OpKind::Read, path, None)?;
+        let total = state.plan.capacity;
+        Ok(FilesystemSpace { free: total.saturating_sub(state.pages_used * PAGE_SIZE as u64), total })
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>> {
-        let mut world = self.shared.begin(OpKind::Open, path, None)?;
-        if world.names.get(path).is_none() {
-            world.create(path)?;
+        let mut state = self.shared.begin_op(OpKind::Open, path, None)?;
+        if state.namespace.get(path).is_none() {
+            state.create(path)?;
         }
-        if !world.locks.insert(path.to_path_buf()) {
+        if !state.locks.insert(path.to_path_buf()) {
             return Err(DiskError::Locked { path: path.to_path_buf() });
         }
-        let life = world.life;
-        drop(world);
-        Ok(Box::new(FaultyLock { shared: self.shared.clone(), path: path.to_path_buf(), life }))
+        let generation = state.generation;
+        drop(state);
+        Ok(Box::new(FaultyLock { shared: self.shared.clone(), path: path.to_path_buf(), generation }))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.shared.world().names.get(path).is_some()
+        self.shared.state().namespace.get(path).is_some()
     }
 }

@@ -34,7 +34,7 @@ pub enum OpKind {
 impl OpKind {
     /// Returns true if the operation can change the state that a crash leaves behind.
     #[must_use]
-    pub fn changes(self) -> bool {
+    pub fn is_mutating(self) -> bool {
         !matches!(self, Self::Open | Self::Read)
     }
 
@@ -55,7 +55,7 @@ impl OpKind {
 
 /// A disk operation that is about to run, as passed to a hook.
 #[derive(Debug, Clone, Copy)]
-pub struct Op<'a> {
+pub struct DiskOp<'a> {
     /// The kind of operation.
     pub kind: OpKind,
     /// The file or directory.
@@ -67,7 +67,7 @@ pub struct Op<'a> {
 
 /// The action that a hook chooses for an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FaultAction {
     /// The operation runs normally.
     Proceed,
     /// The operation fails with an I/O error and has no effect.
@@ -77,7 +77,7 @@ pub enum Verdict {
     Full,
     /// The operation fails with EMFILE and has no effect. Applies only to operations that open a file; all
     /// others proceed.
-    TooManyOpen,
+    TooManyOpenFiles,
     /// The power is cut: this operation and all later ones fail until a crash or a kill.
     PowerOff,
 }
@@ -86,7 +86,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskStats {
     /// Number of mutating operations; see [`OpKind::is_mutating`].
-    pub changes: u64,
+    pub mutations: u64,
     /// Number of reads of data, file lengths or directory listings.
     pub reads: u64,
     /// Number of writes.
@@ -99,37 +99,37 @@ pub struct DiskStats {
     pub dir_syncs: u64,
 }
 
-type Hook = Arc<dyn Fn(&Op<'_>) -> Verdict + Send + Sync>;
+type Hook = Arc<dyn Fn(&DiskOp<'_>) -> FaultAction + Send + Sync>;
 
-pub(super) struct Plan {
-    pub(super) off: bool,
-    pub(super) off_in: Option<u64>,
+pub(super) struct FaultPlan {
+    pub(super) powered_off: bool,
+    pub(super) power_off_in: Option<u64>,
     pub(super) sync_fails_in: Option<u64>,
     /// If set, only syncs of paths under this directory count towards `sync_fails_in`.
-    pub(super) sync_fails_below: Option<PathBuf>,
+    pub(super) sync_fails_under: Option<PathBuf>,
     pub(super) write_fails_in: Option<u64>,
     pub(super) read_fails_in: Option<u64>,
     pub(super) capacity: u64,
-    pub(super) direct_refused: bool,
-    pub(super) cold: bool,
-    pub(super) slow: Duration,
+    pub(super) direct_io_unsupported: bool,
+    pub(super) cold_cache: bool,
+    pub(super) sync_latency: Duration,
     pub(super) hook: Option<Hook>,
     pub(super) stats: DiskStats,
 }
 
-impl Plan {
+impl FaultPlan {
     pub(super) fn new(capacity: u64) -> Self {
         Self {
-            off: false,
-            off_in: None,
+            powered_off: false,
+            power_off_in: None,
             sync_fails_in: None,
-            sync_fails_below: None,
+            sync_fails_under: None,
             write_fails_in: None,
             read_fails_in: None,
             capacity,
-            direct_refused: false,
-            cold: false,
-            slow: Duration::ZERO,
+            direct_io_unsupported: false,
+            cold_cache: false,
+            sync_latency: Duration::ZERO,
             hook: None,
             stats: DiskStats::default(),
         }
@@ -137,8 +137,8 @@ impl Plan {
 
     /// Restores power and clears the scheduled faults, which do not outlive a process.
     pub(super) fn reset(&mut self) {
-        self.off = false;
-        self.off_in = None;
+        self.powered_off = false;
+        self.power_off_in = None;
         self.sync_fails_in = None;
         self.write_fails_in = None;
         self.read_fails_in = None;
@@ -147,34 +147,34 @@ impl Plan {
     /// Counts the operation and returns an error if a fault applies to it.
     pub(super) fn admit(&mut self, kind: OpKind, path: &Path) -> Result<()> {
         self.count(kind);
-        if kind.changes() && count_down(&mut self.off_in) {
-            self.off = true;
+        if kind.is_mutating() && count_down(&mut self.power_off_in) {
+            self.powered_off = true;
         }
-        if self.off {
-            return Err(failed(kind, path, "power is off"));
+        if self.powered_off {
+            return Err(io_error(kind, path, "power is off"));
         }
         let Some(hook) = &self.hook else { return Ok(()) };
-        match hook(&Op { kind, path, number: self.stats.changes }) {
-            Verdict::Proceed => Ok(()),
-            Verdict::Fail => Err(failed(kind, path, "failure injected by hook")),
-            Verdict::Full if matches!(kind, OpKind::Sync | OpKind::SyncDir) => {
-                Err(failed(kind, path, "no space left on device"))
+        match hook(&DiskOp { kind, path, number: self.stats.mutations }) {
+            FaultAction::Proceed => Ok(()),
+            FaultAction::Fail => Err(io_error(kind, path, "failure injected by hook")),
+            FaultAction::Full if matches!(kind, OpKind::Sync | OpKind::SyncDir) => {
+                Err(io_error(kind, path, "no space left on device"))
             }
-            Verdict::Full => Err(DiskError::Full { path: path.to_path_buf() }),
-            Verdict::TooManyOpen if matches!(kind, OpKind::Open | OpKind::SyncDir) => {
-                Err(DiskError::TooManyOpen { path: path.to_path_buf(), limit: 0 })
+            FaultAction::Full => Err(DiskError::Full { path: path.to_path_buf() }),
+            FaultAction::TooManyOpenFiles if matches!(kind, OpKind::Open | OpKind::SyncDir) => {
+                Err(DiskError::TooManyOpenFiles { path: path.to_path_buf(), limit: 0 })
             }
-            Verdict::TooManyOpen => Ok(()),
-            Verdict::PowerOff => {
-                self.off = true;
-                Err(failed(kind, path, "power is off"))
+            FaultAction::TooManyOpenFiles => Ok(()),
+            FaultAction::PowerOff => {
+                self.powered_off = true;
+                Err(io_error(kind, path, "power is off"))
             }
         }
     }
 
     pub(super) fn sync_fails(&mut self, path: &Path) -> bool {
-        let counts = self.sync_fails_below.as_ref().is_none_or(|directory| path.starts_with(directory));
-        counts && count_down(&mut self.sync_fails_in)
+        let in_scope = self.sync_fails_under.as_ref().is_none_or(|directory| path.starts_with(directory));
+        in_scope && count_down(&mut self.sync_fails_in)
     }
 
     pub(super) fn write_fails(&mut self) -> bool {
@@ -187,7 +187,7 @@ impl Plan {
 
     fn count(&mut self, kind: OpKind) {
         let stats = &mut self.stats;
-        stats.changes += u64::from(kind.changes());
+        stats.mutations += u64::from(kind.is_mutating());
         match kind {
             OpKind::Read => stats.reads += 1,
             OpKind::Write => stats.writes += 1,
@@ -198,10 +198,10 @@ impl Plan {
     }
 }
 
-impl fmt::Debug for Plan {
+impl fmt::Debug for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FaultPlan")
-            .field("powered_off", &self.off)
+            .field("powered_off", &self.powered_off)
             .field("stats", &self.stats)
             .finish_non_exhaustive()
     }
@@ -209,16 +209,16 @@ impl fmt::Debug for Plan {
 
 /// Decrements the counter. Returns true and clears the counter when it reaches zero.
 fn count_down(counter: &mut Option<u64>) -> bool {
-    let Some(left) = counter else { return false };
-    *left = left.saturating_sub(1);
-    let over = *left == 0;
-    if over {
+    let Some(remaining) = counter else { return false };
+    *remaining = remaining.saturating_sub(1);
+    let expired = *remaining == 0;
+    if expired {
         *counter = None;
     }
-    over
+    expired
 }
 
 /// Builds an I/O error like one that the operating system would return.
-pub(super) fn failed(kind: OpKind, path: &Path, why: &'static str) -> DiskError {
-    DiskError::Io { operation: kind.name(), path: path.to_path_buf(), source: io::Error::other(why) }
+pub(super) fn io_error(kind: OpKind, path: &Path, reason: &'static str) -> DiskError {
+    DiskError::Io { operation: kind.name(), path: path.to_path_buf(), source: io::Error::other(reason) }
 }

@@ -3,9 +3,9 @@
 /// The SplitMix64 generator (Steele, Lea, Flood 2014). It is small, and a given seed always produces the same
 /// sequence.
 #[derive(Debug, Clone)]
-pub(super) struct Seed(u64);
+pub(super) struct SplitMix64(u64);
 
-impl Seed {
+impl SplitMix64 {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -19,7 +19,7 @@ impl Seed {
     }
 
     /// Returns a number in `0..bound`. `bound` must not be 0. Modulo bias does not matter here.
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn next_below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 }

@@ -20,20 +20,20 @@ use disk::{Disk, DiskError, memory_len};
 use wire::ids::Offset;
 
 use crate::LogError;
-use crate::paths::incoming;
+use crate::paths::incoming_dir;
 use crate::taken::{SegmentTimes, decode_times, encode_times};
 
 const MAGIC: [u8; 8] = *b"ALTRINST";
 const VERSION: u16 = 1;
 /// File name in `incoming/`.
-pub(super) const JOURNAL: &str = "journal";
+pub(super) const JOURNAL_FILE: &str = "journal";
 
 /// Describes an installation that has started and may be incomplete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InstallJournal {
-    pub(super) collected: Vec<Offset>,
+    pub(super) downloaded: Vec<Offset>,
     pub(super) times: SegmentTimes,
-    /// The bytes that were passed to [`crate::Installation::with_journal`].
+    /// The bytes that were passed to [`crate::SegmentInstaller::with_journal`].
     pub(super) snapshot: Vec<u8>,
 }
 
@@ -47,29 +47,29 @@ impl InstallJournal {
         let journal = match read_framed(disk, &journal_file(dir), MAGIC) {
             Ok((version, payload)) => Self::decode(&payload).filter(|_| version == VERSION),
             Err(FrameError::Missing { .. }) => return Ok(None),
-            Err(FrameError::Damaged { .. }) => None,
+            Err(FrameError::Corrupt { .. }) => None,
             Err(FrameError::Disk(error)) => return Err(error.into()),
         };
-        let what = "the journal of an interrupted snapshot installation is corrupt";
-        let journal = journal.ok_or(LogError::Unrestorable { segment: Offset(0), what })?;
+        let reason = "the journal of an interrupted snapshot installation is corrupt";
+        let journal = journal.ok_or(LogError::Unrestorable { segment: Offset(0), reason })?;
         // The writer may have been killed between the rename and the sync.
-        disk.sync_dir(&incoming(dir))?;
+        disk.sync_dir(&incoming_dir(dir))?;
         Ok(Some(journal))
     }
 
     /// Durably writes the journal, after syncing the directory entries of all segments that the installation
     /// needs.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
-        disk.create_dir_all(&incoming(dir))?;
-        disk.sync_dir(&incoming(dir))?;
+        disk.create_dir_all(&incoming_dir(dir))?;
+        disk.sync_dir(&incoming_dir(dir))?;
         disk.sync_dir(dir)?;
         write_framed(disk, &journal_file(dir), MAGIC, VERSION, &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {
-        let collected: Vec<u8> = self.collected.iter().flat_map(|base| base.0.to_le_bytes()).collect();
+        let downloaded: Vec<u8> = self.downloaded.iter().flat_map(|base| base.0.to_le_bytes()).collect();
         let mut payload = Vec::<u8>::new();
-        for field in [collected, encode_times(&self.times)] {
+        for field in [downloaded, encode_times(&self.times)] {
             payload.put_u32_le(u32::try_from(field.len()).unwrap_or(u32::MAX));
             payload.extend(field);
         }
@@ -78,11 +78,11 @@ impl InstallJournal {
     }
 
     fn decode(payload: &[u8]) -> Option<Self> {
-        let (collected, rest) = split_field(payload)?;
+        let (downloaded, rest) = split_field(payload)?;
         let (times, snapshot) = split_field(rest)?;
-        let collected =
-            collected.as_chunks().0.iter().map(|base| Offset(u64::from_le_bytes(*base))).collect();
-        Some(Self { collected, times: decode_times(times), snapshot: snapshot.to_vec() })
+        let downloaded =
+            downloaded.as_chunks().0.iter().map(|base| Offset(u64::from_le_bytes(*base))).collect();
+        Some(Self { downloaded, times: decode_times(times), snapshot: snapshot.to_vec() })
     }
 }
 
@@ -93,7 +93,7 @@ fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn journal_file(dir: &Path) -> PathBuf {
-    incoming(dir).join(JOURNAL)
+    incoming_dir(dir).join(JOURNAL_FILE)
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn journal_matches_its_golden_bytes() {
         let journal =
-            InstallJournal { collected: vec![Offset(258)], times: SegmentTimes::new(), snapshot: vec![7] };
+            InstallJournal { downloaded: vec![Offset(258)], times: SegmentTimes::new(), snapshot: vec![7] };
         let golden = [8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7];
         assert_eq!(journal.encode(), golden);
         assert_eq!(InstallJournal::decode(&golden), Some(journal));

@@ -10,23 +10,25 @@ use bytes::Bytes;
 use disk::faulty::FaultyDisk;
 use disk::frame::{FrameError, read_framed, write_framed};
 use disk::{Disk, DiskError, OpenOptions};
-use partition_log::{DurableCopy, LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, StateSnapshot};
+use partition_log::{
+    LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, StateSnapshot, WalBatchLocation,
+};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, stamp};
 
 /// A WAL file is released when segments reference fewer bytes of it than this: about two of five batches.
-const SPARSE: u64 = 500;
+const SPARSE_FILE_BYTES: u64 = 500;
 pub(crate) const STATE_MAGIC: [u8; 8] = *b"TESTSTAT";
 
 /// Describes a batch to append: its leader epoch, record timestamps and value length in bytes.
 #[derive(Debug, Clone)]
-pub(crate) struct Input {
+pub(crate) struct BatchSpec {
     pub(crate) epoch: u32,
     pub(crate) timestamps: Vec<i64>,
     pub(crate) value_len: usize,
 }
 
-impl Input {
+impl BatchSpec {
     pub(crate) fn batch(&self) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         for (n, &timestamp) in self.timestamps.iter().enumerate() {
@@ -39,7 +41,7 @@ impl Input {
 
 /// A batch in the form in which the log must store it.
 #[derive(Debug, Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredBatch {
     pub(crate) base: u64,
     pub(crate) next: u64,
     pub(crate) bytes: Bytes,
@@ -49,53 +51,61 @@ pub(crate) struct Stored {
 /// The model of a log: every batch that was ever appended, and the log start offset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Model {
-    pub(crate) batches: Vec<Stored>,
+    pub(crate) batches: Vec<StoredBatch>,
     pub(crate) log_start: u64,
 }
 
 impl Model {
-    pub(crate) fn next(&self) -> u64 {
+    pub(crate) fn next_offset(&self) -> u64 {
         self.batches.last().map_or(0, |last| last.next)
     }
 
-    pub(crate) fn push(&mut self, input: &Input) {
-        let base = self.next();
+    pub(crate) fn push(&mut self, input: &BatchSpec) {
+        let base = self.next_offset();
         let mut bytes = input.batch().to_vec();
         stamp(&mut bytes, Offset(base), LeaderEpoch(input.epoch));
         let next = base + input.timestamps.len() as u64;
-        self.batches.push(Stored { base, next, bytes: bytes.into(), timestamps: input.timestamps.clone() });
+        self.batches.push(StoredBatch {
+            base,
+            next,
+            bytes: bytes.into(),
+            timestamps: input.timestamps.clone(),
+        });
     }
 
     /// Models the greedy read that [`partition_log::LogReader::read`] guarantees. Returns `None` if the
     /// offset is out of range.
-    pub(crate) fn read(&self, from: u64, upto: u64, max_bytes: usize) -> Option<Vec<Bytes>> {
-        if from < self.log_start || from > self.next() {
+    pub(crate) fn read(&self, from: u64, end_offset: u64, max_bytes: usize) -> Option<Vec<Bytes>> {
+        if from < self.log_start || from > self.next_offset() {
             return None;
         }
         let mut out: Vec<Bytes> = Vec::new();
-        let mut room = max_bytes;
+        let mut remaining = max_bytes;
         for stored in self.batches.iter().filter(|stored| stored.next > from) {
             let first = out.is_empty();
-            if stored.next > upto || (!first && (stored.bytes.len() > room || room == 0)) || from >= upto {
+            if stored.next > end_offset
+                || (!first && (stored.bytes.len() > remaining || remaining == 0))
+                || from >= end_offset
+            {
                 break;
             }
-            room = room.saturating_sub(stored.bytes.len());
+            remaining = remaining.saturating_sub(stored.bytes.len());
             out.push(stored.bytes.clone());
         }
         Some(out)
     }
 
     /// Returns the offset and timestamp of the first record at or after `timestamp`.
-    pub(crate) fn since(&self, timestamp: i64, upto: u64) -> Option<(u64, i64)> {
+    pub(crate) fn offset_for_time(&self, timestamp: i64, end_offset: u64) -> Option<(u64, i64)> {
         let records =
             self.batches.iter().flat_map(|stored| (stored.base..).zip(stored.timestamps.iter().copied()));
-        let found = records.into_iter().find(|&(at, time)| at >= self.log_start && time >= timestamp);
-        found.filter(|&(at, _)| at < upto)
+        let found = records.into_iter().find(|&(offset, time)| offset >= self.log_start && time >= timestamp);
+        found.filter(|&(offset, _)| offset < end_offset)
     }
 }
 
 /// Plays the broker's role around the log: owns the disk and maintains the state file.
-pub(crate) struct Host {
+pub(crate) struct TestHost {
     pub(crate) disk: FaultyDisk,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
@@ -108,47 +118,47 @@ pub(crate) struct Host {
 #[derive(Debug, Default)]
 pub(crate) struct Wal {
     files: Vec<PathBuf>,
-    in_newest: usize,
-    let_go: usize,
+    batches_in_newest: usize,
+    released_files: usize,
 }
 
-const WAL_SLOT: usize = 4096;
-const WAL_SLOTS: usize = 5;
+const WAL_SLOT_BYTES: usize = 4096;
+const WAL_SLOTS_PER_FILE: usize = 5;
 
 impl Wal {
-    fn write(&mut self, disk: &FaultyDisk, batch: &[u8]) -> Result<DurableCopy, DiskError> {
+    fn write(&mut self, disk: &FaultyDisk, batch: &[u8]) -> Result<WalBatchLocation, DiskError> {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        if self.files.is_empty() || self.in_newest == WAL_SLOTS {
+        if self.files.is_empty() || self.batches_in_newest == WAL_SLOTS_PER_FILE {
             self.files.push(PathBuf::from(format!("/data/{}.wal", self.files.len())));
-            self.in_newest = 0;
+            self.batches_in_newest = 0;
         }
         let path = self.files.last().unwrap().clone();
-        let offset = (self.in_newest * WAL_SLOT + 7) as u64;
-        self.in_newest += 1;
+        let offset = (self.batches_in_newest * WAL_SLOT_BYTES + 7) as u64;
+        self.batches_in_newest += 1;
         let file = disk.open(&path, options)?;
         file.write_at(batch, offset)?;
         file.sync_data()?;
         disk.sync_dir(Path::new("/data"))?;
-        Ok(DurableCopy { file: self.files.len() as u64 - 1, path, offset })
+        Ok(WalBatchLocation { file: self.files.len() as u64 - 1, path, offset })
     }
 
     /// Releases all files but the newest; files without another link are overwritten.
     fn release(&mut self, disk: &FaultyDisk) -> Result<u64, DiskError> {
-        while self.let_go + 1 < self.files.len() {
-            let path = &self.files[self.let_go];
-            if disk.links(path)? == 1 {
+        while self.released_files + 1 < self.files.len() {
+            let path = &self.files[self.released_files];
+            if disk.link_count(path)? == 1 {
                 let file = disk.open(path, OpenOptions { write: true, ..OpenOptions::default() })?;
-                file.write_at(&[0xee; WAL_SLOT * WAL_SLOTS], 0)?;
+                file.write_at(&[0xee; WAL_SLOT_BYTES * WAL_SLOTS_PER_FILE], 0)?;
                 file.sync_data()?;
             }
             disk.remove(path)?;
-            self.let_go += 1;
+            self.released_files += 1;
         }
-        Ok(self.let_go as u64)
+        Ok(self.released_files as u64)
     }
 }
 
-impl Host {
+impl TestHost {
     pub(crate) fn new(disk: FaultyDisk, config: LogConfig) -> Self {
         Self { disk, dir: PathBuf::from("/data/groups/7-1"), config, wal: None }
     }
@@ -159,11 +169,16 @@ impl Host {
         Self { wal: Some(RefCell::default()), ..Self::new(disk, config) }
     }
 
-    pub(crate) fn append(&self, log: &mut PartitionLog, input: &Input) -> Result<(), LogError> {
+    pub(crate) fn append(&self, log: &mut PartitionLog, input: &BatchSpec) -> Result<(), LogError> {
         let Some(wal) = &self.wal else { return append(log, input) };
-        let copy = wal.borrow_mut().write(&self.disk, &input.batch())?;
+        let wal_location = wal.borrow_mut().write(&self.disk, &input.batch())?;
         let header = BatchHeader::parse(&input.batch()).unwrap();
-        log.append_from((header, input.batch()), LeaderEpoch(input.epoch), input.timestamps[0], Some(&copy))?;
+        log.append_parsed(
+            (header, input.batch()),
+            LeaderEpoch(input.epoch),
+            input.timestamps[0],
+            Some(&wal_location),
+        )?;
         Ok(())
     }
 
@@ -185,10 +200,10 @@ impl Host {
     }
 
     /// Simulates corruption of the newest state: the previous state becomes the newest.
-    pub(crate) fn fall_back(&self) -> Result<(), DiskError> {
-        let (newest, before) = (self.state_path("state"), self.state_path("state-before"));
+    pub(crate) fn revert_to_previous_state(&self) -> Result<(), DiskError> {
+        let (newest, previous) = (self.state_path("state"), self.state_path("state-before"));
         match self.load("state-before") {
-            Some(_) => self.disk.rename(&before, &newest)?,
+            Some(_) => self.disk.rename(&previous, &newest)?,
             None if self.disk.exists(&newest) => self.disk.remove(&newest)?,
             None => {}
         }
@@ -198,8 +213,8 @@ impl Host {
     /// Opens the log with the newest state.
     pub(crate) fn open(&self) -> Result<(PartitionLog, OpenReport), LogError> {
         let state = self.load("state");
-        let mark = state.as_ref().map(StateSnapshot::mark);
-        PartitionLog::open(Arc::new(self.disk.clone()), &self.dir, self.config.clone(), state, mark)
+        let recovery_point = state.as_ref().map(StateSnapshot::recovery_point);
+        PartitionLog::open(Arc::new(self.disk.clone()), &self.dir, self.config.clone(), state, recovery_point)
     }
 
     /// Flushes as the broker does: takes the flush plan and the state at the same moment, runs the plan, then
@@ -207,24 +222,24 @@ impl Host {
     pub(crate) fn flush(&self, log: &mut PartitionLog) -> Result<(), LogError> {
         let plan = log.flush_plan()?;
         let state = log.state();
-        let mark = plan.run()?;
-        assert_eq!(mark, state.mark());
-        if let Some(before) = self.load("state") {
-            write_framed(&self.disk, &self.state_path("state-before"), STATE_MAGIC, 1, &before.encode())?;
+        let recovery_point = plan.run()?;
+        assert_eq!(recovery_point, state.recovery_point());
+        if let Some(previous) = self.load("state") {
+            write_framed(&self.disk, &self.state_path("state-before"), STATE_MAGIC, 1, &previous.encode())?;
         }
         write_framed(&self.disk, &self.state_path("state"), STATE_MAGIC, 1, &state.encode())?;
         if let Some(wal) = &self.wal {
             // The previous state may also be restored, so everything appended since then must remain
             // available.
-            let let_go = wal.borrow_mut().release(&self.disk)?;
-            let sparse = self.config.wal_usage.sparse(let_go, SPARSE);
+            let released_files = wal.borrow_mut().release(&self.disk)?;
+            let sparse = self.config.wal_usage.sparse_files(released_files, SPARSE_FILE_BYTES);
             sparse.into_iter().try_for_each(|file| log.reader().copy_from_wal(file))?;
         }
         Ok(())
     }
 }
 
-pub(crate) fn small(tail_cache_bytes: usize) -> LogConfig {
+pub(crate) fn small_config(tail_cache_bytes: usize) -> LogConfig {
     LogConfig { segment_bytes: 1500, index_interval_bytes: 300, tail_cache_bytes, ..LogConfig::default() }
 }
 
@@ -241,14 +256,14 @@ pub(crate) fn read_all(log: &PartitionLog) -> Result<Vec<Bytes>, LogError> {
     Ok(all)
 }
 
-pub(crate) fn append(log: &mut PartitionLog, input: &Input) -> Result<(), LogError> {
+pub(crate) fn append(log: &mut PartitionLog, input: &BatchSpec) -> Result<(), LogError> {
     let appended = log.append(input.batch(), LeaderEpoch(input.epoch), input.timestamps[0])?;
     assert_eq!(appended.next_offset.0 - appended.base_offset.0, input.timestamps.len() as u64);
     Ok(())
 }
 
 /// Appends everything after the restored state again, as WAL replay does after recovery.
-pub(crate) fn replay(log: &mut PartitionLog, model: &Model, inputs: &[Input]) -> Result<(), LogError> {
+pub(crate) fn replay(log: &mut PartitionLog, model: &Model, inputs: &[BatchSpec]) -> Result<(), LogError> {
     let from = log.next_offset().0;
     assert!(
         from == 0 || model.batches.iter().any(|stored| stored.next == from),

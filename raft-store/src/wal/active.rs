@@ -6,20 +6,20 @@ use std::sync::Arc;
 use disk::{AlignedBuf, DiskError, DiskFile, OpenOptions};
 use tokio::time::Instant;
 
-use super::files::{Taken, UsedFile, open_file};
-use super::frame::{BLOCK, FileHeader};
-use super::shared::Shared;
+use super::files::{LiveFile, NextFile, open_file};
+use super::frame::{BLOCK_SIZE, FileHeader};
+use super::shared::WalShared;
 use crate::layout;
 
 /// Number of bytes zeroed at the start of a file that was not preallocated. It is no more than a single write
 /// covers.
-const HURRIED_ZEROS: u64 = 256 << 10;
+const ON_DEMAND_ZERO_BYTES: u64 = 256 << 10;
 
-pub(super) struct Active {
+pub(super) struct ActiveFile {
     pub(super) seq: u64,
     pub(super) file: Arc<dyn DiskFile>,
     /// A second handle to the same file that writes through the page cache.
-    pub(super) cached: Arc<dyn DiskFile>,
+    pub(super) buffered: Arc<dyn DiskFile>,
     pub(super) salt: u64,
     pub(super) position: u64,
     pub(super) length: u64,
@@ -29,47 +29,47 @@ pub(super) struct Active {
 ///
 /// The header is synced before the file is renamed to its final name. A WAL file without a readable header
 /// therefore indicates corruption and is never the result of a crash.
-pub(super) fn begin_file(
-    shared: &Arc<Shared>,
+pub(super) fn start_file(
+    shared: &Arc<WalShared>,
     seq: u64,
     first_lsn: u64,
     direct: bool,
     salt: u64,
-) -> Result<(Active, bool), DiskError> {
-    let taken = shared.files.take_ready(Instant::now());
-    let (Taken::Ready(number) | Taken::Hurried(number)) = taken;
+) -> Result<(ActiveFile, bool), DiskError> {
+    let next_file = shared.files.take_next_file(Instant::now());
+    let (NextFile::Spare(number) | NextFile::OnDemand(number)) = next_file;
     let path = layout::recycle_file(&shared.root, number);
     let header = FileHeader { direct, seq, salt, first_lsn, previous_last_lsn: first_lsn - 1 };
-    let begun = write_header(shared, &path, header, taken);
-    let (file, direct) = begun.inspect_err(|_| shared.files.give_back(taken))?;
+    let result = write_header(shared, &path, header, next_file);
+    let (file, direct) = result.inspect_err(|_| shared.files.return_to_pool(next_file))?;
     shared.disk.rename(&path, &layout::wal_file(&shared.root, seq))?;
     shared.disk.sync_dir(&layout::wal_dir(&shared.root))?;
-    let cached = match direct {
+    let buffered = match direct {
         true => shared.disk.open(
             &layout::wal_file(&shared.root, seq),
             OpenOptions { write: true, ..OpenOptions::default() },
         )?,
         false => Arc::clone(&file),
     };
-    let position = BLOCK as u64;
-    shared.files.add_used(seq, UsedFile::new(first_lsn, position));
-    shared.budget.wrote(position);
-    Ok((Active { seq, file, cached, salt, position, length: shared.config.file_bytes }, direct))
+    let position = BLOCK_SIZE as u64;
+    shared.files.add_live(seq, LiveFile::new(first_lsn, position));
+    shared.budget.record_written(position);
+    Ok((ActiveFile { seq, file, buffered, salt, position, length: shared.config.file_bytes }, direct))
 }
 
 /// Durably writes the header block of a file that does not have its final name yet. Returns the file and
 /// whether it is open for direct I/O.
 fn write_header(
-    shared: &Shared,
+    shared: &WalShared,
     path: &Path,
     header: FileHeader,
-    taken: Taken,
+    next_file: NextFile,
 ) -> Result<(Arc<dyn DiskFile>, bool), DiskError> {
     let (file, direct) = open_file(shared.disk.as_ref(), path, header.direct)?;
-    if matches!(taken, Taken::Hurried(_)) {
-        file.zero(0, HURRIED_ZEROS.min(shared.config.file_bytes))?;
+    if matches!(next_file, NextFile::OnDemand(_)) {
+        file.zero_range(0, ON_DEMAND_ZERO_BYTES.min(shared.config.file_bytes))?;
     }
-    let mut block = AlignedBuf::with_capacity(BLOCK);
+    let mut block = AlignedBuf::with_capacity(BLOCK_SIZE);
     block.extend_from_slice(&FileHeader { direct, ..header }.encode());
     file.write_at(block.as_slice(), 0)?;
     if shared.config.fsync {

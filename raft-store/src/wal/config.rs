@@ -1,6 +1,6 @@
 //! Configuration of the write-ahead log.
 
-use disk::Reserve;
+use disk::FreeSpaceReserve;
 
 use super::error::WalError;
 use super::frame;
@@ -11,7 +11,7 @@ const FILE_BYTES_MIN: u64 = 64 << 10;
 
 /// Whether the WAL uses direct I/O to bypass the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum DirectMode {
+pub enum DirectIoMode {
     /// Use direct I/O if the filesystem supports it.
     #[default]
     Auto,
@@ -27,16 +27,16 @@ pub struct WalConfig {
     /// Maximum number of spare files kept for reuse. Default: 8.
     pub pool_files: usize,
     /// Maximum total size in bytes of all files that have not been released. Default: 1 GiB.
-    pub outstanding_max: u64,
+    pub max_outstanding_bytes: u64,
     /// The part of `max_outstanding_bytes` that only openraft's internal votes and entries may use. Default:
     /// 64 MiB.
-    pub reserve: u64,
+    pub reserved_bytes: u64,
     /// Approximate maximum size of one write in bytes. Default: 4 MiB.
-    pub write_max: u64,
+    pub max_write_bytes: u64,
     /// Whether to fsync each write before acknowledging it. Default: `true`.
     pub fsync: bool,
     /// Whether to use direct or buffered I/O. Default: direct I/O if supported.
-    pub direct: DirectMode,
+    pub direct: DirectIoMode,
     /// Number of bytes of recent entries to cache in memory for replication and apply. Default: 64 MiB.
     pub tail_cache_bytes: u64,
     /// A group's entries are relocated to the active file once its oldest entry is this many files behind.
@@ -44,7 +44,7 @@ pub struct WalConfig {
     pub relocate_after_files: u64,
     /// The free space reserve of the disk. A spare file is only created if half of the reserve stays free.
     /// Default: no reserve.
-    pub keep_free: Reserve,
+    pub disk_reserve: FreeSpaceReserve,
     /// Receives the events of the WAL. Default: no listener.
     pub observer: Observer,
 }
@@ -54,41 +54,42 @@ impl Default for WalConfig {
         Self {
             file_bytes: 64 << 20,
             pool_files: 8,
-            outstanding_max: 1 << 30,
-            reserve: 64 << 20,
-            write_max: 4 << 20,
+            max_outstanding_bytes: 1 << 30,
+            reserved_bytes: 64 << 20,
+            max_write_bytes: 4 << 20,
             fsync: true,
-            direct: DirectMode::Auto,
+            direct: DirectIoMode::Auto,
             tail_cache_bytes: 64 << 20,
             relocate_after_files: 8,
-            keep_free: Reserve::default(),
+            disk_reserve: FreeSpaceReserve::default(),
             observer: Observer::default(),
         }
     }
 }
 
 impl WalConfig {
-    pub(super) fn check(&self) -> Result<(), WalError> {
-        let problem =
-            if self.file_bytes < FILE_BYTES_MIN || !self.file_bytes.is_multiple_of(frame::BLOCK as u64) {
-                "file_bytes must be a multiple of 4 KiB and at least 64 KiB"
-            } else if self.file_bytes > 1 << 32 {
-                "file_bytes must be at most 4 GiB"
-            } else if self.reserve >= self.outstanding_max {
-                "reserved_bytes must be smaller than max_outstanding_bytes"
-            } else {
-                return Ok(());
-            };
+    pub(super) fn validate(&self) -> Result<(), WalError> {
+        let problem = if self.file_bytes < FILE_BYTES_MIN
+            || !self.file_bytes.is_multiple_of(frame::BLOCK_SIZE as u64)
+        {
+            "file_bytes must be a multiple of 4 KiB and at least 64 KiB"
+        } else if self.file_bytes > 1 << 32 {
+            "file_bytes must be at most 4 GiB"
+        } else if self.reserved_bytes >= self.max_outstanding_bytes {
+            "reserved_bytes must be smaller than max_outstanding_bytes"
+        } else {
+            return Ok(());
+        };
         Err(WalError::Config { reason: problem })
     }
 
     /// Returns the maximum size of a frame body in bytes.
-    pub(crate) fn body_max(&self) -> u64 {
+    pub(crate) fn max_body_bytes(&self) -> u64 {
         (self.file_bytes / 2).min(u64::from(u32::MAX / 2))
     }
 
     /// Returns the maximum number of request bytes that are batched into one write.
-    pub(super) fn gather_max(&self) -> u64 {
-        self.write_max.min(self.file_bytes / 2)
+    pub(super) fn max_batch_bytes(&self) -> u64 {
+        self.max_write_bytes.min(self.file_bytes / 2)
     }
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::WalError;
-use super::queue::Waited;
-use super::shared::Shared;
-use super::writer::{MARK_AFTER, Step, Wait, WalWriter};
+use super::queue::WaitOutcome;
+use super::shared::WalShared;
+use super::writer::{DURABILITY_MARKER_DELAY, StepOutcome, WaitMode, WalWriter};
 
 /// Backoff before retrying a write that ran out of disk space or file descriptors. Polling is necessary
 /// because nothing signals when space becomes available.
-const STARVED_PAUSE: Duration = Duration::from_millis(200);
+const STALL_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Runs the writer on a dedicated thread until the WAL is closed or fails.
 ///
@@ -21,10 +21,10 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
         let _guard = FailOnPanic(Arc::clone(&writer.shared));
         loop {
-            match writer.step(Wait::Block) {
-                Step::Closed | Step::Failed => return,
-                Step::Starved => writer.shared.queue.wait_for_close(STARVED_PAUSE),
-                Step::Idle | Step::Wrote { .. } => {}
+            match writer.step(WaitMode::Block) {
+                StepOutcome::Closed | StepOutcome::Failed => return,
+                StepOutcome::Stalled => writer.shared.queue.wait_for_close(STALL_RETRY_BACKOFF),
+                StepOutcome::Idle | StepOutcome::Wrote { .. } => {}
             }
         }
     })?;
@@ -35,17 +35,17 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
 /// WAL's `Io`, so a simulation controls the disk latency. Requests accumulate during a step, as they do with
 /// a real disk.
 pub async fn drive_in_task(mut writer: WalWriter) {
-    let mut starved = false;
+    let mut stalled = false;
     loop {
-        let timeout = writer.mark_owed().then_some(MARK_AFTER);
+        let timeout = writer.marker_pending().then_some(DURABILITY_MARKER_DELAY);
         let shared = Arc::clone(&writer.shared);
-        let wait = if starved {
-            tokio::time::sleep(STARVED_PAUSE).await;
-            Wait::No
+        let wait = if stalled {
+            tokio::time::sleep(STALL_RETRY_BACKOFF).await;
+            WaitMode::NonBlocking
         } else {
             match shared.queue.wait_async(timeout).await {
-                Waited::Timeout => Wait::Mark,
-                Waited::Work | Waited::Closed => Wait::No,
+                WaitOutcome::Timeout => WaitMode::WriteMarker,
+                WaitOutcome::Ready | WaitOutcome::Closed => WaitMode::NonBlocking,
             }
         };
         let (returned, step) = shared
@@ -55,16 +55,16 @@ pub async fn drive_in_task(mut writer: WalWriter) {
                 (writer, step)
             })
             .await;
-        if matches!(step, Step::Closed | Step::Failed) {
+        if matches!(step, StepOutcome::Closed | StepOutcome::Failed) {
             return;
         }
-        starved = step == Step::Starved;
+        stalled = step == StepOutcome::Stalled;
         writer = returned;
     }
 }
 
 /// Marks the WAL as failed if the writer panics, so that pending requests do not wait forever.
-struct FailOnPanic(Arc<Shared>);
+struct FailOnPanic(Arc<WalShared>);
 
 impl Drop for FailOnPanic {
     fn drop(&mut self) {
@@ -76,7 +76,7 @@ impl Drop for FailOnPanic {
 
 /// Handle to the thread that runs the WAL writer.
 pub struct WalThread {
-    shared: Arc<Shared>,
+    shared: Arc<WalShared>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 

@@ -25,7 +25,7 @@ pub enum WalError {
     },
     /// The log of this group belongs to a different replica.
     #[error("the log of group {group} belongs to replica {replica}")]
-    OtherReplica {
+    ReplicaMismatch {
         /// The Raft group ID.
         group: u64,
         /// The ID of the replica that owns the log.
@@ -33,7 +33,7 @@ pub enum WalError {
     },
     /// The group's log lost durable frames, so this replica must not rejoin the group (I4).
     #[error("the log of group {group} lost durable entries; its replica must be replaced")]
-    Damaged {
+    Corrupt {
         /// The Raft group ID.
         group: u64,
     },
@@ -46,18 +46,18 @@ pub enum WalError {
         max: u64,
     },
     /// An appended entry does not directly follow the last entry in the log.
-    #[error("cannot append entry {index} to the log of group {group}: expected index {next}")]
-    Gap {
+    #[error("cannot append entry {index} to the log of group {group}: expected index {expected}")]
+    NonContiguousAppend {
         /// The Raft group ID.
         group: u64,
         /// The index of the rejected entry.
         index: u64,
         /// The index that the next entry must have.
-        next: u64,
+        expected: u64,
     },
     /// A requested entry is not in the log.
     #[error("entry {index} of group {group} is not in the log")]
-    Missing {
+    MissingEntry {
         /// The Raft group ID.
         group: u64,
         /// The index of the missing entry.
@@ -65,7 +65,7 @@ pub enum WalError {
     },
     /// An entry that was read from disk failed checksum validation.
     #[error("entry {index} of group {group} is corrupt in WAL file {file}")]
-    DamagedEntry {
+    CorruptEntry {
         /// The Raft group ID.
         group: u64,
         /// The index of the corrupt entry.
@@ -95,8 +95,8 @@ impl WalError {
     /// Returns `true` if the operation only failed because disk space or file descriptors ran out. A retry
     /// may succeed.
     #[must_use]
-    pub fn is_shortage(&self) -> bool {
-        matches!(self, Self::Disk(error) if error.is_shortage())
+    pub fn is_resource_exhausted(&self) -> bool {
+        matches!(self, Self::Disk(error) if error.is_resource_exhausted())
     }
 }
 

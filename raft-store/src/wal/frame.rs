@@ -52,22 +52,24 @@
 use bytes::{Buf, BufMut};
 
 /// The block size in bytes. Files are always written in whole blocks.
-pub(crate) const BLOCK: usize = disk::DIRECT_ALIGN;
+pub(crate) const BLOCK_SIZE: usize = disk::DIRECT_ALIGN;
 /// The size of a frame header in bytes.
-pub(crate) const FRAME_HEADER: usize = 48;
+pub(crate) const FRAME_HEADER_LEN: usize = 48;
 /// The `count` value of a `WriteStart` frame that omits the group list.
-const NOT_LISTED: u32 = u32::MAX;
+const GROUPS_NOT_LISTED: u32 = u32::MAX;
 const FILE_MAGIC: &[u8; 8] = b"ALTRWAL1";
 const FILE_VERSION: u16 = 1;
-const FILE_HEADER: usize = 76;
+const FILE_HEADER_LEN: usize = 76;
 const HEADER_COPIES: usize = 4;
-const HEADER_COPY_STEP: usize = BLOCK / HEADER_COPIES;
+const HEADER_COPY_STRIDE: usize = BLOCK_SIZE / HEADER_COPIES;
 const _: () = assert!(
-    HEADER_COPY_STEP.is_multiple_of(512),
+    HEADER_COPY_STRIDE.is_multiple_of(512),
     "header copies must not share a 512-byte sector, the smallest unit that a disk can lose"
 );
-const _: () =
-    assert!(FRAME_HEADER.is_multiple_of(8), "a frame without a body must keep the next frame 8-byte aligned");
+const _: () = assert!(
+    FRAME_HEADER_LEN.is_multiple_of(8),
+    "a frame without a body must keep the next frame 8-byte aligned"
+);
 
 /// Flag for an entry that openraft generated internally: a blank or membership entry.
 pub(crate) const FLAG_INTERNAL: u8 = 1 << 1;
@@ -80,7 +82,7 @@ const PAYLOAD_KIND_SHIFT: u8 = 4;
 #[repr(u8)]
 pub(crate) enum FrameKind {
     /// Marks the start of a write.
-    GroupStart = 0,
+    WriteStart = 0,
     /// One Raft log entry.
     Entry = 1,
     /// A Raft vote.
@@ -102,7 +104,7 @@ pub(crate) enum FrameKind {
 impl FrameKind {
     fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
-            0 => Self::GroupStart,
+            0 => Self::WriteStart,
             1 => Self::Entry,
             2 => Self::Vote,
             3 => Self::Truncate,
@@ -130,8 +132,8 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(crate) fn encode(&self, salt: u64) -> [u8; FRAME_HEADER] {
-        let mut bytes = [0; FRAME_HEADER];
+    pub(crate) fn encode(&self, salt: u64) -> [u8; FRAME_HEADER_LEN] {
+        let mut bytes = [0; FRAME_HEADER_LEN];
         bytes[0..4].copy_from_slice(&self.body_len.to_le_bytes());
         bytes[4] = self.kind as u8;
         bytes[5] = self.flags;
@@ -146,7 +148,7 @@ impl FrameHeader {
     }
 
     /// Decodes a frame header. Returns `None` if its checksum does not match for this salt.
-    pub(crate) fn decode(bytes: &[u8; FRAME_HEADER], salt: u64) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8; FRAME_HEADER_LEN], salt: u64) -> Option<Self> {
         let mut rest = &bytes[..];
         let body_len = rest.get_u32_le();
         let kind = rest.get_u8();
@@ -170,7 +172,7 @@ impl FrameHeader {
         (self.flags >> PAYLOAD_KIND_SHIFT) & 3
     }
 
-    pub(crate) fn relocated(&self) -> bool {
+    pub(crate) fn is_relocated(&self) -> bool {
         self.flags & FLAG_RELOCATED != 0
     }
 }
@@ -183,17 +185,17 @@ pub(crate) fn entry_flags(payload_kind: u8, relocated: bool) -> u8 {
 }
 
 /// Returns the total length of a frame whose body has the given length.
-pub(crate) fn frame_len(body: usize) -> usize {
-    (FRAME_HEADER + body).next_multiple_of(8)
+pub(crate) fn frame_len(body_len: usize) -> usize {
+    (FRAME_HEADER_LEN + body_len).next_multiple_of(8)
 }
 
-fn header_crc(bytes: &[u8; FRAME_HEADER], salt: u64) -> u32 {
+fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], salt: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &bytes[..44])
 }
 
 /// The body of a `WriteStart` frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct GroupStart {
+pub(crate) struct WriteStart {
     /// All frames up to this LSN were durable before this write started.
     pub(crate) durable_lsn: u64,
     /// The first LSN of the previous write, or 0 if this is the first write since the WAL was opened.
@@ -202,14 +204,20 @@ pub(crate) struct GroupStart {
     pub(crate) previous_groups: Option<Vec<u64>>,
 }
 
-impl GroupStart {
+impl WriteStart {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.durable_lsn);
         out.put_u64_le(self.previous_first_lsn);
         let listed = self.previous_groups.as_ref();
-        let once = |groups: &Vec<u64>| groups.is_sorted_by(|a, b| a < b);
-        assert!(listed.is_none_or(once), "the group list must be sorted and free of duplicates");
-        out.put_u32_le(listed.map_or(NOT_LISTED, |groups| u32::try_from(groups.len()).unwrap_or(NOT_LISTED)));
+        let is_strictly_sorted = |groups: &Vec<u64>| groups.is_sorted_by(|a, b| a < b);
+        assert!(
+            listed.is_none_or(is_strictly_sorted),
+            "the group list must be sorted and free of duplicates"
+        );
+        out.put_u32_le(
+            listed
+                .map_or(GROUPS_NOT_LISTED, |groups| u32::try_from(groups.len()).unwrap_or(GROUPS_NOT_LISTED)),
+        );
         for group in listed.into_iter().flatten() {
             out.put_u64_le(*group);
         }
@@ -219,7 +227,7 @@ impl GroupStart {
         let durable_lsn = body.try_get_u64_le().ok()?;
         let previous_first_lsn = body.try_get_u64_le().ok()?;
         let count = body.try_get_u32_le().ok()?;
-        let previous_groups = if count == NOT_LISTED {
+        let previous_groups = if count == GROUPS_NOT_LISTED {
             None
         } else {
             let count = usize::try_from(count).ok()?;
@@ -245,7 +253,7 @@ pub(crate) struct FileHeader {
 impl FileHeader {
     /// Encodes the first block of a file, which contains all copies of the header.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut copy = Vec::with_capacity(HEADER_COPY_STEP);
+        let mut copy = Vec::with_capacity(HEADER_COPY_STRIDE);
         copy.put_slice(FILE_MAGIC);
         copy.put_u16_le(FILE_VERSION);
         copy.put_u16_le(64);
@@ -256,18 +264,18 @@ impl FileHeader {
         copy.put_u64_le(self.previous_last_lsn);
         copy.put_bytes(0, 24);
         copy.put_u32_le(crc32c::crc32c(&copy));
-        assert_eq!(copy.len(), FILE_HEADER, "the encoded file header must have its fixed length");
-        copy.resize(HEADER_COPY_STEP, 0);
+        assert_eq!(copy.len(), FILE_HEADER_LEN, "the encoded file header must have its fixed length");
+        copy.resize(HEADER_COPY_STRIDE, 0);
         copy.repeat(HEADER_COPIES)
     }
 
     /// Decodes the file header from the first valid copy in the block.
     pub(crate) fn decode(block: &[u8]) -> Option<Self> {
-        block.chunks(HEADER_COPY_STEP).take(HEADER_COPIES).find_map(Self::decode_copy)
+        block.chunks(HEADER_COPY_STRIDE).take(HEADER_COPIES).find_map(Self::decode_copy)
     }
 
     fn decode_copy(copy: &[u8]) -> Option<Self> {
-        let (fields, crc) = copy.get(..FILE_HEADER)?.split_at(FILE_HEADER - 4);
+        let (fields, crc) = copy.get(..FILE_HEADER_LEN)?.split_at(FILE_HEADER_LEN - 4);
         let mut rest = fields;
         let mut crc = crc;
         if crc.get_u32_le() != crc32c::crc32c(fields) || &fields[..8] != FILE_MAGIC {
@@ -308,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_frame_header() {
+    fn frame_header_encoding_matches_golden_bytes() {
         let bytes = header().encode(0x0102_0304);
         assert_eq!(
             bytes,
@@ -320,20 +328,20 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_another_salt_is_nothing() {
+    fn frame_with_different_salt_is_rejected() {
         let bytes = header().encode(1);
         assert_eq!(FrameHeader::decode(&bytes, 1), Some(header()));
         assert_eq!(FrameHeader::decode(&bytes, 2), None);
-        assert_eq!(FrameHeader::decode(&[0; FRAME_HEADER], 0), None);
+        assert_eq!(FrameHeader::decode(&[0; FRAME_HEADER_LEN], 0), None);
     }
 
     #[test]
-    fn a_file_header_survives_the_loss_of_three_copies() {
+    fn file_header_survives_loss_of_three_copies() {
         let header = FileHeader { direct: true, seq: 4, salt: 9, first_lsn: 100, previous_last_lsn: 99 };
         let mut block = header.encode();
-        assert_eq!(block.len(), BLOCK);
+        assert_eq!(block.len(), BLOCK_SIZE);
         for copy in 0..HEADER_COPIES - 1 {
-            block[copy * HEADER_COPY_STEP..][..HEADER_COPY_STEP].fill(0xff);
+            block[copy * HEADER_COPY_STRIDE..][..HEADER_COPY_STRIDE].fill(0xff);
             assert_eq!(FileHeader::decode(&block), Some(header));
         }
         block.fill(0);
@@ -341,21 +349,21 @@ mod tests {
     }
 
     #[test]
-    fn group_start_round_trips() {
+    fn write_start_round_trips() {
         for previous_groups in [None, Some(vec![]), Some(vec![1, 9])] {
-            let start = GroupStart { durable_lsn: 4, previous_first_lsn: 2, previous_groups };
+            let start = WriteStart { durable_lsn: 4, previous_first_lsn: 2, previous_groups };
             let mut body = Vec::new();
             start.encode(&mut body);
-            assert_eq!(GroupStart::decode(&body), Some(start));
+            assert_eq!(WriteStart::decode(&body), Some(start));
         }
     }
 
     proptest! {
         #[test]
-        fn garbage_never_panics(bytes: [u8; FRAME_HEADER], block: Vec<u8>, salt: u64) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: [u8; FRAME_HEADER_LEN], block: Vec<u8>, salt: u64) {
             let _ = FrameHeader::decode(&bytes, salt);
             let _ = FileHeader::decode(&block);
-            let _ = GroupStart::decode(&block);
+            let _ = WriteStart::decode(&block);
         }
     }
 }

@@ -6,46 +6,49 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::queue::Gathering;
+use super::queue::GroupCommitDelay;
 
 /// A write waits for more requests if at least this many groups wrote within `SAMPLE_WINDOW`. They then share
 /// one fsync, which dominates the cost of a small write.
-const MANY_GROUPS: usize = 64;
-const COUNTED_FOR: Duration = Duration::from_millis(100);
+const ACTIVE_GROUPS_THRESHOLD: usize = 64;
+const SAMPLE_WINDOW: Duration = Duration::from_millis(100);
 /// If at least this many requests arrived within `SAMPLE_WINDOW`, more are expected, even if their senders
 /// are not currently scheduled on a CPU.
-const MANY_REQUESTS: usize = 150;
+const REQUESTS_THRESHOLD: usize = 150;
 /// Waits up to 5 ms, but only while new requests keep arriving.
-const WHILE_MORE_COME: Gathering = Gathering { looks: 20, every: GATHER_EVERY, sure: false };
+const ADAPTIVE_DELAY: GroupCommitDelay =
+    GroupCommitDelay { max_polls: 20, poll_interval: POLL_INTERVAL, wait_when_idle: false };
 /// Waits up to 8 ms, even if no new request has arrived since the last poll.
-const FULL_TIME: Gathering = Gathering { looks: 32, every: GATHER_EVERY, sure: true };
-const GATHER_EVERY: Duration = Duration::from_micros(250);
+const FULL_DELAY: GroupCommitDelay =
+    GroupCommitDelay { max_polls: 32, poll_interval: POLL_INTERVAL, wait_when_idle: true };
+const POLL_INTERVAL: Duration = Duration::from_micros(250);
 
 /// Counts recent groups and requests to choose the group commit delay of the next write.
-pub(super) struct GatherPolicy {
+pub(super) struct GroupCommitPolicy {
     groups: BTreeSet<u64>,
     requests: usize,
-    since: Instant,
-    pub(super) gathering: Option<Gathering>,
+    window_start: Instant,
+    pub(super) delay: Option<GroupCommitDelay>,
 }
 
-impl GatherPolicy {
+impl GroupCommitPolicy {
     pub(super) fn new(now: Instant) -> Self {
-        Self { groups: BTreeSet::new(), requests: 0, since: now, gathering: None }
+        Self { groups: BTreeSet::new(), requests: 0, window_start: now, delay: None }
     }
 
     /// Records a write of `requests` requests from `groups`, and updates the delay at the end of each sample
     /// window.
-    pub(super) fn note(&mut self, groups: &BTreeSet<u64>, requests: usize, now: Instant) {
+    pub(super) fn record_write(&mut self, groups: &BTreeSet<u64>, requests: usize, now: Instant) {
         self.groups.extend(groups);
         self.requests += requests;
-        if now.saturating_duration_since(self.since) >= COUNTED_FOR {
-            let gathering = match (self.groups.len() >= MANY_GROUPS, self.requests >= MANY_REQUESTS) {
-                (true, true) => Some(FULL_TIME),
-                (true, false) => Some(WHILE_MORE_COME),
-                (false, _) => None,
-            };
-            *self = Self { gathering, ..Self::new(now) };
+        if now.saturating_duration_since(self.window_start) >= SAMPLE_WINDOW {
+            let delay =
+                match (self.groups.len() >= ACTIVE_GROUPS_THRESHOLD, self.requests >= REQUESTS_THRESHOLD) {
+                    (true, true) => Some(FULL_DELAY),
+                    (true, false) => Some(ADAPTIVE_DELAY),
+                    (false, _) => None,
+                };
+            *self = Self { delay, ..Self::new(now) };
         }
     }
 }
@@ -55,18 +58,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_groups_at_once_are_waited_for() {
+    fn writes_are_delayed_only_with_many_active_groups() {
         let mut now = Instant::now();
-        let mut gather_policy = GatherPolicy::new(now);
-        let mut after = |groups: u64, requests: usize| {
-            (0..groups).for_each(|group| gather_policy.note(&BTreeSet::from([group]), requests, now));
-            now += COUNTED_FOR;
-            gather_policy.note(&BTreeSet::new(), 0, now);
-            gather_policy.gathering
+        let mut policy = GroupCommitPolicy::new(now);
+        let mut delay_after = |groups: u64, requests: usize| {
+            (0..groups).for_each(|group| policy.record_write(&BTreeSet::from([group]), requests, now));
+            now += SAMPLE_WINDOW;
+            policy.record_write(&BTreeSet::new(), 0, now);
+            policy.delay
         };
-        assert_eq!(after(12, 100), None, "many requests from few groups must not cause a delay");
-        assert_eq!(after(64, 1), Some(WHILE_MORE_COME));
-        assert_eq!(after(64, 10), Some(FULL_TIME));
-        assert_eq!(after(0, 0), None);
+        assert_eq!(delay_after(12, 100), None, "many requests from few groups must not cause a delay");
+        assert_eq!(delay_after(64, 1), Some(ADAPTIVE_DELAY));
+        assert_eq!(delay_after(64, 10), Some(FULL_DELAY));
+        assert_eq!(delay_after(0, 0), None);
     }
 }

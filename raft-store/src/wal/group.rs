@@ -8,30 +8,30 @@ use bytes::Bytes;
 use disk::{locked, memory_len};
 use uuid::Uuid;
 
-use crate::checkpoint::GroupMark;
+use crate::checkpoint::FlushMark;
 use crate::entry;
 use crate::observe::{GroupReplica, RecoveredEntry, WalEvent};
 use crate::types::{LogPosition, Payload, Vote};
 
 /// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
-const SLOT_COST: u64 = 64;
+const SLOT_OVERHEAD_BYTES: u64 = 64;
 
 /// The location of a frame: the sequence number of its WAL file and its byte offset in that file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct FrameLocation {
     pub(crate) file: u64,
     pub(crate) offset: u64,
 }
 
 /// The in-memory record of one log entry.
 #[derive(Debug, Clone)]
-pub(crate) struct Slot {
+pub(crate) struct EntrySlot {
     pub(crate) term: u64,
     /// An ID of the append that is unique for the lifetime of the process. An entry that is truncated and
     /// appended again at the same index gets a new ID.
-    pub(crate) ticket: u64,
+    pub(crate) append_id: u64,
     /// The location of the entry's frame, or `None` until the entry has been written.
-    pub(crate) place: Option<Place>,
+    pub(crate) location: Option<FrameLocation>,
     /// The cached payload, or `None` if it must be read from disk.
     pub(crate) payload: Option<Payload>,
     pub(crate) kind: u8,
@@ -39,93 +39,93 @@ pub(crate) struct Slot {
     pub(crate) body_crc: u32,
 }
 
-impl Slot {
-    pub(crate) fn cost(&self) -> u64 {
-        u64::from(self.body_len) + SLOT_COST
+impl EntrySlot {
+    pub(crate) fn memory_size(&self) -> u64 {
+        u64::from(self.body_len) + SLOT_OVERHEAD_BYTES
     }
 }
 
 /// A Raft group that has a log in this WAL.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct WalGroup {
     pub(crate) group: u64,
     pub(crate) replica: u64,
     pub(crate) topic: Uuid,
     pub(crate) partition: u32,
-    state: Mutex<GroupState>,
+    state: Mutex<WalGroupState>,
 }
 
 /// The mutable state of a [`WalGroup`].
 #[derive(Debug, Default)]
-pub(crate) struct GroupState {
+pub(crate) struct WalGroupState {
     /// The entries of the log, starting at `first_index`, without gaps.
-    pub(crate) slots: VecDeque<Slot>,
-    pub(crate) first: u64,
+    pub(crate) slots: VecDeque<EntrySlot>,
+    pub(crate) first_index: u64,
     pub(crate) purged: Option<LogPosition>,
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogPosition>,
     /// Whether `committed` is newer than the commit index recorded in the WAL.
-    pub(crate) hint_owed: bool,
-    pub(crate) mark: Option<GroupMark>,
+    pub(crate) committed_dirty: bool,
+    pub(crate) flush_mark: Option<FlushMark>,
     /// The LSN of the group's `GroupCreate` frame, or 0 until that frame is written.
     pub(crate) created_lsn: u64,
     pub(crate) deleted: bool,
-    pub(crate) damaged: bool,
+    pub(crate) corrupt: bool,
     /// Whether the frames on disk may be out of index order because of relocation.
-    pub(crate) scattered: bool,
+    pub(crate) out_of_order: bool,
     /// The number of leading slots whose payload is not in memory.
     pub(crate) evicted: usize,
 }
 
 /// The result of looking up an entry: either its cached payload or its location on disk.
 #[derive(Debug, Clone)]
-pub(crate) enum Found {
+pub(crate) enum EntryLookup {
     Memory { index: u64, term: u64, payload: Payload },
-    Disk { index: u64, slot: Slot, place: Place },
+    Disk { index: u64, slot: EntrySlot, location: FrameLocation },
 }
 
-impl Group {
-    pub(crate) fn new(group: u64, replica: u64, topic: Uuid, partition: u32, state: GroupState) -> Self {
+impl WalGroup {
+    pub(crate) fn new(group: u64, replica: u64, topic: Uuid, partition: u32, state: WalGroupState) -> Self {
         Self { group, replica, topic, partition, state: Mutex::new(state) }
     }
 
     /// Returns the replica that owns this log.
-    pub(crate) fn of(&self) -> GroupReplica {
+    pub(crate) fn owner(&self) -> GroupReplica {
         GroupReplica { group: self.group, replica: self.replica }
     }
 
     /// Builds the observer's `Recovered` event for this log.
-    pub(crate) fn recovered(&self) -> WalEvent {
+    pub(crate) fn recovered_event(&self) -> WalEvent {
         let state = self.lock();
-        let found = |(index, slot): (u64, &Slot)| RecoveredEntry {
+        let to_entry = |(index, slot): (u64, &EntrySlot)| RecoveredEntry {
             position: LogPosition { term: slot.term, index },
             digest: entry::digest(slot.kind, slot.body_crc),
-            file: slot.place.map_or(0, |place| place.file),
+            file: slot.location.map_or(0, |location| location.file),
         };
         WalEvent::Recovered {
-            of: self.of(),
+            owner: self.owner(),
             vote: state.vote,
             purged: state.purged,
             committed: state.committed,
-            applied: state.mark.map(|mark| mark.applied),
-            damaged: state.damaged,
-            entries: (state.first..).zip(&state.slots).map(found).collect(),
+            applied: state.flush_mark.map(|mark| mark.applied),
+            corrupt: state.corrupt,
+            entries: (state.first_index..).zip(&state.slots).map(to_entry).collect(),
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, GroupState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WalGroupState> {
         locked(&self.state)
     }
 }
 
-impl GroupState {
+impl WalGroupState {
     /// Returns the index that the next entry must have, or `None` if the log has never had an entry and any
     /// index is allowed.
     pub(crate) fn next_index(&self) -> Option<u64> {
         if self.slots.is_empty() {
             self.purged.map(|purged| purged.index.saturating_add(1))
         } else {
-            Some(self.first.saturating_add(self.slots.len() as u64))
+            Some(self.first_index.saturating_add(self.slots.len() as u64))
         }
     }
 
@@ -138,13 +138,13 @@ impl GroupState {
     }
 
     fn last_index(&self) -> u64 {
-        (self.first + self.slots.len() as u64).saturating_sub(1)
+        (self.first_index + self.slots.len() as u64).saturating_sub(1)
     }
 
-    pub(crate) fn push(&mut self, index: u64, slot: Slot) {
+    pub(crate) fn push(&mut self, index: u64, slot: EntrySlot) {
         assert!(self.next_index().is_none_or(|next| next == index), "log indexes must be contiguous");
         if self.slots.is_empty() {
-            self.first = index;
+            self.first_index = index;
             self.evicted = 0;
         }
         if slot.payload.is_none() && self.evicted == self.slots.len() {
@@ -153,20 +153,20 @@ impl GroupState {
         self.slots.push_back(slot);
     }
 
-    pub(crate) fn slot(&self, index: u64) -> Option<&Slot> {
-        self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
+    pub(crate) fn slot(&self, index: u64) -> Option<&EntrySlot> {
+        self.slots.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?)
     }
 
-    pub(crate) fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
-        self.slots.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
+    pub(crate) fn slot_mut(&mut self, index: u64) -> Option<&mut EntrySlot> {
+        self.slots.get_mut(usize::try_from(index.checked_sub(self.first_index)?).ok()?)
     }
 
     /// Removes the entries at and after index `from`. Returns the number of cache bytes freed.
     pub(crate) fn truncate(&mut self, from: u64) -> u64 {
-        let keep = memory_len(from.saturating_sub(self.first));
+        let keep = memory_len(from.saturating_sub(self.first_index));
         let mut freed = 0;
         while self.slots.len() > keep {
-            freed += self.slots.pop_back().map_or(0, |slot| cached_cost(&slot));
+            freed += self.slots.pop_back().map_or(0, |slot| cached_size(&slot));
         }
         self.evicted = self.evicted.min(self.slots.len());
         freed
@@ -175,9 +175,9 @@ impl GroupState {
     /// Removes the entries up to and including `upto`. Returns the number of cache bytes freed.
     pub(crate) fn purge(&mut self, upto: LogPosition) -> u64 {
         let mut freed = 0;
-        while !self.slots.is_empty() && self.first <= upto.index {
-            freed += self.slots.pop_front().map_or(0, |slot| cached_cost(&slot));
-            self.first += 1;
+        while !self.slots.is_empty() && self.first_index <= upto.index {
+            freed += self.slots.pop_front().map_or(0, |slot| cached_size(&slot));
+            self.first_index += 1;
             self.evicted = self.evicted.saturating_sub(1);
         }
         if self.purged.is_none_or(|purged| purged.index < upto.index) {
@@ -197,33 +197,33 @@ impl GroupState {
     /// that order: a relocated entry may be written after one that was appended concurrently, or a crash may
     /// interrupt the relocation. In that case all entries are scanned, until they are in order again.
     pub(crate) fn oldest_file(&mut self) -> Option<u64> {
-        if self.scattered {
-            let mut files = self.slots.iter().filter_map(|slot| slot.place).map(|place| place.file);
-            self.scattered = !files.clone().is_sorted();
+        if self.out_of_order {
+            let mut files = self.slots.iter().filter_map(|slot| slot.location).map(|location| location.file);
+            self.out_of_order = !files.clone().is_sorted();
             return files.by_ref().min();
         }
-        self.slots.front().and_then(|slot| slot.place).map(|place| place.file)
+        self.slots.front().and_then(|slot| slot.location).map(|location| location.file)
     }
 
     /// Returns the total size of all entries, including the per-entry overhead.
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.slots.iter().map(Slot::cost).sum()
+        self.slots.iter().map(EntrySlot::memory_size).sum()
     }
 
     /// Returns the total size of the entries whose payload is cached in memory.
     pub(crate) fn cached_bytes(&self) -> u64 {
-        self.slots.iter().map(cached_cost).sum()
+        self.slots.iter().map(cached_size).sum()
     }
 
     /// Evicts the payloads of entries that are located before `end`. Returns the number of cache bytes freed.
-    pub(crate) fn evict(&mut self, end: Place) -> u64 {
+    pub(crate) fn evict(&mut self, end: FrameLocation) -> u64 {
         assert!(self.evicted <= self.slots.len(), "the evicted count must not exceed the number of entries");
         let mut freed = 0;
         while let Some(slot) = self.slots.get_mut(self.evicted) {
-            if slot.place.is_none_or(|place| place >= end) {
+            if slot.location.is_none_or(|location| location >= end) {
                 break;
             }
-            freed += cached_cost(slot);
+            freed += cached_size(slot);
             slot.payload = None;
             self.evicted += 1;
         }
@@ -232,33 +232,35 @@ impl GroupState {
 
     /// Looks up the entries in `start..end` that exist in the log. Stops at `max_bytes`, but returns at least
     /// one entry if there is any.
-    pub(crate) fn find(&self, start: u64, end: u64, max_bytes: u64) -> Vec<Found> {
-        let mut found = Vec::new();
+    pub(crate) fn lookup(&self, start: u64, end: u64, max_bytes: u64) -> Vec<EntryLookup> {
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        for index in start.max(self.first)..end {
+        for index in start.max(self.first_index)..end {
             let Some(slot) = self.slot(index) else { break };
-            bytes += slot.cost();
-            if bytes > max_bytes && !found.is_empty() {
+            bytes += slot.memory_size();
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
-            found.push(match (&slot.payload, slot.place) {
-                (Some(payload), _) => Found::Memory { index, term: slot.term, payload: payload.clone() },
-                (None, Some(place)) => Found::Disk { index, slot: slot.clone(), place },
+            entries.push(match (&slot.payload, slot.location) {
+                (Some(payload), _) => {
+                    EntryLookup::Memory { index, term: slot.term, payload: payload.clone() }
+                }
+                (None, Some(location)) => EntryLookup::Disk { index, slot: slot.clone(), location },
                 // Cannot happen: a payload is only evicted after its location is known.
                 (None, None) => break,
             });
         }
-        found
+        entries
     }
 }
 
 /// Returns the number of bytes that evicting this slot's payload would free.
-fn cached_cost(slot: &Slot) -> u64 {
-    if slot.payload.is_some() { slot.cost() } else { 0 }
+fn cached_size(slot: &EntrySlot) -> u64 {
+    if slot.payload.is_some() { slot.memory_size() } else { 0 }
 }
 
 /// Encodes a payload into the kind byte and body that are written to its frame.
-pub(crate) fn body_of(payload: &Payload) -> (u8, Bytes) {
+pub(crate) fn encode_body(payload: &Payload) -> (u8, Bytes) {
     crate::entry::encode_payload(payload)
 }
 
@@ -266,48 +268,61 @@ pub(crate) fn body_of(payload: &Payload) -> (u8, Bytes) {
 mod tests {
     use super::*;
 
-    fn state(indexes: std::ops::Range<u64>) -> GroupState {
-        let mut state = GroupState::default();
+    fn state_with_entries(indexes: std::ops::Range<u64>) -> WalGroupState {
+        let mut state = WalGroupState::default();
         for index in indexes {
-            let place = Some(Place { file: index / 10, offset: 4096 });
+            let location = Some(FrameLocation { file: index / 10, offset: 4096 });
             let payload = Some(Payload::Blank);
             state.push(
                 index,
-                Slot { term: 1, ticket: index, place, payload, kind: 0, body_len: 36, body_crc: 0 },
+                EntrySlot {
+                    term: 1,
+                    append_id: index,
+                    location,
+                    payload,
+                    kind: 0,
+                    body_len: 36,
+                    body_crc: 0,
+                },
             );
         }
         state
     }
 
     #[test]
-    fn purge_beyond_the_end_leaves_an_empty_log_that_goes_on_after_it() {
-        let mut state = state(0..5);
+    fn purge_past_end_empties_log_and_advances_next_index() {
+        let mut state = state_with_entries(0..5);
         assert_eq!(state.purge(LogPosition { term: 2, index: 9 }), 500);
         assert_eq!(state.next_index(), Some(10));
         assert_eq!(state.last(), Some(LogPosition { term: 2, index: 9 }));
     }
 
     #[test]
-    fn evicted_entries_are_found_on_disk_and_counted_once() {
-        let mut state = state(0..20);
-        let begin_of = |file| Place { file, offset: 0 };
-        assert_eq!(state.evict(begin_of(1)), 1000);
-        assert_eq!(state.evict(Place { file: 1, offset: 4096 }), 0);
-        let found = state.find(8, 12, u64::MAX);
+    fn evicted_entries_resolve_to_disk_and_are_freed_once() {
+        let mut state = state_with_entries(0..20);
+        let file_start = |file| FrameLocation { file, offset: 0 };
+        assert_eq!(state.evict(file_start(1)), 1000);
+        assert_eq!(state.evict(FrameLocation { file: 1, offset: 4096 }), 0);
+        let entries = state.lookup(8, 12, u64::MAX);
         assert!(matches!(
-            found[..],
-            [Found::Disk { .. }, Found::Disk { .. }, Found::Memory { .. }, Found::Memory { .. }]
+            entries[..],
+            [
+                EntryLookup::Disk { .. },
+                EntryLookup::Disk { .. },
+                EntryLookup::Memory { .. },
+                EntryLookup::Memory { .. }
+            ]
         ));
         assert_eq!(state.purge(LogPosition { term: 1, index: 4 }), 0);
-        assert_eq!(state.evict(begin_of(2)), 1000);
+        assert_eq!(state.evict(file_start(2)), 1000);
         assert_eq!(state.truncate(0), 0);
     }
 
     #[test]
-    fn find_gives_at_least_one_entry_and_stops_at_the_bound() {
-        let state = state(0..5);
-        assert_eq!(state.find(1, 5, 0).len(), 1);
-        assert_eq!(state.find(1, 5, 250).len(), 2);
-        assert_eq!(state.find(7, 9, 250).len(), 0);
+    fn lookup_returns_at_least_one_entry_and_respects_byte_limit() {
+        let state = state_with_entries(0..5);
+        assert_eq!(state.lookup(1, 5, 0).len(), 1);
+        assert_eq!(state.lookup(1, 5, 250).len(), 2);
+        assert_eq!(state.lookup(7, 9, 250).len(), 0);
     }
 }

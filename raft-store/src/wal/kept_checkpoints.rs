@@ -11,41 +11,48 @@ use crate::layout;
 
 /// The retained checkpoints, oldest first. There are at most two.
 #[derive(Debug, Default)]
-pub(crate) struct KeptCheckpoints {
-    pub(crate) kept: Vec<Checkpoint>,
+pub(crate) struct RetainedCheckpoints {
+    pub(crate) checkpoints: Vec<Checkpoint>,
     pub(crate) next_id: u64,
 }
 
 /// Returns the sequence number of the oldest WAL file that any retained checkpoint needs.
-pub(super) fn oldest_needed(checkpoints: &KeptCheckpoints, base: &Checkpoint) -> u64 {
-    checkpoints.kept.iter().map(|checkpoint| checkpoint.floor_file).min().unwrap_or(base.floor_file)
+pub(super) fn oldest_needed(retained: &RetainedCheckpoints, base: &Checkpoint) -> u64 {
+    retained
+        .checkpoints
+        .iter()
+        .map(|checkpoint| checkpoint.oldest_needed_file)
+        .min()
+        .unwrap_or(base.oldest_needed_file)
 }
 
 pub(super) fn load_checkpoints(
     disk: &dyn Disk,
     root: &Path,
     report: &mut RecoveryReport,
-) -> Result<KeptCheckpoints, WalError> {
-    let mut kept = KeptCheckpoints { kept: Vec::new(), next_id: 1 };
-    for item in disk.list(&layout::checkpoint_dir(root))? {
-        let Some(id) = layout::parse_checkpoint_name(&item.name).filter(|_| !item.is_dir) else { continue };
-        kept.next_id = kept.next_id.max(id.saturating_add(1));
+) -> Result<RetainedCheckpoints, WalError> {
+    let mut retained = RetainedCheckpoints { checkpoints: Vec::new(), next_id: 1 };
+    for dir_entry in disk.list(&layout::checkpoint_dir(root))? {
+        let Some(id) = layout::parse_checkpoint_name(&dir_entry.name).filter(|_| !dir_entry.is_dir) else {
+            continue;
+        };
+        retained.next_id = retained.next_id.max(id.saturating_add(1));
         match Checkpoint::load(disk, root, id)? {
-            Some(checkpoint) => kept.kept.push(checkpoint),
+            Some(checkpoint) => retained.checkpoints.push(checkpoint),
             None => {
-                report.damaged_checkpoints += 1;
+                report.corrupt_checkpoints += 1;
                 tracing::error!(checkpoint = id, "checkpoint is corrupt; moving it to quarantine");
-                let aside = layout::quarantine_dir(root);
-                disk.create_dir_all(&aside)?;
-                disk.rename(&layout::checkpoint_file(root, id), &aside.join(&item.name))?;
+                let quarantine_dir = layout::quarantine_dir(root);
+                disk.create_dir_all(&quarantine_dir)?;
+                disk.rename(&layout::checkpoint_file(root, id), &quarantine_dir.join(&dir_entry.name))?;
             }
         }
     }
     // The listing is sorted by name, so the newest checkpoints come last. There are three if the broker
     // crashed after writing a checkpoint but before removing the oldest one.
-    let surplus = kept.kept.len().saturating_sub(2);
-    for old in kept.kept.drain(..surplus) {
+    let surplus = retained.checkpoints.len().saturating_sub(2);
+    for old in retained.checkpoints.drain(..surplus) {
         disk.remove(&layout::checkpoint_file(root, old.id))?;
     }
-    Ok(kept)
+    Ok(retained)
 }

@@ -54,17 +54,17 @@ use crate::metrics::WalMetrics;
 use crate::types::StoreConfig;
 
 pub use budget::{BudgetPermit, ByteBudget};
-pub use config::{DirectMode, WalConfig};
+pub use config::{DirectIoMode, WalConfig};
 pub use drive::{WalThread, drive_in_task, drive_in_thread};
 pub use error::WalError;
 pub use recovered::{RecoveredGroup, Recovery, RecoveryReport};
 pub use release::CheckpointReport;
-pub(crate) use shared::Shared;
-pub use writer::{Step, Wait, WalWriter};
+pub(crate) use shared::WalShared;
+pub use writer::{StepOutcome, WaitMode, WalWriter};
 
 use files::WalFiles;
-use group::{Group, GroupState};
-use queue::{Op, Queue};
+use group::{WalGroup, WalGroupState};
+use queue::{RequestQueue, WalOp};
 
 /// Maximum number of groups listed in [`WalPressure`].
 const OLDEST_GROUPS_MAX: usize = 16;
@@ -98,7 +98,7 @@ pub struct WalPressure {
 
 /// The on-disk location of a durable entry's body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EntryPlace {
+pub struct EntryLocation {
     /// The sequence number of the WAL file. Sequence numbers are never reused.
     pub file: u64,
     /// The path of the file, valid as long as the WAL needs the file. Create a hard link to keep the file for
@@ -111,7 +111,7 @@ pub struct EntryPlace {
 /// Handle to the WAL. Cheap to clone.
 #[derive(Clone)]
 pub struct Wal {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<WalShared>,
 }
 
 impl std::fmt::Debug for Wal {
@@ -135,28 +135,28 @@ impl Wal {
         config: WalConfig,
         random: impl FnMut() -> u64 + Send + 'static,
     ) -> Result<(Self, WalWriter, Recovery), WalError> {
-        config.check()?;
+        config.validate()?;
         let recovered = recovery::recover(&disk, root, &config)?;
         let files = WalFiles::new(Arc::clone(&disk), root.to_path_buf(), &config);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WalShared {
             root: root.to_path_buf(),
             disk,
             io,
-            queue: Queue::default(),
+            queue: RequestQueue::default(),
             files,
-            budget: ByteBudget::new(config.outstanding_max - config.reserve),
+            budget: ByteBudget::new(config.max_outstanding_bytes - config.reserved_bytes),
             metrics: WalMetrics::default(),
-            cached: AtomicU64::new(0),
+            cached_bytes: AtomicU64::new(0),
             failed: watch::Sender::new(None),
-            tickets: AtomicU64::new(recovered.next_ticket),
+            append_id_counter: AtomicU64::new(recovered.next_append_id),
             groups: Mutex::new(recovered.groups),
             checkpoints: tokio::sync::Mutex::new(recovered.checkpoints),
             config,
         });
-        shared.note_recovered();
-        let recovery = Recovery::of(&shared.lock_groups(), recovered.report);
-        let writer = WalWriter::start(&shared, recovered.tail, Box::new(random))?;
-        shared.make_files();
+        shared.emit_recovered_events();
+        let recovery = Recovery::from_groups(&shared.lock_groups(), recovered.report);
+        let writer = WalWriter::start(&shared, recovered.resume, Box::new(random))?;
+        shared.replenish_spare_files();
         Ok((Self { shared }, writer, recovery))
     }
 
@@ -165,25 +165,25 @@ impl Wal {
     /// # Errors
     /// [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or [`WalError::Failed`] if the WAL has failed.
     pub async fn create_group(&self, spec: GroupSpec) -> Result<(), WalError> {
-        let written = {
+        let receiver = {
             let mut groups = self.shared.lock_groups();
             let op = match groups.get(&spec.group) {
                 // The earlier creation may not be durable yet. Wait for it, so that a successful result still
                 // holds after a power failure.
-                Some(group) => check_replica(group, spec.replica).map(|_| Op::Barrier)?,
+                Some(group) => check_replica(group, spec.replica).map(|_| WalOp::Barrier)?,
                 None => {
-                    let state = GroupState::default();
-                    let group = Group::new(spec.group, spec.replica, spec.topic, spec.partition, state);
+                    let state = WalGroupState::default();
+                    let group = WalGroup::new(spec.group, spec.replica, spec.topic, spec.partition, state);
                     let group = Arc::new(group);
                     groups.insert(spec.group, Arc::clone(&group));
-                    Op::Create { group }
+                    WalOp::Create { group }
                 }
             };
             // Submit while holding the lock, so that creations and deletions of a group are queued in the
             // same order as the changes to the group table.
             self.shared.submit(op)?
         };
-        self.shared.outcome(written).await
+        self.shared.wait_for_completion(receiver).await
     }
 
     /// Durably deletes the log of a group. Does nothing if the group has no log. The caller removes the
@@ -192,13 +192,13 @@ impl Wal {
     /// # Errors
     /// [`WalError::ReplicaMismatch`], or [`WalError::Failed`] if the WAL has failed.
     pub async fn delete_group(&self, group: u64, replica: u64) -> Result<(), WalError> {
-        let written = {
+        let receiver = {
             let mut groups = self.shared.lock_groups();
-            let Some(found) = groups.get(&group) else { return Ok(()) };
+            let Some(existing) = groups.get(&group) else { return Ok(()) };
             // If the frame that created the group was lost, its replica ID is unknown (0), and any replica
             // may delete it.
-            if found.replica != replica && found.replica != 0 {
-                return Err(WalError::OtherReplica { group, replica: found.replica });
+            if existing.replica != replica && existing.replica != 0 {
+                return Err(WalError::ReplicaMismatch { group, replica: existing.replica });
             }
             let Some(removed) = groups.remove(&group) else { return Ok(()) };
             let freed = {
@@ -206,10 +206,10 @@ impl Wal {
                 state.deleted = true;
                 state.clear()
             };
-            self.shared.uncache(freed);
-            self.shared.submit(Op::Delete { group: removed })?
+            self.shared.release_cache_bytes(freed);
+            self.shared.submit(WalOp::Delete { group: removed })?
         };
-        self.shared.outcome(written).await
+        self.shared.wait_for_completion(receiver).await
     }
 
     /// Returns the log of a group, for use as openraft's log storage.
@@ -217,22 +217,22 @@ impl Wal {
     /// # Errors
     /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`] or [`WalError::Corrupt`].
     pub fn log<C: StoreConfig>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
-        self.any_log(group, replica)
+        self.untyped_log(group, replica)
     }
 
     /// Like [`Wal::log`], but does not require an openraft type configuration.
-    pub(crate) fn any_log<C>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
+    pub(crate) fn untyped_log<C>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
         let groups = self.shared.lock_groups();
-        let found = groups.get(&group).ok_or(WalError::UnknownGroup { group })?;
-        let found = check_replica(found, replica)?;
-        Ok(GroupLog::new(Arc::clone(&self.shared), Arc::clone(found)))
+        let existing = groups.get(&group).ok_or(WalError::UnknownGroup { group })?;
+        let existing = check_replica(existing, replica)?;
+        Ok(GroupLog::new(Arc::clone(&self.shared), Arc::clone(existing)))
     }
 
     /// Returns the current state of a group's log in the form that recovery reports it, or `None` if the
     /// group has no log on this broker.
     #[must_use]
-    pub fn found(&self, group: u64) -> Option<RecoveredGroup> {
-        self.shared.lock_groups().get(&group).map(|group| RecoveredGroup::of(group))
+    pub fn group_state(&self, group: u64) -> Option<RecoveredGroup> {
+        self.shared.lock_groups().get(&group).map(|group| RecoveredGroup::from_group(group))
     }
 
     /// Returns the budget that limits outstanding WAL bytes.
@@ -246,15 +246,15 @@ impl Wal {
     pub fn pressure(&self) -> WalPressure {
         let oldest = self.shared.files.oldest();
         let groups = self.shared.lock_groups();
-        let holds = |group: &&Arc<Group>| {
+        let pins_old_file = |group: &&Arc<WalGroup>| {
             let file = group.lock().oldest_file();
             file.is_some() && file <= oldest
         };
-        let oldest_groups = groups.values().filter(holds).map(|group| group.group);
+        let oldest_groups = groups.values().filter(pins_old_file).map(|group| group.group);
         WalPressure {
             outstanding: self.shared.budget.outstanding(),
-            max: self.shared.config.outstanding_max - self.shared.config.reserve,
-            disk_full: self.shared.files.counts().full,
+            max: self.shared.config.max_outstanding_bytes - self.shared.config.reserved_bytes,
+            disk_full: self.shared.files.counts().exhausted,
             oldest_groups: oldest_groups.take(OLDEST_GROUPS_MAX).collect(),
         }
     }
@@ -262,14 +262,14 @@ impl Wal {
     /// Returns the on-disk location of an entry's body. Returns `None` until the entry is durable, and always
     /// if fsync is disabled.
     #[must_use]
-    pub fn place_of(&self, group: u64, index: u64) -> Option<EntryPlace> {
+    pub fn entry_location(&self, group: u64, index: u64) -> Option<EntryLocation> {
         let shared = &self.shared;
         let group = shared.lock_groups().get(&group).filter(|_| shared.config.fsync)?.clone();
-        let place = group.lock().slot(index)?.place?;
-        Some(EntryPlace {
-            file: place.file,
-            path: layout::wal_file(&shared.root, place.file),
-            offset: place.offset + frame::FRAME_HEADER as u64,
+        let location = group.lock().slot(index)?.location?;
+        Some(EntryLocation {
+            file: location.file,
+            path: layout::wal_file(&shared.root, location.file),
+            offset: location.offset + frame::FRAME_HEADER_LEN as u64,
         })
     }
 
@@ -277,8 +277,8 @@ impl Wal {
     ///
     /// # Errors
     /// Fails if the WAL has failed or is closed.
-    pub async fn written(&self) -> Result<(), WalError> {
-        self.shared.written().await
+    pub async fn wait_durable(&self) -> Result<(), WalError> {
+        self.shared.wait_durable().await
     }
 
     /// Returns the size of each WAL file in bytes.
@@ -289,28 +289,28 @@ impl Wal {
 
     /// Returns the sequence number of the oldest WAL file that is still in use or about to be released.
     #[must_use]
-    pub fn oldest_named_file(&self) -> u64 {
-        self.shared.files.oldest_named().unwrap_or(0)
+    pub fn oldest_existing_file(&self) -> u64 {
+        self.shared.files.oldest_existing().unwrap_or(0)
     }
 
     /// Returns the groups whose oldest entry is at least `relocate_after_files / 2` files behind the newest
     /// file.
     #[must_use]
-    pub fn holders_of_old_files(&self) -> BTreeSet<u64> {
+    pub fn groups_pinning_old_files(&self) -> BTreeSet<u64> {
         let newest = self.shared.files.newest();
-        let patience = (self.shared.config.relocate_after_files / 2).max(1);
-        let holds = |group: &&Arc<Group>| {
+        let min_files_behind = (self.shared.config.relocate_after_files / 2).max(1);
+        let pins_old_file = |group: &&Arc<WalGroup>| {
             let oldest = group.lock().oldest_file();
-            oldest.is_some_and(|file| newest.saturating_sub(file) >= patience)
+            oldest.is_some_and(|file| newest.saturating_sub(file) >= min_files_behind)
         };
-        self.shared.lock_groups().values().filter(holds).map(|group| group.group).collect()
+        self.shared.lock_groups().values().filter(pins_old_file).map(|group| group.group).collect()
     }
 
     /// Retries creating spare files if the last attempt ran out of disk space. Checkpoints also retry, but
     /// while the WAL rejects new data there may be nothing to trigger a checkpoint.
-    pub fn ask_for_files(&self) {
-        if self.shared.files.counts().full {
-            self.shared.make_files();
+    pub fn retry_file_creation(&self) {
+        if self.shared.files.counts().exhausted {
+            self.shared.replenish_spare_files();
         }
     }
 
@@ -318,13 +318,13 @@ impl Wal {
     ///
     /// # Errors
     /// [`WalError::Disk`]. The remaining files are removed by a later call.
-    pub async fn set_disk_short(&self, disk_short: bool) -> Result<(), WalError> {
-        if !disk_short && !self.shared.files.is_disk_short() {
+    pub async fn set_low_disk_space(&self, low_space: bool) -> Result<(), WalError> {
+        if !low_space && !self.shared.files.is_low_on_space() {
             return Ok(());
         }
         let shared = Arc::clone(&self.shared);
-        self.shared.io.run(move || shared.files.set_disk_short(disk_short)).await?;
-        self.shared.update_levels();
+        self.shared.io.run(move || shared.files.set_low_disk_space(low_space)).await?;
+        self.shared.update_metrics_and_budget();
         Ok(())
     }
 
@@ -337,7 +337,7 @@ impl Wal {
     /// Returns a watch channel that receives the reason when the WAL fails permanently. The broker must then
     /// stop.
     #[must_use]
-    pub fn failed(&self) -> watch::Receiver<Option<String>> {
+    pub fn watch_failure(&self) -> watch::Receiver<Option<String>> {
         self.shared.failed.subscribe()
     }
 
@@ -347,12 +347,12 @@ impl Wal {
     }
 }
 
-fn check_replica(group: &Arc<Group>, replica: u64) -> Result<&Arc<Group>, WalError> {
-    if group.lock().damaged {
-        return Err(WalError::Damaged { group: group.group });
+fn check_replica(group: &Arc<WalGroup>, replica: u64) -> Result<&Arc<WalGroup>, WalError> {
+    if group.lock().corrupt {
+        return Err(WalError::Corrupt { group: group.group });
     }
     if group.replica != replica {
-        return Err(WalError::OtherReplica { group: group.group, replica: group.replica });
+        return Err(WalError::ReplicaMismatch { group: group.group, replica: group.replica });
     }
     Ok(group)
 }

@@ -14,53 +14,53 @@ use disk::locked;
 use tokio::sync::{Notify, oneshot};
 
 use super::error::WalError;
-use super::frame::{self, FRAME_HEADER};
-use super::group::Group;
+use super::frame::{self, FRAME_HEADER_LEN};
+use super::group::WalGroup;
 use crate::checkpoint::Checkpoint;
 use crate::types::{DurableToken, LogPosition, Vote};
 
 /// An operation for the WAL writer: either a frame to write or an action to perform between writes.
-pub(crate) enum Op {
+pub(crate) enum WalOp {
     Entry {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
         index: u64,
         term: u64,
         kind: u8,
-        ticket: u64,
+        append_id: u64,
         body: Bytes,
         crc: u32,
         relocated: bool,
         /// Whether this broker proposed the entry, in which case its consumers are likely to read it.
-        is_own: bool,
+        proposed_locally: bool,
     },
     Vote {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
         vote: Vote,
     },
     Truncate {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
         from: u64,
     },
     Purge {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
         upto: LogPosition,
     },
     Create {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
     },
     Delete {
-        group: Arc<Group>,
+        group: Arc<WalGroup>,
     },
     /// Completes once all previously submitted requests are durable. Writes no frame.
     Barrier,
     /// Captures the state of all groups at the current LSN for a checkpoint. Writes no frame.
-    Snapshot {
+    CaptureCheckpoint {
         id: u64,
         reply: oneshot::Sender<Checkpoint>,
     },
 }
 
-impl Op {
+impl WalOp {
     /// Returns the ID of the group that the operation applies to, if any.
     pub(crate) fn group(&self) -> Option<u64> {
         match self {
@@ -70,22 +70,22 @@ impl Op {
             | Self::Purge { group, .. }
             | Self::Create { group }
             | Self::Delete { group } => Some(group.group),
-            Self::Barrier | Self::Snapshot { .. } => None,
+            Self::Barrier | Self::CaptureCheckpoint { .. } => None,
         }
     }
 
     /// Returns `false` for operations that write no frame and only wait for earlier writes.
-    pub(crate) fn is_written(&self) -> bool {
-        !matches!(self, Self::Barrier | Self::Snapshot { .. })
+    pub(crate) fn writes_frame(&self) -> bool {
+        !matches!(self, Self::Barrier | Self::CaptureCheckpoint { .. })
     }
 
     /// Estimates how many bytes the operation adds to a write, including its frame header and a preceding
     /// commit hint.
-    pub(crate) fn cost(&self) -> u64 {
+    pub(crate) fn estimated_bytes(&self) -> u64 {
         let body = match self {
-            Self::Entry { body, .. } => frame::frame_len(body.len()) + FRAME_HEADER,
-            Self::Barrier | Self::Snapshot { .. } => 0,
-            _ => 2 * FRAME_HEADER,
+            Self::Entry { body, .. } => frame::frame_len(body.len()) + FRAME_HEADER_LEN,
+            Self::Barrier | Self::CaptureCheckpoint { .. } => 0,
+            _ => 2 * FRAME_HEADER_LEN,
         };
         body as u64
     }
@@ -95,32 +95,32 @@ impl Op {
 pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// How the submitter is notified when a request is durable.
-pub(crate) enum Done {
-    Nobody,
+pub(crate) enum Completion {
+    Ignore,
     Append { group: u64, coalesce: bool, callback: Callback, tokens: Vec<(LogPosition, Arc<DurableToken>)> },
     Signal(oneshot::Sender<Result<(), WalError>>),
 }
 
 /// A queued WAL operation and its completion handler.
-pub(crate) struct Request {
-    pub(crate) op: Op,
-    pub(crate) done: Done,
+pub(crate) struct WalRequest {
+    pub(crate) op: WalOp,
+    pub(crate) completion: Completion,
 }
 
-impl Done {
+impl Completion {
     pub(crate) fn complete(self, outcome: Result<(), &WalError>) {
         match self {
-            Self::Nobody => {}
+            Self::Ignore => {}
             Self::Append { callback, tokens, .. } => {
                 if outcome.is_ok() {
                     for (position, token) in tokens {
                         token.fire(position);
                     }
                 }
-                callback(outcome.map_err(|error| io::Error::from(error.again())));
+                callback(outcome.map_err(|error| io::Error::from(error.duplicate())));
             }
             Self::Signal(sender) => {
-                let _ = sender.send(outcome.map_err(WalError::again));
+                let _ = sender.send(outcome.map_err(WalError::duplicate));
             }
         }
     }
@@ -128,7 +128,7 @@ impl Done {
 
 impl WalError {
     /// Creates an equivalent error for another waiter. Variants other than `Closed` become `Failed`.
-    pub(crate) fn again(&self) -> Self {
+    pub(crate) fn duplicate(&self) -> Self {
         match self {
             Self::Closed => Self::Closed,
             Self::Failed { reason } => Self::Failed { reason: reason.clone() },
@@ -138,45 +138,45 @@ impl WalError {
 }
 
 #[derive(Default)]
-struct State {
-    requests: VecDeque<Request>,
+struct QueueState {
+    requests: VecDeque<WalRequest>,
     closed: bool,
     failed: Option<String>,
 }
 
 /// The FIFO queue of requests for the WAL writer.
 #[derive(Default)]
-pub(crate) struct Queue {
-    state: Mutex<State>,
+pub(crate) struct RequestQueue {
+    state: Mutex<QueueState>,
     ready: Condvar,
     notify: Notify,
 }
 
 /// The outcome of waiting on the request queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Waited {
-    Work,
+pub(crate) enum WaitOutcome {
+    Ready,
     Timeout,
     Closed,
 }
 
 /// The group commit delay ends once this many requests are queued, because they amortize the fsync well
 /// enough.
-const GATHERED: usize = 32;
+const TARGET_BATCH_REQUESTS: usize = 32;
 
 /// How long a write waits for more requests to arrive (group commit).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Gathering {
+pub(crate) struct GroupCommitDelay {
     /// Maximum number of times that the queue is polled.
-    pub(crate) looks: u32,
+    pub(crate) max_polls: u32,
     /// The interval between polls.
-    pub(crate) every: Duration,
+    pub(crate) poll_interval: Duration,
     /// Whether to keep waiting even if no request arrived since the previous poll, because more are expected.
-    pub(crate) sure: bool,
+    pub(crate) wait_when_idle: bool,
 }
 
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl RequestQueue {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         locked(&self.state)
     }
 
@@ -184,17 +184,17 @@ impl Queue {
     ///
     /// # Errors
     /// [`WalError::Failed`] or [`WalError::Closed`]. All of the requests are then completed with that error.
-    pub(crate) fn push(&self, requests: impl IntoIterator<Item = Request>) -> Result<(), WalError> {
+    pub(crate) fn push(&self, requests: impl IntoIterator<Item = WalRequest>) -> Result<(), WalError> {
         let mut state = self.lock();
-        let refused = match (&state.failed, state.closed) {
+        let rejection = match (&state.failed, state.closed) {
             (Some(reason), _) => Some(WalError::Failed { reason: reason.clone() }),
             (None, true) => Some(WalError::Closed),
             (None, false) => None,
         };
-        if let Some(error) = refused {
+        if let Some(error) = rejection {
             drop(state);
             for request in requests {
-                request.done.complete(Err(&error));
+                request.completion.complete(Err(&error));
             }
             return Err(error);
         }
@@ -209,62 +209,65 @@ impl Queue {
     }
 
     /// Removes and returns requests from the front of the queue as long as `predicate` accepts them.
-    pub(crate) fn take_while(&self, mut take: impl FnMut(&Request) -> bool) -> Vec<Request> {
+    pub(crate) fn take_while(&self, mut predicate: impl FnMut(&WalRequest) -> bool) -> Vec<WalRequest> {
         let mut state = self.lock();
-        let count = state.requests.iter().take_while(|request| take(request)).count();
+        let count = state.requests.iter().take_while(|request| predicate(request)).count();
         state.requests.drain(..count).collect()
     }
 
     /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Waited {
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> WaitOutcome {
         let state = self.lock();
-        let idle = |state: &mut State| state.requests.is_empty() && !state.closed;
+        let idle = |state: &mut QueueState| state.requests.is_empty() && !state.closed;
         let state = match timeout {
             Some(timeout) => {
-                let waited = self.ready.wait_timeout_while(state, timeout, idle);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+                let result = self.ready.wait_timeout_while(state, timeout, idle);
+                result.unwrap_or_else(PoisonError::into_inner).0
             }
             None => self.ready.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner),
         };
-        Self::waited(&state)
+        Self::wait_outcome(&state)
     }
 
     /// Blocks the thread for the group commit delay, so that more requests can accumulate.
-    pub(crate) fn let_gather(&self, gathering: Gathering) {
+    pub(crate) fn wait_for_batch(&self, delay: GroupCommitDelay) {
         let mut state = self.lock();
-        for _ in 0..gathering.looks {
-            let before = state.requests.len();
-            let waited = self.ready.wait_timeout_while(state, gathering.every, |state| !state.closed);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-            let now = state.requests.len();
-            if state.closed || now >= GATHERED || (now == before && !gathering.sure) {
+        for _ in 0..delay.max_polls {
+            let previous_len = state.requests.len();
+            let result = self.ready.wait_timeout_while(state, delay.poll_interval, |state| !state.closed);
+            state = result.unwrap_or_else(PoisonError::into_inner).0;
+            let current_len = state.requests.len();
+            if state.closed
+                || current_len >= TARGET_BATCH_REQUESTS
+                || (current_len == previous_len && !delay.wait_when_idle)
+            {
                 return;
             }
         }
     }
 
     /// Waits asynchronously until a request is queued, the queue is closed, or `timeout` elapses.
-    pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> Waited {
+    pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> WaitOutcome {
         let work = async {
             loop {
-                let waited = Self::waited(&self.lock());
-                if waited != Waited::Timeout {
-                    return waited;
+                let outcome = Self::wait_outcome(&self.lock());
+                if outcome != WaitOutcome::Timeout {
+                    return outcome;
                 }
                 self.notify.notified().await;
             }
         };
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or(Waited::Timeout),
+            Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or(WaitOutcome::Timeout),
             None => work.await,
         }
     }
 
-    fn waited(state: &State) -> Waited {
+    fn wait_outcome(state: &QueueState) -> WaitOutcome {
         match (state.requests.is_empty(), state.closed) {
-            (false, _) => Waited::Work,
-            (true, true) => Waited::Closed,
-            (true, false) => Waited::Timeout,
+            (false, _) => WaitOutcome::Ready,
+            (true, true) => WaitOutcome::Closed,
+            (true, false) => WaitOutcome::Timeout,
         }
     }
 
@@ -294,7 +297,7 @@ impl Queue {
             std::mem::take(&mut state.requests)
         };
         for request in requests {
-            request.done.complete(Err(error));
+            request.completion.complete(Err(error));
         }
     }
 }

@@ -8,16 +8,16 @@ use disk::memory_len;
 
 use super::error::WalError;
 use super::files::WalFiles;
-use super::frame::FRAME_HEADER;
-use super::group::{Found, Group, Place, Slot};
-use super::shared::Shared;
+use super::frame::FRAME_HEADER_LEN;
+use super::group::{EntryLookup, EntrySlot, FrameLocation, WalGroup};
+use super::shared::WalShared;
 use crate::entry;
 use crate::types::{Entry, LogPosition, Payload};
 
 /// Backoff before retrying a read that failed because file descriptors ran out.
-const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
+const READ_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-impl Shared {
+impl WalShared {
     /// Reads the entries in `start..end` that exist in the log. Stops at `max_bytes`, but returns at least
     /// one entry if there is any.
     ///
@@ -26,35 +26,38 @@ impl Shared {
     /// as if the call had been made after the purge.
     pub(crate) async fn read(
         self: &Arc<Self>,
-        group: &Arc<Group>,
+        group: &Arc<WalGroup>,
         start: u64,
         end: u64,
         max_bytes: u64,
     ) -> Result<Vec<Entry>, WalError> {
-        let found = group.lock().find(start, end, max_bytes);
-        if found.iter().all(|found| matches!(found, Found::Memory { .. })) {
-            return Ok(found.into_iter().filter_map(in_memory).collect());
+        let lookups = group.lock().lookup(start, end, max_bytes);
+        if lookups.iter().all(|lookup| matches!(lookup, EntryLookup::Memory { .. })) {
+            return Ok(lookups.into_iter().filter_map(cached_entry).collect());
         }
         loop {
-            let (shared, group, found) = (Arc::clone(self), Arc::clone(group), found.clone());
-            match self.io.run(move || shared.read_found(&group, found)).await {
+            let (shared, group, lookups) = (Arc::clone(self), Arc::clone(group), lookups.clone());
+            match self.io.run(move || shared.load_entries(&group, lookups)).await {
                 // Retry, because resource exhaustion does not mean that entries are lost, and openraft treats
                 // any storage error as fatal to the group.
-                Err(error) if error.is_shortage() => tokio::time::sleep(SHORTAGE_PAUSE).await,
+                Err(error) if error.is_resource_exhausted() => tokio::time::sleep(READ_RETRY_BACKOFF).await,
                 other => return other,
             }
         }
     }
 
-    fn read_found(&self, group: &Group, found: Vec<Found>) -> Result<Vec<Entry>, WalError> {
-        let mut entries = Vec::with_capacity(found.len());
-        for one in found {
-            match one {
-                Found::Memory { index, term, payload } => entries.push(entry_of(index, term, payload)),
-                Found::Disk { index, slot, place } => match read_slot(&self.files, &slot, place)? {
-                    Some(payload) => entries.push(entry_of(index, slot.term, payload)),
-                    None => match self.read_again(group, index, &slot) {
-                        Some(Ok(payload)) => entries.push(entry_of(index, slot.term, payload)),
+    fn load_entries(&self, group: &WalGroup, lookups: Vec<EntryLookup>) -> Result<Vec<Entry>, WalError> {
+        let mut entries = Vec::with_capacity(lookups.len());
+        for lookup in lookups {
+            match lookup {
+                EntryLookup::Memory { index, term, payload } => {
+                    entries.push(build_entry(index, term, payload))
+                }
+                EntryLookup::Disk { index, slot, location } => match read_slot(&self.files, &slot, location)?
+                {
+                    Some(payload) => entries.push(build_entry(index, slot.term, payload)),
+                    None => match self.retry_read(group, index, &slot) {
+                        Some(Ok(payload)) => entries.push(build_entry(index, slot.term, payload)),
                         Some(Err(error)) => return Err(error),
                         None => entries.clear(),
                     },
@@ -66,11 +69,11 @@ impl Shared {
 
     /// Retries an entry that could not be read at its previous location. The entry was either purged (returns
     /// `None`), relocated, or is corrupt.
-    fn read_again(&self, group: &Group, index: u64, old: &Slot) -> Option<Result<Payload, WalError>> {
-        let slot = group.lock().slot(index).filter(|slot| slot.ticket == old.ticket).cloned()?;
-        let place = slot.place?;
-        let damaged = WalError::DamagedEntry { group: group.group, index, file: place.file };
-        Some(read_slot(&self.files, &slot, place).and_then(|payload| payload.ok_or(damaged)))
+    fn retry_read(&self, group: &WalGroup, index: u64, old: &EntrySlot) -> Option<Result<Payload, WalError>> {
+        let slot = group.lock().slot(index).filter(|slot| slot.append_id == old.append_id).cloned()?;
+        let location = slot.location?;
+        let corrupt = WalError::CorruptEntry { group: group.group, index, file: location.file };
+        Some(read_slot(&self.files, &slot, location).and_then(|payload| payload.ok_or(corrupt)))
     }
 }
 
@@ -78,10 +81,14 @@ impl Shared {
 ///
 /// # Errors
 /// Fails only on resource exhaustion, which does not imply that the entry is corrupt.
-fn read_slot(files: &WalFiles, slot: &Slot, place: Place) -> Result<Option<Payload>, WalError> {
+fn read_slot(
+    files: &WalFiles,
+    slot: &EntrySlot,
+    location: FrameLocation,
+) -> Result<Option<Payload>, WalError> {
     let mut body = vec![0; memory_len(slot.body_len)];
-    match files.read(place.file, place.offset + FRAME_HEADER as u64, &mut body) {
-        Err(error) if error.is_shortage() => return Err(error.into()),
+    match files.read(location.file, location.offset + FRAME_HEADER_LEN as u64, &mut body) {
+        Err(error) if error.is_resource_exhausted() => return Err(error.into()),
         Err(_) => return Ok(None),
         Ok(()) if crc32c::crc32c(&body) != slot.body_crc => return Ok(None),
         Ok(()) => {}
@@ -89,13 +96,13 @@ fn read_slot(files: &WalFiles, slot: &Slot, place: Place) -> Result<Option<Paylo
     Ok(entry::decode_payload(slot.kind, Bytes::from(body)).ok())
 }
 
-fn in_memory(found: Found) -> Option<Entry> {
-    match found {
-        Found::Memory { index, term, payload } => Some(entry_of(index, term, payload)),
-        Found::Disk { .. } => None,
+fn cached_entry(lookup: EntryLookup) -> Option<Entry> {
+    match lookup {
+        EntryLookup::Memory { index, term, payload } => Some(build_entry(index, term, payload)),
+        EntryLookup::Disk { .. } => None,
     }
 }
 
-fn entry_of(index: u64, term: u64, payload: Payload) -> Entry {
+fn build_entry(index: u64, term: u64, payload: Payload) -> Entry {
     Entry { log_id: LogPosition { term, index }.log_id(), payload }
 }

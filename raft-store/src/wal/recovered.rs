@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::group::Group;
-use crate::checkpoint::GroupMark;
+use super::group::WalGroup;
+use crate::checkpoint::FlushMark;
 use crate::types::{LogPosition, Vote};
 
 /// The groups found by WAL recovery, and a report of the recovery.
@@ -30,10 +30,10 @@ pub struct RecoveredGroup {
     /// The partition index within the topic.
     pub partition: u32,
     /// How far the replica's own files have been flushed. Entries after this point must be applied again.
-    pub mark: Option<GroupMark>,
+    pub flush_mark: Option<FlushMark>,
     /// Whether the group lost durable frames. If so, the replica must not rejoin the group and must be
     /// replaced (I4).
-    pub damaged: bool,
+    pub corrupt: bool,
     /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogPosition>,
     /// The last purged entry.
@@ -50,7 +50,7 @@ pub struct RecoveryReport {
     /// The ID of the checkpoint that recovery started from.
     pub checkpoint: Option<u64>,
     /// Number of checkpoint files that were corrupt and have been quarantined.
-    pub damaged_checkpoints: usize,
+    pub corrupt_checkpoints: usize,
     /// Number of WAL files read.
     pub files: usize,
     /// Number of frames replayed.
@@ -60,30 +60,33 @@ pub struct RecoveryReport {
     /// Whether the last write was torn (incomplete) and has been discarded.
     pub torn_tail: bool,
     /// Number of frames whose header had a single flipped bit and was repaired.
-    pub mended_frames: u64,
+    pub repaired_frames: u64,
     /// The LSN ranges `[from, to)` that were durable but are lost.
-    pub lost: Vec<(u64, u64)>,
+    pub lost_ranges: Vec<(u64, u64)>,
     /// The IDs of the groups that are marked as corrupt.
-    pub damaged_groups: Vec<u64>,
+    pub corrupt_groups: Vec<u64>,
 }
 
 impl Recovery {
-    pub(super) fn of(groups: &BTreeMap<u64, Arc<Group>>, report: RecoveryReport) -> Self {
-        Self { groups: groups.iter().map(|(id, group)| (*id, RecoveredGroup::of(group))).collect(), report }
+    pub(super) fn from_groups(groups: &BTreeMap<u64, Arc<WalGroup>>, report: RecoveryReport) -> Self {
+        Self {
+            groups: groups.iter().map(|(id, group)| (*id, RecoveredGroup::from_group(group))).collect(),
+            report,
+        }
     }
 }
 
 impl RecoveredGroup {
     /// Captures the current state of a group's log in the form that recovery reports it.
-    pub(super) fn of(group: &Group) -> Self {
+    pub(super) fn from_group(group: &WalGroup) -> Self {
         let state = group.lock();
         Self {
             group: group.group,
             replica: group.replica,
             topic: group.topic,
             partition: group.partition,
-            mark: state.mark,
-            damaged: state.damaged,
+            flush_mark: state.flush_mark,
+            corrupt: state.corrupt,
             last: state.last(),
             purged: state.purged,
             committed: state.committed,

@@ -23,36 +23,40 @@ use disk::{Disk, DiskError, OpenOptions, memory_len};
 
 use super::config::WalConfig;
 use super::error::WalError;
-use super::files::UsedFile;
-use super::frame::{BLOCK, FileHeader};
-use super::group::Group;
-use super::kept_checkpoints::{KeptCheckpoints, load_checkpoints, oldest_needed};
+use super::files::LiveFile;
+use super::frame::{BLOCK_SIZE, FileHeader};
+use super::group::WalGroup;
+use super::kept_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
 use super::recovered::RecoveryReport;
-use super::replay::Replay;
-use super::scan::FileImage;
+use super::replay::WalReplay;
+use super::scan::FileScanner;
 use crate::layout;
 
 /// The files and sequence numbers with which the writer resumes after recovery.
 #[derive(Debug, Default)]
-pub(super) struct Tail {
-    pub(super) files: Vec<(u64, UsedFile)>,
-    pub(super) ready: Vec<u64>,
+pub(super) struct WriterResumeState {
+    pub(super) files: Vec<(u64, LiveFile)>,
+    pub(super) spare: Vec<u64>,
     pub(super) unused: Vec<u64>,
     pub(super) next_seq: u64,
     pub(super) next_lsn: u64,
 }
 
 /// The internal state that [`recover`] rebuilds from disk.
-pub(super) struct Recovered {
-    pub(super) groups: BTreeMap<u64, Arc<Group>>,
-    pub(super) checkpoints: KeptCheckpoints,
-    pub(super) tail: Tail,
-    pub(super) next_ticket: u64,
+pub(super) struct RecoveredState {
+    pub(super) groups: BTreeMap<u64, Arc<WalGroup>>,
+    pub(super) checkpoints: RetainedCheckpoints,
+    pub(super) resume: WriterResumeState,
+    pub(super) next_append_id: u64,
     pub(super) report: RecoveryReport,
 }
 
 /// Loads the checkpoints of a data directory and replays its WAL files.
-pub(super) fn recover(disk: &Arc<dyn Disk>, root: &Path, config: &WalConfig) -> Result<Recovered, WalError> {
+pub(super) fn recover(
+    disk: &Arc<dyn Disk>,
+    root: &Path,
+    config: &WalConfig,
+) -> Result<RecoveredState, WalError> {
     let mut report = RecoveryReport::default();
     for directory in [layout::wal_dir(root), layout::checkpoint_dir(root)] {
         disk.create_dir_all(&directory)?;
@@ -63,46 +67,46 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, root: &Path, config: &WalConfig) -> 
         disk.sync_dir(&directory)?;
     }
     let checkpoints = load_checkpoints(&**disk, root, &mut report)?;
-    let base = checkpoints.kept.last();
+    let base = checkpoints.checkpoints.last();
     report.checkpoint = base.map(|base| base.id);
-    let mut tail = list_files(&**disk, root, config)?;
-    let seqs = std::mem::take(&mut tail.files);
-    let floor = base.map_or(0, |base| oldest_needed(&checkpoints, base));
+    let mut resume = list_files(&**disk, root, config)?;
+    let seqs = std::mem::take(&mut resume.files);
+    let oldest_needed_seq = base.map_or(0, |base| oldest_needed(&checkpoints, base));
     let (needed, stale): (Vec<_>, Vec<_>) =
-        seqs.into_iter().map(|(seq, _)| seq).partition(|seq| *seq >= floor);
-    tail.unused.extend(stale);
-    tail.next_seq = needed.last().map_or(floor.max(1), |last| last.saturating_add(1));
-    let mut replay = Replay::new(base, config, report);
+        seqs.into_iter().map(|(seq, _)| seq).partition(|seq| *seq >= oldest_needed_seq);
+    resume.unused.extend(stale);
+    resume.next_seq = needed.last().map_or(oldest_needed_seq.max(1), |last| last.saturating_add(1));
+    let mut replay = WalReplay::new(base, config, report);
     let headers = read_headers(disk, root, &needed)?;
-    replay.begin(base, &headers)?;
+    replay.find_start(base, &headers)?;
     let mut buffer = Vec::new();
-    for (at, (seq, header)) in headers.iter().enumerate() {
-        let next_first =
-            headers[at + 1..].iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
+    for (index, (seq, header)) in headers.iter().enumerate() {
+        let next_file_lsn =
+            headers[index + 1..].iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
         let file = disk.open(&layout::wal_file(root, *seq), OpenOptions::default())?;
-        let mut image = FileImage::new(file, std::mem::take(&mut buffer))?;
-        let (first, bytes) = match header {
+        let mut scanner = FileScanner::new(file, std::mem::take(&mut buffer))?;
+        let (first_lsn, bytes) = match header {
             Some(header) => {
-                replay.jump_to(header.first_lsn);
-                (header.first_lsn, replay.file(&mut image, *header, next_first)?)
+                replay.advance_to(header.first_lsn);
+                (header.first_lsn, replay.replay_file(&mut scanner, *header, next_file_lsn)?)
             }
             None => {
-                replay.lost_file(next_first);
-                replay.last_write = image.length() as u64;
-                (replay.expected, image.length())
+                replay.skip_unreadable_file(next_file_lsn);
+                replay.last_write_offset = scanner.length() as u64;
+                (replay.next_lsn, scanner.length())
             }
         };
         replay.report.files += 1;
         replay.report.bytes += bytes as u64;
-        tail.files.push((*seq, UsedFile::new(first, bytes as u64)));
-        buffer = image.into_buffer();
+        resume.files.push((*seq, LiveFile::new(first_lsn, bytes as u64)));
+        buffer = scanner.into_buffer();
     }
-    if let Some((seq, UsedFile { bytes, .. })) = tail.files.last().filter(|_| config.fsync) {
-        rewrite_last_write(&**disk, root, *seq, replay.last_write..*bytes)?;
+    if let Some((seq, LiveFile { bytes, .. })) = resume.files.last().filter(|_| config.fsync) {
+        rewrite_last_write(&**disk, root, *seq, replay.last_write_offset..*bytes)?;
     }
-    tail.next_lsn = replay.expected;
-    let (groups, next_ticket, report) = replay.finish();
-    Ok(Recovered { groups, checkpoints, tail, next_ticket, report })
+    resume.next_lsn = replay.next_lsn;
+    let (groups, next_append_id, report) = replay.finish();
+    Ok(RecoveredState { groups, checkpoints, resume, next_append_id, report })
 }
 
 /// Makes the last write of the newest file durable. It may not be durable yet: the previous process may have
@@ -111,31 +115,31 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, root: &Path, config: &WalConfig) -> 
 /// durable.
 ///
 /// The range is overwritten with identical bytes, so this cannot corrupt the log.
-fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, bytes: Range<u64>) -> Result<(), DiskError> {
+fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, range: Range<u64>) -> Result<(), DiskError> {
     let options = OpenOptions { write: true, ..OpenOptions::default() };
     let file = disk.open(&layout::wal_file(root, seq), options)?;
-    let length = memory_len(bytes.end.saturating_sub(bytes.start));
-    let mut write = vec![0; length];
-    file.read_exact_at(&mut write, bytes.start)?;
-    file.write_at(&write, bytes.start)?;
+    let length = memory_len(range.end.saturating_sub(range.start));
+    let mut contents = vec![0; length];
+    file.read_exact_at(&mut contents, range.start)?;
+    file.write_at(&contents, range.start)?;
     file.sync_data()
 }
 
-fn list_files(disk: &dyn Disk, root: &Path, config: &WalConfig) -> Result<Tail, WalError> {
-    let mut tail = Tail::default();
-    for item in disk.list(&layout::wal_dir(root))? {
-        if item.is_dir {
+fn list_files(disk: &dyn Disk, root: &Path, config: &WalConfig) -> Result<WriterResumeState, WalError> {
+    let mut resume = WriterResumeState::default();
+    for dir_entry in disk.list(&layout::wal_dir(root))? {
+        if dir_entry.is_dir {
             continue;
         }
-        if let Some(seq) = layout::parse_wal_name(&item.name) {
-            tail.files.push((seq, UsedFile::new(0, 0)));
-        } else if let Some(number) = layout::parse_recycle_name(&item.name) {
-            let path = layout::wal_dir(root).join(&item.name);
-            let fits = item.len == config.file_bytes && tail.ready.len() < config.pool_files;
+        if let Some(seq) = layout::parse_wal_name(&dir_entry.name) {
+            resume.files.push((seq, LiveFile::new(0, 0)));
+        } else if let Some(number) = layout::parse_recycle_name(&dir_entry.name) {
+            let path = layout::wal_dir(root).join(&dir_entry.name);
+            let is_reusable = dir_entry.len == config.file_bytes && resume.spare.len() < config.pool_files;
             // A file with a second hard link is part of a segment. The broker stopped while it was releasing
             // that file.
-            if fits && disk.links(&path)? == 1 {
-                tail.ready.push(number);
+            if is_reusable && disk.link_count(&path)? == 1 {
+                resume.spare.push(number);
             } else {
                 // The file cannot be reused, for example because it was created with a different file size or
                 // was only partially created.
@@ -143,8 +147,8 @@ fn list_files(disk: &dyn Disk, root: &Path, config: &WalConfig) -> Result<Tail, 
             }
         }
     }
-    tail.files.sort_by_key(|(seq, _)| *seq);
-    Ok(tail)
+    resume.files.sort_by_key(|(seq, _)| *seq);
+    Ok(resume)
 }
 
 fn read_headers(
@@ -155,7 +159,7 @@ fn read_headers(
     let mut headers = Vec::with_capacity(seqs.len());
     for seq in seqs {
         let file = disk.open(&layout::wal_file(root, *seq), OpenOptions::default())?;
-        let mut block = vec![0; BLOCK];
+        let mut block = vec![0; BLOCK_SIZE];
         let read = file.read_at(&mut block, 0)?;
         let header = FileHeader::decode(block.get(..read).unwrap_or(&[]));
         headers.push((*seq, header.filter(|header| header.seq == *seq)));

@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use super::Wal;
 use super::error::WalError;
-use super::kept_checkpoints::KeptCheckpoints;
-use super::queue::{Done, Op, Request};
-use super::shared::Shared;
-use crate::checkpoint::{Checkpoint, GroupMark};
+use super::kept_checkpoints::RetainedCheckpoints;
+use super::queue::{Completion, WalOp, WalRequest};
+use super::shared::WalShared;
+use crate::checkpoint::{Checkpoint, FlushMark};
 use crate::layout;
 
 /// The result of writing a checkpoint.
@@ -38,43 +38,46 @@ impl Wal {
     /// Fails if the WAL has failed. An error while writing the checkpoint is fatal to the WAL, like any other
     /// write error. Resource exhaustion ([`WalError::is_resource_exhausted`]) is not fatal: the earlier
     /// checkpoints remain valid, and the next checkpoint also includes these marks.
-    pub async fn checkpoint(&self, marks: Vec<GroupMark>) -> Result<CheckpointReport, WalError> {
+    pub async fn checkpoint(&self, marks: Vec<FlushMark>) -> Result<CheckpointReport, WalError> {
         let shared = &self.shared;
-        let mut kept = shared.checkpoints.lock().await;
-        shared.take_marks(marks);
+        let mut retained = shared.checkpoints.lock().await;
+        shared.update_flush_marks(marks);
         let relocated = shared.relocate_stragglers().await?;
-        let id = kept.next_id;
-        let (reply, snapshot) = oneshot::channel();
-        shared.queue.push([Request { op: Op::Snapshot { id, reply }, done: Done::Nobody }])?;
-        let checkpoint = snapshot.await.map_err(|_| shared.failure())?;
+        let id = retained.next_id;
+        let (reply, captured) = oneshot::channel();
+        shared.queue.push([WalRequest {
+            op: WalOp::CaptureCheckpoint { id, reply },
+            completion: Completion::Ignore,
+        }])?;
+        let checkpoint = captured.await.map_err(|_| shared.failure())?;
         let lsn = checkpoint.lsn;
-        shared.save_checkpoint(&mut kept, checkpoint).await?;
-        let released_files = shared.release_files(&kept).await?;
-        shared.make_files();
+        shared.save_checkpoint(&mut retained, checkpoint).await?;
+        let released_files = shared.release_files(&retained).await?;
+        shared.replenish_spare_files();
         shared.metrics.checkpoints.inc();
         Ok(CheckpointReport { id, lsn, released_files, relocated })
     }
 }
 
-impl Shared {
-    fn take_marks(&self, marks: Vec<GroupMark>) {
+impl WalShared {
+    fn update_flush_marks(&self, marks: Vec<FlushMark>) {
         let groups = self.lock_groups();
         for mark in marks {
             if let Some(group) = groups.get(&mark.group).filter(|group| group.replica == mark.replica) {
-                group.lock().mark = Some(mark);
+                group.lock().flush_mark = Some(mark);
             }
         }
     }
 
     async fn save_checkpoint(
         &self,
-        kept: &mut KeptCheckpoints,
+        retained: &mut RetainedCheckpoints,
         checkpoint: Checkpoint,
     ) -> Result<(), WalError> {
         let (disk, root) = (Arc::clone(&self.disk), self.root.clone());
-        let surplus: Vec<u64> = match kept.kept.len() {
+        let surplus: Vec<u64> = match retained.checkpoints.len() {
             0 | 1 => Vec::new(),
-            _ => kept.kept.iter().take(kept.kept.len() - 1).map(|old| old.id).collect(),
+            _ => retained.checkpoints.iter().take(retained.checkpoints.len() - 1).map(|old| old.id).collect(),
         };
         let removed = surplus.clone();
         let saved = self.io.run(move || {
@@ -87,35 +90,39 @@ impl Shared {
             }
             Ok(checkpoint)
         });
-        let checkpoint = saved.await.map_err(|error| match error.is_shortage() {
+        let checkpoint = saved.await.map_err(|error| match error.is_resource_exhausted() {
             true => WalError::Disk(error),
             false => self.fail(&error),
         })?;
-        let newest = kept.kept.last().map(|newest| newest.id);
+        let newest = retained.checkpoints.last().map(|newest| newest.id);
         assert!(newest < Some(checkpoint.id), "checkpoint IDs must increase");
-        kept.next_id = checkpoint.id + 1;
-        kept.kept.retain(|old| !removed.contains(&old.id));
-        self.note(|| checkpoint.event());
-        kept.kept.push(checkpoint);
-        assert!(kept.kept.len() <= 2, "at most two checkpoints may be retained");
+        retained.next_id = checkpoint.id + 1;
+        retained.checkpoints.retain(|old| !removed.contains(&old.id));
+        self.emit(|| checkpoint.to_event());
+        retained.checkpoints.push(checkpoint);
+        assert!(retained.checkpoints.len() <= 2, "at most two checkpoints may be retained");
         Ok(())
     }
 
-    async fn release_files(self: &Arc<Self>, kept: &KeptCheckpoints) -> Result<usize, WalError> {
+    async fn release_files(self: &Arc<Self>, retained: &RetainedCheckpoints) -> Result<usize, WalError> {
         // Wait for a second checkpoint. If the only checkpoint were lost after a release, recovery would have
         // no starting point.
-        if kept.kept.len() < 2 {
+        if retained.checkpoints.len() < 2 {
             return Ok(0);
         }
-        let mut floor = kept.kept.iter().map(|checkpoint| checkpoint.floor_file).min().unwrap_or(0);
-        if mutant::on(Mutant::WalReleasedEarly) {
-            floor = (floor + 1).min(self.files.newest());
+        let mut oldest_needed =
+            retained.checkpoints.iter().map(|checkpoint| checkpoint.oldest_needed_file).min().unwrap_or(0);
+        if mutant::is_active(Mutant::WalReleasedEarly) {
+            oldest_needed = (oldest_needed + 1).min(self.files.newest());
         }
         let shared = Arc::clone(self);
-        let (count, bytes) =
-            self.io.run(move || shared.files.release(floor)).await.map_err(|error| self.fail(&error))?;
-        self.budget.released(bytes);
-        self.update_levels();
+        let (count, bytes) = self
+            .io
+            .run(move || shared.files.release(oldest_needed))
+            .await
+            .map_err(|error| self.fail(&error))?;
+        self.budget.record_released(bytes);
+        self.update_metrics_and_budget();
         Ok(count)
     }
 }

@@ -10,77 +10,79 @@ use uuid::Uuid;
 
 use super::config::WalConfig;
 use super::error::WalError;
-use super::frame::{BLOCK, FileHeader, FrameHeader, FrameKind, GroupStart};
-use super::group::{Group, GroupState, Place, Slot};
+use super::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStart};
+use super::group::{EntrySlot, FrameLocation, WalGroup, WalGroupState};
 use super::group_replay::GroupReplay;
 use super::recovered::RecoveryReport;
-use super::scan::{Candidate, FileImage};
+use super::scan::{FileScanner, ScannedFrame};
 use crate::checkpoint::{Checkpoint, CheckpointGroup};
 use crate::entry;
 use crate::types::LogPosition;
 
 /// A range of lost LSNs that has not been attributed to any group yet.
-struct Gap {
+struct LsnGap {
     from: u64,
     to: u64,
 }
 
-pub(super) struct Replay {
-    pub(super) expected: u64,
+pub(super) struct WalReplay {
+    pub(super) next_lsn: u64,
     base_lsn: u64,
     groups: BTreeMap<u64, GroupReplay>,
-    gaps: Vec<Gap>,
+    gaps: Vec<LsnGap>,
     /// The groups that lost frames.
-    damaged: BTreeSet<u64>,
-    all_damaged: bool,
-    cache_left: u64,
-    ticket: u64,
+    corrupt_groups: BTreeSet<u64>,
+    all_corrupt: bool,
+    cache_bytes_left: u64,
+    append_id: u64,
     /// The offset of the last write in the current file. All earlier writes are proven to be durable.
-    pub(super) last_write: u64,
+    pub(super) last_write_offset: u64,
     pub(super) report: RecoveryReport,
 }
 
-impl Replay {
+impl WalReplay {
     pub(super) fn new(base: Option<&Checkpoint>, config: &WalConfig, report: RecoveryReport) -> Self {
         let groups = base.into_iter().flat_map(|base| base.groups.values());
         Self {
-            expected: 1,
+            next_lsn: 1,
             base_lsn: base.map_or(0, |base| base.lsn),
             groups: groups.map(|group| (group.group, GroupReplay::new(group.clone()))).collect(),
             gaps: Vec::new(),
-            damaged: BTreeSet::new(),
-            all_damaged: false,
-            cache_left: config.tail_cache_bytes,
-            ticket: 0,
-            last_write: 0,
+            corrupt_groups: BTreeSet::new(),
+            all_corrupt: false,
+            cache_bytes_left: config.tail_cache_bytes,
+            append_id: 0,
+            last_write_offset: 0,
             report,
         }
     }
 
     /// Determines the LSN at which replay starts, and checks that the existing files go back far enough.
-    pub(super) fn begin(
+    pub(super) fn find_start(
         &mut self,
         base: Option<&Checkpoint>,
         headers: &[(u64, Option<FileHeader>)],
     ) -> Result<(), WalError> {
-        let first = headers.iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
-        match (base, first) {
-            (None, Some(first)) if first > 1 => {
+        let first_lsn = headers.iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
+        match (base, first_lsn) {
+            (None, Some(first_lsn)) if first_lsn > 1 => {
                 let reason = "no checkpoint is readable and older WAL files have already been released";
                 Err(WalError::Unrecoverable { reason })
             }
-            (None, None) if !headers.is_empty() && self.report.damaged_checkpoints > 0 => {
+            (None, None) if !headers.is_empty() && self.report.corrupt_checkpoints > 0 => {
                 Err(WalError::Unrecoverable { reason: "no checkpoint and no WAL file is readable" })
             }
             (None, _) => Ok(()),
-            (Some(base), first) => {
+            (Some(base), first_lsn) => {
                 // Older files may still exist because the older checkpoint needs them.
-                self.expected = first.map_or(base.floor_lsn, |first| first.min(base.floor_lsn)).max(1);
+                self.next_lsn = first_lsn
+                    .map_or(base.oldest_needed_lsn, |first_lsn| first_lsn.min(base.oldest_needed_lsn))
+                    .max(1);
                 if headers.is_empty() {
                     // The WAL file that the checkpoint refers to is missing, as are all later files.
-                    self.all_damaged = true;
-                    self.report.lost.push((base.floor_lsn, base.lsn.saturating_add(1)));
-                    self.expected = base.lsn.saturating_add(1);
+                    self.all_corrupt = true;
+                    self.report.lost_ranges.push((base.oldest_needed_lsn, base.lsn.saturating_add(1)));
+                    self.next_lsn = base.lsn.saturating_add(1);
                 }
                 Ok(())
             }
@@ -89,117 +91,118 @@ impl Replay {
 
     /// Advances to a file that starts at `first_lsn`. Any earlier frames that have not been seen are recorded
     /// as lost.
-    pub(super) fn jump_to(&mut self, first: u64) {
-        if first > self.expected {
-            self.gap(self.expected, first);
+    pub(super) fn advance_to(&mut self, first_lsn: u64) {
+        if first_lsn > self.next_lsn {
+            self.record_gap(self.next_lsn, first_lsn);
         }
-        self.expected = self.expected.max(first);
+        self.next_lsn = self.next_lsn.max(first_lsn);
     }
 
     /// Handles a file without a readable header. This is always corruption, because the header is synced
     /// before the file gets its final name.
-    pub(super) fn lost_file(&mut self, next_first: Option<u64>) {
-        self.all_damaged = true;
-        let next = next_first.unwrap_or_else(|| self.expected.max(self.base_lsn.saturating_add(1)));
-        self.report.lost.push((self.expected, next));
-        self.expected = self.expected.max(next);
+    pub(super) fn skip_unreadable_file(&mut self, next_file_lsn: Option<u64>) {
+        self.all_corrupt = true;
+        let next = next_file_lsn.unwrap_or_else(|| self.next_lsn.max(self.base_lsn.saturating_add(1)));
+        self.report.lost_ranges.push((self.next_lsn, next));
+        self.next_lsn = self.next_lsn.max(next);
     }
 
-    fn gap(&mut self, from: u64, to: u64) {
-        self.report.lost.push((from, to));
-        self.gaps.push(Gap { from, to });
+    fn record_gap(&mut self, from: u64, to: u64) {
+        self.report.lost_ranges.push((from, to));
+        self.gaps.push(LsnGap { from, to });
     }
 
     /// Replays one file and returns the offset at which its frames end.
-    pub(super) fn file(
+    pub(super) fn replay_file(
         &mut self,
-        image: &mut FileImage,
+        scanner: &mut FileScanner,
         header: FileHeader,
-        next_first: Option<u64>,
+        next_file_lsn: Option<u64>,
     ) -> Result<usize, DiskError> {
-        let mut position = BLOCK;
-        self.last_write = BLOCK as u64;
-        let sealed = |expected: u64| next_first.is_some_and(|next| expected >= next);
-        while !sealed(self.expected) {
-            let found = image.frame(position, header.salt)?;
-            if let Candidate::Good(frame) = found
-                && frame.lsn == self.expected
+        let mut position = BLOCK_SIZE;
+        self.last_write_offset = BLOCK_SIZE as u64;
+        let reached_next_file = |next_lsn: u64| next_file_lsn.is_some_and(|next| next_lsn >= next);
+        while !reached_next_file(self.next_lsn) {
+            let candidate = scanner.read_frame(position, header.salt)?;
+            if let ScannedFrame::Valid(frame) = candidate
+                && frame.lsn == self.next_lsn
             {
-                self.good(image, header.seq, position, &frame)?;
+                self.apply_frame(scanner, header.seq, position, &frame)?;
                 position += frame.total_len();
                 continue;
             }
-            let proven = next_first.is_some()
-                || (!mutant::on(Mutant::DamageAsTornTail)
-                    && image.proves_durable(position, header.salt, self.expected)?);
-            if !proven {
-                self.report.torn_tail |= !matches!(found, Candidate::Bad) || has_bytes(image, position)?;
+            let was_durable = next_file_lsn.is_some()
+                || (!mutant::is_active(Mutant::CorruptionAsTornTail)
+                    && scanner.proves_durable(position, header.salt, self.next_lsn)?);
+            if !was_durable {
+                self.report.torn_tail |=
+                    !matches!(candidate, ScannedFrame::Invalid) || has_nonzero_bytes(scanner, position)?;
                 break;
             }
-            position = self.damage(image, header, position, next_first)?;
+            position = self.handle_corruption(scanner, header, position, next_file_lsn)?;
         }
-        Ok(position.min(image.length()))
+        Ok(position.min(scanner.length()))
     }
 
     /// Repairs or skips the corrupt frame at `position` and returns the offset at which replay continues.
-    fn damage(
+    fn handle_corruption(
         &mut self,
-        image: &mut FileImage,
+        scanner: &mut FileScanner,
         header: FileHeader,
         position: usize,
-        next_first: Option<u64>,
+        next_file_lsn: Option<u64>,
     ) -> Result<usize, DiskError> {
-        let lsn = self.expected;
-        let mut found = image.frame(position, header.salt)?;
-        if found == Candidate::Bad {
-            found = image.mend(position, header.salt, lsn)?;
-            self.report.mended_frames += u64::from(matches!(found, Candidate::Good(_)));
+        let lsn = self.next_lsn;
+        let mut candidate = scanner.read_frame(position, header.salt)?;
+        if candidate == ScannedFrame::Invalid {
+            candidate = scanner.repair_header(position, header.salt, lsn)?;
+            self.report.repaired_frames += u64::from(matches!(candidate, ScannedFrame::Valid(_)));
         }
-        match found {
-            Candidate::Good(frame) if frame.lsn == lsn => {
-                self.good(image, header.seq, position, &frame)?;
+        match candidate {
+            ScannedFrame::Valid(frame) if frame.lsn == lsn => {
+                self.apply_frame(scanner, header.seq, position, &frame)?;
                 return Ok(position + frame.total_len());
             }
-            Candidate::BadBody(frame) if frame.lsn == lsn => {
-                self.bad_body(&frame);
+            ScannedFrame::CorruptBody(frame) if frame.lsn == lsn => {
+                self.handle_corrupt_body(&frame);
                 return Ok(position + frame.total_len());
             }
             _ => {}
         }
-        let end = next_first.unwrap_or(u64::MAX);
-        match image.next_frame(position, header.salt, lsn + 1..end)? {
-            Some((at, frame)) => {
-                self.gap(lsn, frame.lsn);
-                self.expected = frame.lsn;
-                Ok(at)
+        let end = next_file_lsn.unwrap_or(u64::MAX);
+        match scanner.next_frame(position, header.salt, lsn + 1..end)? {
+            Some((offset, frame)) => {
+                self.record_gap(lsn, frame.lsn);
+                self.next_lsn = frame.lsn;
+                Ok(offset)
             }
             None => {
                 // All frames up to the next file are lost. If there is no next file, nothing proves that
                 // frames were lost.
-                self.gap(lsn, next_first.unwrap_or(lsn));
-                self.expected = next_first.unwrap_or(lsn);
-                Ok(image.length())
+                self.record_gap(lsn, next_file_lsn.unwrap_or(lsn));
+                self.next_lsn = next_file_lsn.unwrap_or(lsn);
+                Ok(scanner.length())
             }
         }
     }
 
     /// Handles a frame that has a valid header but a corrupt body.
-    fn bad_body(&mut self, frame: &FrameHeader) {
-        self.report.lost.push((frame.lsn, frame.lsn + 1));
-        self.expected = frame.lsn + 1;
+    fn handle_corrupt_body(&mut self, frame: &FrameHeader) {
+        self.report.lost_ranges.push((frame.lsn, frame.lsn + 1));
+        self.next_lsn = frame.lsn + 1;
         match frame.kind {
             FrameKind::Entry => {
-                if let Some(group) = self.live(frame) {
-                    group.lost.insert(frame.index, frame.term);
+                if let Some(group) = self.live_group(frame) {
+                    group.lost_entries.insert(frame.index, frame.term);
                 }
             }
             FrameKind::Vote => {
-                if let Some(group) = self.live(frame) {
+                if let Some(group) = self.live_group(frame) {
                     group.vote_lost = true;
                 }
             }
             FrameKind::GroupCreate => {
-                self.damaged.insert(frame.group);
+                self.corrupt_groups.insert(frame.group);
             }
             FrameKind::GroupDelete if frame.lsn > self.base_lsn => {
                 self.groups.remove(&frame.group);
@@ -212,56 +215,56 @@ impl Replay {
 
     /// Returns the group that the frame belongs to, unless the group no longer exists or was created after
     /// the frame.
-    fn live(&mut self, frame: &FrameHeader) -> Option<&mut GroupReplay> {
+    fn live_group(&mut self, frame: &FrameHeader) -> Option<&mut GroupReplay> {
         self.groups.get_mut(&frame.group).filter(|group| frame.lsn > group.base.created_lsn)
     }
 
-    fn good(
+    fn apply_frame(
         &mut self,
-        image: &mut FileImage,
+        scanner: &mut FileScanner,
         seq: u64,
         position: usize,
         frame: &FrameHeader,
     ) -> Result<(), DiskError> {
-        self.expected = frame.lsn + 1;
+        self.next_lsn = frame.lsn + 1;
         self.report.frames += 1;
         match frame.kind {
-            FrameKind::GroupStart => {
-                self.last_write = position as u64;
-                let start = GroupStart::decode(image.body(position, frame)?);
+            FrameKind::WriteStart => {
+                self.last_write_offset = position as u64;
+                let start = WriteStart::decode(scanner.read_body(position, frame)?);
                 self.attribute_gaps(frame.lsn, start.as_ref());
             }
             FrameKind::Pad => {}
             FrameKind::Entry => {
-                let place = Place { file: seq, offset: position as u64 };
-                self.entry(image, position, frame, place)?;
+                let location = FrameLocation { file: seq, offset: position as u64 };
+                self.apply_entry(scanner, position, frame, location)?;
             }
-            FrameKind::GroupCreate => self.create(frame, image.body(position, frame)?),
+            FrameKind::GroupCreate => self.apply_group_create(frame, scanner.read_body(position, frame)?),
             FrameKind::GroupDelete => {
                 if frame.lsn > self.base_lsn {
                     self.groups.remove(&frame.group);
-                    self.damaged.remove(&frame.group);
+                    self.corrupt_groups.remove(&frame.group);
                 }
             }
             FrameKind::Vote => {
-                let vote = entry::decode_vote(&mut image.body(position, frame)?);
-                let newer = frame.lsn > self.base_lsn;
-                if let (Some(group), Ok(vote)) = (self.live(frame), vote) {
+                let vote = entry::decode_vote(&mut scanner.read_body(position, frame)?);
+                let after_checkpoint = frame.lsn > self.base_lsn;
+                if let (Some(group), Ok(vote)) = (self.live_group(frame), vote) {
                     group.vote_lost = false;
-                    if newer {
+                    if after_checkpoint {
                         group.base.vote = Some(vote);
                     }
                 }
             }
             FrameKind::Truncate => {
-                if let Some(group) = self.live(frame) {
+                if let Some(group) = self.live_group(frame) {
                     group.truncate(frame.index);
                 }
             }
             FrameKind::Purge | FrameKind::Committed => {
                 let upto = LogPosition { term: frame.term, index: frame.index };
-                if let Some(group) = self.live(frame) {
-                    group.advance(frame.kind, upto);
+                if let Some(group) = self.live_group(frame) {
+                    group.advance_purged_or_committed(frame.kind, upto);
                 }
             }
         }
@@ -269,20 +272,20 @@ impl Replay {
     }
 
     /// Attributes lost frames to their groups, using the group list in a later `WriteStart` frame.
-    fn attribute_gaps(&mut self, lsn: u64, start: Option<&GroupStart>) {
+    fn attribute_gaps(&mut self, lsn: u64, start: Option<&WriteStart>) {
         for gap in std::mem::take(&mut self.gaps) {
             let listed = start
                 .filter(|start| start.previous_first_lsn != 0 && start.previous_first_lsn <= gap.from)
                 .filter(|_| gap.to <= lsn)
                 .and_then(|start| start.previous_groups.as_ref());
             match listed {
-                Some(groups) => self.damaged.extend(groups),
-                None => self.all_damaged = true,
+                Some(groups) => self.corrupt_groups.extend(groups),
+                None => self.all_corrupt = true,
             }
         }
     }
 
-    fn create(&mut self, frame: &FrameHeader, mut body: &[u8]) {
+    fn apply_group_create(&mut self, frame: &FrameHeader, mut body: &[u8]) {
         if frame.lsn <= self.base_lsn {
             return;
         }
@@ -299,67 +302,68 @@ impl Replay {
             vote: None,
             purged: None,
             committed: None,
-            mark: None,
-            damaged: false,
+            flush_mark: None,
+            corrupt: false,
         };
-        self.damaged.remove(&frame.group);
+        self.corrupt_groups.remove(&frame.group);
         self.groups.insert(frame.group, GroupReplay::new(created));
     }
 
-    fn entry(
+    fn apply_entry(
         &mut self,
-        image: &mut FileImage,
+        scanner: &mut FileScanner,
         position: usize,
         frame: &FrameHeader,
-        place: Place,
+        location: FrameLocation,
     ) -> Result<(), DiskError> {
-        self.ticket += 1;
-        let (ticket, cache_left) = (self.ticket, self.cache_left);
-        let Some(group) = self.live(frame).filter(|group| !group.behind_base(frame.index)) else {
+        self.append_id += 1;
+        let (append_id, cache_bytes_left) = (self.append_id, self.cache_bytes_left);
+        let Some(group) = self.live_group(frame).filter(|group| !group.is_purged_in_checkpoint(frame.index))
+        else {
             return Ok(());
         };
-        let mut slot = Slot {
+        let mut slot = EntrySlot {
             term: frame.term,
-            ticket,
-            place: Some(place),
+            append_id,
+            location: Some(location),
             payload: None,
             kind: frame.payload_kind(),
             body_len: frame.body_len,
             body_crc: frame.body_crc,
         };
-        let applied = group.base.mark.map(|mark| mark.applied.index);
-        if applied.is_none_or(|applied| frame.index > applied) && slot.cost() <= cache_left {
-            let body = Bytes::copy_from_slice(image.body(position, frame)?);
+        let applied = group.base.flush_mark.map(|mark| mark.applied.index);
+        if applied.is_none_or(|applied| frame.index > applied) && slot.memory_size() <= cache_bytes_left {
+            let body = Bytes::copy_from_slice(scanner.read_body(position, frame)?);
             slot.payload = entry::decode_payload(slot.kind, body).ok();
         }
-        let cost = if slot.payload.is_some() { slot.cost() } else { 0 };
+        let cost = if slot.payload.is_some() { slot.memory_size() } else { 0 };
         group.insert(frame, slot);
-        self.cache_left -= cost;
+        self.cache_bytes_left -= cost;
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> (BTreeMap<u64, Arc<Group>>, u64, RecoveryReport) {
+    pub(super) fn finish(mut self) -> (BTreeMap<u64, Arc<WalGroup>>, u64, RecoveryReport) {
         if !self.gaps.is_empty() {
-            self.all_damaged = true;
+            self.all_corrupt = true;
         }
         let mut groups = BTreeMap::new();
-        for id in self.damaged.iter().filter(|id| !self.groups.contains_key(id)) {
+        for id in self.corrupt_groups.iter().filter(|id| !self.groups.contains_key(id)) {
             // The frame that created the group was lost, so its replica ID is unknown. The group must not
             // restart as if it were new.
-            let state = GroupState { damaged: true, created_lsn: 1, ..GroupState::default() };
-            groups.insert(*id, Arc::new(Group::new(*id, 0, Uuid::nil(), 0, state)));
+            let state = WalGroupState { corrupt: true, created_lsn: 1, ..WalGroupState::default() };
+            groups.insert(*id, Arc::new(WalGroup::new(*id, 0, Uuid::nil(), 0, state)));
         }
         for (id, replay) in self.groups {
-            let damaged = self.all_damaged || self.damaged.contains(&id);
-            groups.insert(id, Arc::new(replay.finish(damaged, self.report.damaged_checkpoints > 0)));
+            let corrupt = self.all_corrupt || self.corrupt_groups.contains(&id);
+            groups.insert(id, Arc::new(replay.finish(corrupt, self.report.corrupt_checkpoints > 0)));
         }
-        let damaged = groups.values().filter(|group| group.lock().damaged).map(|group| group.group);
-        self.report.damaged_groups = damaged.collect();
-        (groups, self.ticket + 1, self.report)
+        let corrupt = groups.values().filter(|group| group.lock().corrupt).map(|group| group.group);
+        self.report.corrupt_groups = corrupt.collect();
+        (groups, self.append_id + 1, self.report)
     }
 }
 
 /// Returns `true` if the block at `position` contains any non-zero byte.
-fn has_bytes(image: &mut FileImage, position: usize) -> Result<bool, DiskError> {
-    Ok(image.bytes(position, BLOCK)?.iter().any(|byte| *byte != 0))
+fn has_nonzero_bytes(scanner: &mut FileScanner, position: usize) -> Result<bool, DiskError> {
+    Ok(scanner.read_bytes(position, BLOCK_SIZE)?.iter().any(|byte| *byte != 0))
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile, memory_len};
 
-use super::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameKind, GroupStart};
+use super::frame::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStart};
 
 /// Number of bytes read at a time.
-const PIECE: usize = 4 << 20;
+const READ_CHUNK_BYTES: usize = 4 << 20;
 
 /// A buffered reader for the frames of a WAL file. It holds the prefix of the file that has been read so far.
-pub(crate) struct FileImage {
+pub(crate) struct FileScanner {
     file: Arc<dyn DiskFile>,
     bytes: Vec<u8>,
     filled: usize,
@@ -20,23 +20,23 @@ pub(crate) struct FileImage {
 
 /// The result of decoding a frame at a file position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Candidate {
+pub(crate) enum ScannedFrame {
     /// A frame with valid checksums.
-    Good(FrameHeader),
+    Valid(FrameHeader),
     /// A frame with a valid header but a corrupt body.
-    BadBody(FrameHeader),
+    CorruptBody(FrameHeader),
     /// There is no valid frame header at this position.
-    Bad,
+    Invalid,
 }
 
-impl FileImage {
+impl FileScanner {
     /// Creates a scanner for `file`. The caller passes `buffer` so that its allocation can be reused across
     /// files.
     pub(crate) fn new(file: Arc<dyn DiskFile>, buffer: Vec<u8>) -> Result<Self, DiskError> {
         let length = memory_len(file.len()?);
         let mut bytes = buffer;
-        if bytes.len() < length.min(PIECE) {
-            bytes.resize(length.min(PIECE), 0);
+        if bytes.len() < length.min(READ_CHUNK_BYTES) {
+            bytes.resize(length.min(READ_CHUNK_BYTES), 0);
         }
         Ok(Self { file, bytes, filled: 0, length })
     }
@@ -50,10 +50,10 @@ impl FileImage {
     }
 
     /// Returns up to `len` bytes starting at `position`, or fewer at the end of the file.
-    pub(crate) fn bytes(&mut self, position: usize, len: usize) -> Result<&[u8], DiskError> {
+    pub(crate) fn read_bytes(&mut self, position: usize, len: usize) -> Result<&[u8], DiskError> {
         let end = position.saturating_add(len).min(self.length);
         while self.filled < end {
-            let next = (self.filled + PIECE).min(self.length);
+            let next = (self.filled + READ_CHUNK_BYTES).min(self.length);
             if self.bytes.len() < next {
                 self.bytes.resize(next, 0);
             }
@@ -72,39 +72,47 @@ impl FileImage {
     }
 
     /// Decodes and validates the frame at `position`.
-    pub(crate) fn frame(&mut self, position: usize, salt: u64) -> Result<Candidate, DiskError> {
-        let Some(header) = self.bytes(position, FRAME_HEADER)?.first_chunk().copied() else {
-            return Ok(Candidate::Bad);
+    pub(crate) fn read_frame(&mut self, position: usize, salt: u64) -> Result<ScannedFrame, DiskError> {
+        let Some(header) = self.read_bytes(position, FRAME_HEADER_LEN)?.first_chunk().copied() else {
+            return Ok(ScannedFrame::Invalid);
         };
         match FrameHeader::decode(&header, salt) {
             Some(header) => self.check_body(position, header),
-            None => Ok(Candidate::Bad),
+            None => Ok(ScannedFrame::Invalid),
         }
     }
 
-    fn check_body(&mut self, position: usize, header: FrameHeader) -> Result<Candidate, DiskError> {
+    fn check_body(&mut self, position: usize, header: FrameHeader) -> Result<ScannedFrame, DiskError> {
         // The WAL wrote this header, so its length field can be trusted. The body may still extend past the
         // end of a truncated file.
-        let body = self.body(position, &header)?;
-        let whole = body.len() == memory_len(header.body_len);
-        let sound = crc32c::crc32c(body) == header.body_crc || mutant::on(Mutant::BadCrcAccepted);
-        let good = whole && sound;
-        Ok(if good { Candidate::Good(header) } else { Candidate::BadBody(header) })
+        let body = self.read_body(position, &header)?;
+        let is_complete = body.len() == memory_len(header.body_len);
+        let crc_matches =
+            crc32c::crc32c(body) == header.body_crc || mutant::is_active(Mutant::BadCrcAccepted);
+        let is_valid = is_complete && crc_matches;
+        Ok(if is_valid { ScannedFrame::Valid(header) } else { ScannedFrame::CorruptBody(header) })
     }
 
-    pub(crate) fn body(&mut self, position: usize, header: &FrameHeader) -> Result<&[u8], DiskError> {
-        self.bytes(position + FRAME_HEADER, memory_len(header.body_len))
+    pub(crate) fn read_body(&mut self, position: usize, header: &FrameHeader) -> Result<&[u8], DiskError> {
+        self.read_bytes(position + FRAME_HEADER_LEN, memory_len(header.body_len))
     }
 
     /// Tries to repair the frame at `position`, assuming that a single bit of its header was flipped.
     ///
     /// Each of the 384 candidates must match a 32-bit checksum and the known LSN, so the probability of a
     /// false match is 2^-87.
-    pub(crate) fn mend(&mut self, position: usize, salt: u64, lsn: u64) -> Result<Candidate, DiskError> {
-        let Some(bytes) = self.bytes(position, FRAME_HEADER)?.first_chunk::<FRAME_HEADER>().copied() else {
-            return Ok(Candidate::Bad);
+    pub(crate) fn repair_header(
+        &mut self,
+        position: usize,
+        salt: u64,
+        lsn: u64,
+    ) -> Result<ScannedFrame, DiskError> {
+        let Some(bytes) =
+            self.read_bytes(position, FRAME_HEADER_LEN)?.first_chunk::<FRAME_HEADER_LEN>().copied()
+        else {
+            return Ok(ScannedFrame::Invalid);
         };
-        for bit in 0..FRAME_HEADER * 8 {
+        for bit in 0..FRAME_HEADER_LEN * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
             let header = FrameHeader::decode(&flipped, salt).filter(|header| header.lsn == lsn);
@@ -112,23 +120,23 @@ impl FileImage {
                 return self.check_body(position, header);
             }
         }
-        Ok(Candidate::Bad)
+        Ok(ScannedFrame::Invalid)
     }
 
     /// Returns `true` if a write after `position` records that `lsn` was already durable when it started.
     pub(crate) fn proves_durable(&mut self, position: usize, salt: u64, lsn: u64) -> Result<bool, DiskError> {
-        let mut at = (position + 1).next_multiple_of(BLOCK);
-        while at + FRAME_HEADER <= self.length {
-            if let Candidate::Good(header) = self.frame(at, salt)?
-                && header.kind == FrameKind::GroupStart
+        let mut offset = (position + 1).next_multiple_of(BLOCK_SIZE);
+        while offset + FRAME_HEADER_LEN <= self.length {
+            if let ScannedFrame::Valid(header) = self.read_frame(offset, salt)?
+                && header.kind == FrameKind::WriteStart
                 && header.lsn > lsn
             {
-                let start = GroupStart::decode(self.body(at, &header)?);
+                let start = WriteStart::decode(self.read_body(offset, &header)?);
                 if start.is_some_and(|start| start.durable_lsn >= lsn) {
                     return Ok(true);
                 }
             }
-            at += BLOCK;
+            offset += BLOCK_SIZE;
         }
         Ok(false)
     }
@@ -140,13 +148,15 @@ impl FileImage {
         salt: u64,
         lsns: std::ops::Range<u64>,
     ) -> Result<Option<(usize, FrameHeader)>, DiskError> {
-        let mut at = position + 8;
-        while at + FRAME_HEADER <= self.length {
-            match self.frame(at, salt)? {
-                Candidate::Good(header) | Candidate::BadBody(header) if lsns.contains(&header.lsn) => {
-                    return Ok(Some((at, header)));
+        let mut offset = position + 8;
+        while offset + FRAME_HEADER_LEN <= self.length {
+            match self.read_frame(offset, salt)? {
+                ScannedFrame::Valid(header) | ScannedFrame::CorruptBody(header)
+                    if lsns.contains(&header.lsn) =>
+                {
+                    return Ok(Some((offset, header)));
                 }
-                _ => at += 8,
+                _ => offset += 8,
             }
         }
         Ok(None)

@@ -13,72 +13,72 @@ use super::budget::ByteBudget;
 use super::config::WalConfig;
 use super::error::WalError;
 use super::files::{self, WalFiles};
-use super::group::Group;
-use super::kept_checkpoints::KeptCheckpoints;
-use super::queue::{Done, Op, Queue, Request};
+use super::group::WalGroup;
+use super::kept_checkpoints::RetainedCheckpoints;
+use super::queue::{Completion, RequestQueue, WalOp, WalRequest};
 use crate::metrics::WalMetrics;
 use crate::observe::WalEvent;
 
 /// Receives the result of a request once it is durable or has failed.
-pub(super) type Written = oneshot::Receiver<Result<(), WalError>>;
+pub(super) type CompletionReceiver = oneshot::Receiver<Result<(), WalError>>;
 
 /// The state shared by all WAL handles and the writer.
-pub(crate) struct Shared {
+pub(crate) struct WalShared {
     pub(crate) root: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) io: Io,
     pub(crate) config: WalConfig,
-    pub(crate) queue: Queue,
+    pub(crate) queue: RequestQueue,
     pub(crate) files: WalFiles,
     pub(crate) budget: ByteBudget,
     pub(crate) metrics: WalMetrics,
-    pub(crate) cached: AtomicU64,
+    pub(crate) cached_bytes: AtomicU64,
     pub(crate) failed: watch::Sender<Option<String>>,
-    pub(super) tickets: AtomicU64,
-    pub(super) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
-    pub(super) checkpoints: tokio::sync::Mutex<KeptCheckpoints>,
+    pub(super) append_id_counter: AtomicU64,
+    pub(super) groups: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
+    pub(super) checkpoints: tokio::sync::Mutex<RetainedCheckpoints>,
 }
 
-impl Shared {
-    pub(crate) fn lock_groups(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Group>>> {
+impl WalShared {
+    pub(crate) fn lock_groups(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<WalGroup>>> {
         locked(&self.groups)
     }
 
     /// Emits an event to the observer.
-    pub(crate) fn note(&self, event: impl FnOnce() -> WalEvent) {
-        self.config.observer.note(event);
+    pub(crate) fn emit(&self, event: impl FnOnce() -> WalEvent) {
+        self.config.observer.emit(event);
     }
 
-    pub(super) fn note_recovered(&self) {
+    pub(super) fn emit_recovered_events(&self) {
         for group in self.lock_groups().values() {
-            self.note(|| group.recovered());
+            self.emit(|| group.recovered_event());
         }
-        self.note(|| WalEvent::Opened);
+        self.emit(|| WalEvent::Opened);
     }
 
-    pub(crate) fn ticket(&self) -> u64 {
-        self.tickets.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn next_append_id(&self) -> u64 {
+        self.append_id_counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn uncache(&self, bytes: u64) {
-        let left = self.cached.fetch_sub(bytes, Ordering::Relaxed).saturating_sub(bytes);
-        self.metrics.cached_bytes.set(left);
+    pub(crate) fn release_cache_bytes(&self, bytes: u64) {
+        let remaining = self.cached_bytes.fetch_sub(bytes, Ordering::Relaxed).saturating_sub(bytes);
+        self.metrics.cached_bytes.set(remaining);
     }
 
     /// Queues a request for the writer. The returned receiver completes once the request is durable.
-    pub(super) fn submit(&self, op: Op) -> Result<Written, WalError> {
+    pub(super) fn submit(&self, op: WalOp) -> Result<CompletionReceiver, WalError> {
         let (sender, receiver) = oneshot::channel();
-        self.queue.push([Request { op, done: Done::Signal(sender) }])?;
+        self.queue.push([WalRequest { op, completion: Completion::Signal(sender) }])?;
         Ok(receiver)
     }
 
-    pub(super) async fn outcome(&self, written: Written) -> Result<(), WalError> {
-        written.await.unwrap_or_else(|_| Err(self.failure()))
+    pub(super) async fn wait_for_completion(&self, receiver: CompletionReceiver) -> Result<(), WalError> {
+        receiver.await.unwrap_or_else(|_| Err(self.failure()))
     }
 
-    pub(crate) async fn submit_and_wait(&self, op: Op) -> Result<(), WalError> {
-        let written = self.submit(op)?;
-        self.outcome(written).await
+    pub(crate) async fn submit_and_wait(&self, op: WalOp) -> Result<(), WalError> {
+        let receiver = self.submit(op)?;
+        self.wait_for_completion(receiver).await
     }
 
     /// Returns the error to report for a request that was dropped without a result.
@@ -98,12 +98,12 @@ impl Shared {
             source = cause.source();
         }
         self.failed.send_if_modified(|failed| {
-            let first = failed.is_none();
-            if first {
+            let is_first = failed.is_none();
+            if is_first {
                 tracing::error!(reason, "write-ahead log failed");
                 *failed = Some(reason.clone());
             }
-            first
+            is_first
         });
         let failure = self.failure();
         self.queue.fail(&failure);
@@ -112,63 +112,63 @@ impl Shared {
 
     /// Records that a write is stalled by resource exhaustion, or that it has resumed if `cause` is `None`.
     /// Only state changes are logged.
-    pub(crate) fn note_starved(&self, by: Option<&DiskError>) {
-        if !self.files.note_starved(by.is_some()) {
+    pub(crate) fn set_stalled(&self, cause: Option<&DiskError>) {
+        if !self.files.set_stalled(cause.is_some()) {
             return;
         }
-        match by {
+        match cause {
             Some(error) => {
                 tracing::error!(%error, "write-ahead log is stalled waiting for disk space or file descriptors; no writes are \
                      acknowledged until it resumes")
             }
             None => tracing::info!("write-ahead log resumed"),
         }
-        self.update_levels();
+        self.update_metrics_and_budget();
     }
 
     /// Waits until all previously submitted requests are durable.
-    pub(super) async fn written(&self) -> Result<(), WalError> {
+    pub(super) async fn wait_durable(&self) -> Result<(), WalError> {
         let (sender, receiver) = oneshot::channel();
-        self.queue.push([Request { op: Op::Barrier, done: Done::Signal(sender) }])?;
+        self.queue.push([WalRequest { op: WalOp::Barrier, completion: Completion::Signal(sender) }])?;
         receiver.await.unwrap_or_else(|_| Err(self.failure()))
     }
 
     /// Creates spare files in the background until there are enough. Each call makes one attempt, and the
     /// next checkpoint retries after a failure. A failed fsync is fatal to the WAL (I3).
-    pub(crate) fn make_files(self: &Arc<Self>) {
-        for _ in 0..files::READY_MIN {
-            let Some(number) = self.files.want_file() else { break };
+    pub(crate) fn replenish_spare_files(self: &Arc<Self>) {
+        for _ in 0..files::MIN_SPARE_FILES {
+            let Some(number) = self.files.reserve_spare_number() else { break };
             let shared = Arc::clone(self);
-            let made = self.io.run(move || {
-                let was_full = shared.files.counts().full;
-                match shared.files.make_file(number) {
+            let job = self.io.run(move || {
+                let was_exhausted = shared.files.counts().exhausted;
+                match shared.files.create_spare(number) {
                     Err(error) if error.is_failed_sync() => drop(shared.fail(&error)),
                     // This runs every second, so only the first failure is logged.
-                    Err(error) if !was_full => tracing::warn!(%error, "failed to create spare WAL file"),
+                    Err(error) if !was_exhausted => tracing::warn!(%error, "failed to create spare WAL file"),
                     Err(_) | Ok(()) => {}
                 }
-                shared.update_levels();
+                shared.update_metrics_and_budget();
             });
             // The first poll submits the job. Its result is not needed.
-            let _ = made.now_or_never();
+            let _ = job.now_or_never();
         }
     }
 
     /// Updates the file metrics and the budget limit to match the existing files.
-    pub(crate) fn update_levels(&self) {
+    pub(crate) fn update_metrics_and_budget(&self) {
         let counts = self.files.counts();
         let outstanding = self.budget.outstanding();
-        self.metrics.files.set(counts.used as u64);
-        self.metrics.pool_files.set(counts.ready as u64);
+        self.metrics.files.set(counts.live as u64);
+        self.metrics.pool_files.set(counts.spare as u64);
         self.metrics.outstanding_bytes.set(outstanding);
-        let most = self.config.outstanding_max - self.config.reserve;
-        let limit = if counts.full {
+        let configured_limit = self.config.max_outstanding_bytes - self.config.reserved_bytes;
+        let limit = if counts.exhausted {
             // No more files can be created. Only the spare files are left, and one of them is reserved for
             // votes.
-            let room = counts.ready as u64 * self.config.file_bytes;
-            (outstanding + room).saturating_sub(self.config.file_bytes).min(most)
+            let spare_bytes = counts.spare as u64 * self.config.file_bytes;
+            (outstanding + spare_bytes).saturating_sub(self.config.file_bytes).min(configured_limit)
         } else {
-            most
+            configured_limit
         };
         self.budget.set_limit(limit);
     }

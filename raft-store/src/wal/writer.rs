@@ -13,41 +13,41 @@ use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile};
 use tokio::time::Instant;
 
-use super::active::{Active, begin_file};
-use super::config::DirectMode;
-use super::encoder::{Encoder, Placed, Unwritten};
+use super::active::{ActiveFile, start_file};
+use super::config::DirectIoMode;
+use super::encoder::{EncodedEntry, FrameEncoder, PendingWrite};
 use super::error::WalError;
-use super::frame::BLOCK;
-use super::gather_policy::GatherPolicy;
-use super::group::Place;
-use super::queue::{Done, Op, Request, Waited};
-use super::recovery::Tail;
-use super::shared::Shared;
+use super::frame::BLOCK_SIZE;
+use super::gather_policy::GroupCommitPolicy;
+use super::group::FrameLocation;
+use super::queue::{Completion, WaitOutcome, WalOp, WalRequest};
+use super::recovery::WriterResumeState;
+use super::shared::WalShared;
 use crate::checkpoint::{Checkpoint, CheckpointGroup};
 
 /// Idle time after which a durability marker is written. The marker is an empty write that proves that the
 /// previous write was durable, so that recovery can distinguish later corruption of it from a torn write.
-pub(super) const MARK_AFTER: Duration = Duration::from_millis(5);
+pub(super) const DURABILITY_MARKER_DELAY: Duration = Duration::from_millis(5);
 
 /// Payloads are evicted in this many steps per file, because recent entries still have to be applied and
 /// replicated to followers.
-const EVICTED_PARTS: u64 = 8;
+const EVICTION_STEPS_PER_FILE: u64 = 8;
 
 /// Whether [`WalWriter::step`] may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitMode {
     /// Block the thread until a request is queued or a durability marker is due.
     Block,
     /// Process the queued requests, if any, and return.
-    No,
+    NonBlocking,
     /// Like `NonBlocking`, but write a pending durability marker if the queue is empty. The caller has
     /// already waited for `DURABILITY_MARKER_DELAY`.
-    Mark,
+    WriteMarker,
 }
 
 /// The outcome of one [`WalWriter::step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum StepOutcome {
     /// There was nothing to write.
     Idle,
     /// One write was sent to the disk.
@@ -59,7 +59,7 @@ pub enum Step {
     },
     /// Disk space or file descriptors ran out, and the next step retries the write. No data is lost, and
     /// nothing is acknowledged in the meantime.
-    Starved,
+    Stalled,
     /// The WAL was closed and all requests have been written.
     Closed,
     /// The WAL has failed, and further steps do nothing.
@@ -69,19 +69,19 @@ pub enum Step {
 /// Writes queued requests to the WAL files. Each WAL has exactly one writer, owned by the thread or task that
 /// runs it.
 pub struct WalWriter {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<WalShared>,
     random: Box<dyn FnMut() -> u64 + Send>,
-    encoder: Encoder,
-    active: Active,
+    encoder: FrameEncoder,
+    active: ActiveFile,
     direct: bool,
     /// All frames up to this LSN are durable. It does not advance if fsync is disabled.
     durable_lsn: u64,
-    mark_owed: bool,
-    gather_policy: GatherPolicy,
+    marker_pending: bool,
+    group_commit: GroupCommitPolicy,
     /// Entries before this location have had their payloads evicted from memory.
-    evicted: Place,
+    evicted_upto: FrameLocation,
     /// An encoded write that is waiting for disk space or file descriptors.
-    unwritten: Option<Unwritten>,
+    stalled_write: Option<PendingWrite>,
     failed: bool,
 }
 
@@ -95,53 +95,53 @@ impl WalWriter {
     /// Creates the writer from the recovered state and starts a new file. The previous file ends after its
     /// last valid frame.
     pub(super) fn start(
-        shared: &Arc<Shared>,
-        tail: Tail,
+        shared: &Arc<WalShared>,
+        resume: WriterResumeState,
         mut random: Box<dyn FnMut() -> u64 + Send>,
     ) -> Result<Self, WalError> {
-        for (seq, file) in tail.files {
-            shared.budget.wrote(file.bytes);
-            shared.files.add_used(seq, file);
+        for (seq, file) in resume.files {
+            shared.budget.record_written(file.bytes);
+            shared.files.add_live(seq, file);
         }
-        for number in tail.ready {
-            shared.files.add_ready(number);
+        for number in resume.spare {
+            shared.files.add_spare(number);
         }
-        for seq in tail.unused {
+        for seq in resume.unused {
             shared.files.retire(seq)?;
         }
-        let direct = shared.config.direct == DirectMode::Auto;
-        let (active, direct) = begin_file(shared, tail.next_seq, tail.next_lsn, direct, random())?;
+        let direct = shared.config.direct == DirectIoMode::Auto;
+        let (active, direct) = start_file(shared, resume.next_seq, resume.next_lsn, direct, random())?;
         let mut writer = Self {
             shared: Arc::clone(shared),
             random,
-            encoder: Encoder::new(shared, tail.next_lsn),
+            encoder: FrameEncoder::new(shared, resume.next_lsn),
             active,
             direct,
-            durable_lsn: tail.next_lsn - 1,
-            mark_owed: false,
-            gather_policy: GatherPolicy::new(Instant::now()),
-            evicted: Place { file: 0, offset: 0 },
-            unwritten: None,
+            durable_lsn: resume.next_lsn - 1,
+            marker_pending: false,
+            group_commit: GroupCommitPolicy::new(Instant::now()),
+            evicted_upto: FrameLocation { file: 0, offset: 0 },
+            stalled_write: None,
             failed: false,
         };
-        writer.count_recovered();
+        writer.init_cached_bytes();
         writer.evict();
-        shared.update_levels();
+        shared.update_metrics_and_budget();
         Ok(writer)
     }
 
     /// Takes a batch of queued requests, writes them, makes them durable and completes them.
-    pub fn step(&mut self, wait: Wait) -> Step {
+    pub fn step(&mut self, wait: WaitMode) -> StepOutcome {
         if self.failed || self.shared.failed.borrow().is_some() {
             self.failed = true;
-            return Step::Failed;
+            return StepOutcome::Failed;
         }
-        let mut write = match self.unwritten.take() {
+        let mut write = match self.stalled_write.take() {
             Some(write) => write,
-            None => match self.gather(wait) {
-                Ok(requests) if is_question(&requests) => {
+            None => match self.next_batch(wait) {
+                Ok(requests) if needs_no_write(&requests) => {
                     self.complete(requests);
-                    return Step::Idle;
+                    return StepOutcome::Idle;
                 }
                 Ok(requests) => {
                     self.encoder.is_direct = self.direct;
@@ -152,23 +152,23 @@ impl WalWriter {
         };
         match self.write(&mut write) {
             Ok(step) => {
-                self.shared.note_starved(None);
+                self.shared.set_stalled(None);
                 self.complete(write.requests);
                 step
             }
             // Do not wait for space if the WAL is being closed.
-            Err(error) if error.is_shortage() && !self.shared.queue.is_closed() => {
-                self.shared.note_starved(Some(&error));
-                self.unwritten = Some(write);
-                Step::Starved
+            Err(error) if error.is_resource_exhausted() && !self.shared.queue.is_closed() => {
+                self.shared.set_stalled(Some(&error));
+                self.stalled_write = Some(write);
+                StepOutcome::Stalled
             }
             Err(error) => {
                 self.failed = true;
                 let failure = self.shared.fail(&error);
                 for request in write.requests {
-                    request.done.complete(Err(&failure));
+                    request.completion.complete(Err(&failure));
                 }
-                Step::Failed
+                StepOutcome::Failed
             }
         }
     }
@@ -176,105 +176,105 @@ impl WalWriter {
     /// Returns `true` if a durability marker must be written after `DURABILITY_MARKER_DELAY` without
     /// requests.
     #[must_use]
-    pub fn mark_owed(&self) -> bool {
-        self.mark_owed
+    pub fn marker_pending(&self) -> bool {
+        self.marker_pending
     }
 
     /// Returns the requests for the next write. An empty batch stands for a durability marker.
-    fn gather(&mut self, wait: Wait) -> Result<Vec<Request>, Step> {
-        let timeout = self.mark_owed.then_some(MARK_AFTER);
-        let waited = match wait {
-            Wait::Block => self.shared.queue.wait(timeout),
-            Wait::No | Wait::Mark => self.shared.queue.wait(Some(Duration::ZERO)),
+    fn next_batch(&mut self, wait: WaitMode) -> Result<Vec<WalRequest>, StepOutcome> {
+        let timeout = self.marker_pending.then_some(DURABILITY_MARKER_DELAY);
+        let outcome = match wait {
+            WaitMode::Block => self.shared.queue.wait(timeout),
+            WaitMode::NonBlocking | WaitMode::WriteMarker => self.shared.queue.wait(Some(Duration::ZERO)),
         };
-        match waited {
-            Waited::Work => {
-                if let (Wait::Block, Some(gathering)) = (wait, self.gather_policy.gathering) {
-                    self.shared.queue.let_gather(gathering);
+        match outcome {
+            WaitOutcome::Ready => {
+                if let (WaitMode::Block, Some(delay)) = (wait, self.group_commit.delay) {
+                    self.shared.queue.wait_for_batch(delay);
                 }
-                Ok(self.take())
+                Ok(self.take_batch())
             }
-            Waited::Closed if self.mark_owed => Ok(Vec::new()),
-            Waited::Closed => Err(Step::Closed),
-            Waited::Timeout if self.mark_owed && wait != Wait::No => Ok(Vec::new()),
-            Waited::Timeout => Err(Step::Idle),
+            WaitOutcome::Closed if self.marker_pending => Ok(Vec::new()),
+            WaitOutcome::Closed => Err(StepOutcome::Closed),
+            WaitOutcome::Timeout if self.marker_pending && wait != WaitMode::NonBlocking => Ok(Vec::new()),
+            WaitOutcome::Timeout => Err(StepOutcome::Idle),
         }
     }
 
-    fn take(&self) -> Vec<Request> {
-        let most = self.shared.config.gather_max();
+    fn take_batch(&self) -> Vec<WalRequest> {
+        let max_bytes = self.shared.config.max_batch_bytes();
         let mut bytes = 0;
-        let mut after_snapshot = false;
+        let mut after_capture = false;
         self.shared.queue.take_while(|request| {
-            let cost = request.op.cost();
+            let request_bytes = request.op.estimated_bytes();
             // A `CaptureCheckpoint` request ends the batch. It must see the locations of all earlier entries
             // and of no later ones.
-            let take = !after_snapshot && (bytes == 0 || bytes + cost <= most);
-            bytes += cost;
-            after_snapshot = matches!(request.op, Op::Snapshot { .. });
-            take
+            let include = !after_capture && (bytes == 0 || bytes + request_bytes <= max_bytes);
+            bytes += request_bytes;
+            after_capture = matches!(request.op, WalOp::CaptureCheckpoint { .. });
+            include
         })
     }
 
     /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
-    fn write(&mut self, write: &mut Unwritten) -> Result<Step, DiskError> {
+    fn write(&mut self, write: &mut PendingWrite) -> Result<StepOutcome, DiskError> {
         // All earlier writes are already durable, so it is safe to start the next file now.
-        let salt_of_frames = self.active.salt;
+        let encoded_salt = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
         if self.active.position + bytes > self.active.length {
             self.rotate(write.first_lsn)?;
-            self.encoder.buf.seal_again(salt_of_frames, self.active.salt);
+            self.encoder.buf.update_salt(encoded_salt, self.active.salt);
         }
-        self.write_out()?;
-        self.encoder.tell(self.active.seq);
-        self.set_places(self.active.position - bytes, std::mem::take(&mut write.placed));
+        self.write_and_sync()?;
+        self.encoder.emit_durable_events(self.active.seq);
+        self.record_locations(self.active.position - bytes, std::mem::take(&mut write.entries));
         self.evict();
         let (frames, requests) = (write.frames, write.requests.len());
-        self.gather_policy.note(&write.groups, requests, Instant::now());
-        self.encoder.wrote(write.first_lsn, std::mem::take(&mut write.groups));
-        self.mark_owed = requests > 0 && self.shared.config.fsync;
+        self.group_commit.record_write(&write.groups, requests, Instant::now());
+        self.encoder.finish_write(write.first_lsn, std::mem::take(&mut write.groups));
+        self.marker_pending = requests > 0 && self.shared.config.fsync;
         if requests > 0 {
             let frames = u32::try_from(frames).unwrap_or(u32::MAX);
             self.shared.metrics.frames_per_write.observe(f64::from(frames));
         }
-        Ok(Step::Wrote { frames, bytes })
+        Ok(StepOutcome::Wrote { frames, bytes })
     }
 
-    fn write_out(&mut self) -> Result<(), DiskError> {
+    fn write_and_sync(&mut self) -> Result<(), DiskError> {
         let (buf, position) = (&self.encoder.buf, self.active.position);
         let bytes = buf.len() as u64;
-        assert!(position.is_multiple_of(BLOCK as u64), "a write must start on a block boundary");
-        assert!(bytes.is_multiple_of(BLOCK as u64), "a write must consist of whole blocks");
+        assert!(position.is_multiple_of(BLOCK_SIZE as u64), "a write must start on a block boundary");
+        assert!(bytes.is_multiple_of(BLOCK_SIZE as u64), "a write must consist of whole blocks");
         assert!(position + bytes <= self.active.length, "a write must not extend past the end of its file");
-        let (direct, cached) = buf.parts();
+        let (direct, buffered) = buf.split_for_write();
         // An fsync on either file descriptor syncs the whole file.
-        let file = if cached.is_empty() { &self.active.file } else { &self.active.cached };
-        if mutant::on(Mutant::AckBeforeFsync) {
+        let file = if buffered.is_empty() { &self.active.file } else { &self.active.buffered };
+        if mutant::is_active(Mutant::AckBeforeFsync) {
             file.sync_data()?;
         }
-        let border = position + direct.len() as u64;
-        if !cached.is_empty() {
-            file.write_vectored_at(&cached, border)?;
+        let buffered_start = position + direct.len() as u64;
+        if !buffered.is_empty() {
+            file.write_vectored_at(&buffered, buffered_start)?;
         }
         if !direct.is_empty() {
-            if !cached.is_empty() {
+            if !buffered.is_empty() {
                 // Start the writeback first, so that the disk processes both parts concurrently.
-                file.start_writeback(border, position + bytes - border)?;
+                file.start_writeback(buffered_start, position + bytes - buffered_start)?;
             }
             self.active.file.write_at(direct, position)?;
         }
         if self.shared.config.fsync {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.sync(&**file)?;
-            let took = begun.elapsed();
-            self.shared.metrics.sync_seconds.observe(took.as_secs_f64());
-            let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            self.shared.metrics.syncs.add([1, took_us], took_us);
+            let elapsed = started_at.elapsed();
+            self.shared.metrics.sync_seconds.observe(elapsed.as_secs_f64());
+            let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+            self.shared.metrics.recent_syncs.add([1, elapsed_us], elapsed_us);
             self.durable_lsn = self.encoder.last_lsn();
         }
         self.active.position += bytes;
-        self.shared.files.wrote(self.active.seq, bytes);
-        self.shared.budget.wrote(bytes);
+        self.shared.files.record_written(self.active.seq, bytes);
+        self.shared.budget.record_written(bytes);
         let metrics = &self.shared.metrics;
         metrics.writes.inc();
         metrics.written_bytes.inc_by(bytes);
@@ -284,11 +284,11 @@ impl WalWriter {
 
     fn sync(&self, file: &dyn DiskFile) -> Result<(), DiskError> {
         let every_64th = self.shared.metrics.writes.get() % 64 == 63;
-        if mutant::on(Mutant::AckBeforeFsync) || (mutant::on(Mutant::SkipFsync) && every_64th) {
+        if mutant::is_active(Mutant::AckBeforeFsync) || (mutant::is_active(Mutant::SkipFsync) && every_64th) {
             return Ok(());
         }
         let synced = file.sync_data();
-        if mutant::on(Mutant::FsyncErrorRetried) && synced.is_err() {
+        if mutant::is_active(Mutant::FsyncErrorRetried) && synced.is_err() {
             return file.sync_data();
         }
         synced
@@ -303,23 +303,25 @@ impl WalWriter {
             );
         }
         let salt = (self.random)();
-        let (active, direct) = begin_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;
+        let (active, direct) = start_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;
         self.active = active;
         self.direct = direct;
-        self.shared.make_files();
-        self.shared.update_levels();
+        self.shared.replenish_spare_files();
+        self.shared.update_metrics_and_budget();
         Ok(())
     }
 
     /// Records the on-disk location of each entry of a write that starts at file offset `base`.
-    fn set_places(&self, base: u64, placed: Vec<Placed>) {
-        assert!(base >= BLOCK as u64, "a write must not overlap the file header block");
-        self.shared.metrics.entries.inc_by(placed.len() as u64);
-        for Placed { group, index, ticket, offset, relocated } in placed {
+    fn record_locations(&self, base: u64, entries: Vec<EncodedEntry>) {
+        assert!(base >= BLOCK_SIZE as u64, "a write must not overlap the file header block");
+        self.shared.metrics.entries.inc_by(entries.len() as u64);
+        for EncodedEntry { group, index, append_id, offset, relocated } in entries {
             let mut state = group.lock();
-            let Some(slot) = state.slot_mut(index).filter(|slot| slot.ticket == ticket) else { continue };
-            slot.place = Some(Place { file: self.active.seq, offset: base + offset });
-            state.scattered |= relocated;
+            let Some(slot) = state.slot_mut(index).filter(|slot| slot.append_id == append_id) else {
+                continue;
+            };
+            slot.location = Some(FrameLocation { file: self.active.seq, offset: base + offset });
+            state.out_of_order |= relocated;
         }
     }
 
@@ -327,31 +329,31 @@ impl WalWriter {
     /// evicted.
     fn evict(&mut self) {
         let config = &self.shared.config;
-        let oldest = Place { file: self.shared.files.oldest().unwrap_or(0), offset: 0 };
-        self.evicted = self.evicted.max(oldest);
-        while self.shared.cached.load(Ordering::Relaxed) > config.tail_cache_bytes
-            && self.evicted.file < self.active.seq
+        let oldest = FrameLocation { file: self.shared.files.oldest().unwrap_or(0), offset: 0 };
+        self.evicted_upto = self.evicted_upto.max(oldest);
+        while self.shared.cached_bytes.load(Ordering::Relaxed) > config.tail_cache_bytes
+            && self.evicted_upto.file < self.active.seq
         {
-            self.evicted.offset += config.file_bytes / EVICTED_PARTS;
-            if self.evicted.offset >= config.file_bytes {
-                self.evicted = Place { file: self.evicted.file + 1, offset: 0 };
+            self.evicted_upto.offset += config.file_bytes / EVICTION_STEPS_PER_FILE;
+            if self.evicted_upto.offset >= config.file_bytes {
+                self.evicted_upto = FrameLocation { file: self.evicted_upto.file + 1, offset: 0 };
             }
             let groups: Vec<_> = self.shared.lock_groups().values().cloned().collect();
-            let freed = groups.iter().map(|group| group.lock().evict(self.evicted)).sum();
-            self.shared.uncache(freed);
+            let freed = groups.iter().map(|group| group.lock().evict(self.evicted_upto)).sum();
+            self.shared.release_cache_bytes(freed);
         }
     }
 
-    fn count_recovered(&self) {
+    fn init_cached_bytes(&self) {
         let groups = self.shared.lock_groups();
         let cached = groups.values().map(|group| group.lock().cached_bytes()).sum();
-        self.shared.cached.store(cached, Ordering::Relaxed);
+        self.shared.cached_bytes.store(cached, Ordering::Relaxed);
         self.shared.metrics.cached_bytes.set(cached);
     }
 
     /// Completes requests in submission order. For each group, only the newest coalescable append is
     /// reported, because openraft treats it as a watermark that covers the earlier ones.
-    fn complete(&self, requests: Vec<Request>) {
+    fn complete(&self, requests: Vec<WalRequest>) {
         if self.shared.config.fsync {
             assert_eq!(
                 self.durable_lsn,
@@ -360,18 +362,18 @@ impl WalWriter {
             );
         }
         let mut newest = BTreeMap::new();
-        for (at, request) in requests.iter().enumerate() {
-            if let Done::Append { group, coalesce: true, .. } = &request.done {
-                newest.insert(*group, at);
+        for (index, request) in requests.iter().enumerate() {
+            if let Completion::Append { group, coalesce: true, .. } = &request.completion {
+                newest.insert(*group, index);
             }
         }
-        for (at, request) in requests.into_iter().enumerate() {
-            match (request.op, request.done) {
-                (Op::Snapshot { id, reply }, _) => {
-                    let _ = reply.send(self.snapshot(id));
+        for (index, request) in requests.into_iter().enumerate() {
+            match (request.op, request.completion) {
+                (WalOp::CaptureCheckpoint { id, reply }, _) => {
+                    let _ = reply.send(self.capture_checkpoint(id));
                 }
-                (_, Done::Append { group, coalesce: true, tokens, .. })
-                    if newest.get(&group) != Some(&at) =>
+                (_, Completion::Append { group, coalesce: true, tokens, .. })
+                    if newest.get(&group) != Some(&index) =>
                 {
                     for (position, token) in tokens {
                         token.fire(position);
@@ -383,8 +385,8 @@ impl WalWriter {
     }
 
     /// Captures the state of all groups at the current LSN as a checkpoint.
-    fn snapshot(&self, id: u64) -> Checkpoint {
-        let mut floor_file = self.active.seq;
+    fn capture_checkpoint(&self, id: u64) -> Checkpoint {
+        let mut oldest_needed_file = self.active.seq;
         let mut groups = BTreeMap::new();
         for group in self.shared.lock_groups().values() {
             let mut state = group.lock();
@@ -392,7 +394,7 @@ impl WalWriter {
             if state.created_lsn == 0 {
                 continue;
             }
-            floor_file = floor_file.min(state.oldest_file().unwrap_or(floor_file));
+            oldest_needed_file = oldest_needed_file.min(state.oldest_file().unwrap_or(oldest_needed_file));
             groups.insert(
                 group.group,
                 CheckpointGroup {
@@ -404,18 +406,18 @@ impl WalWriter {
                     vote: state.vote,
                     purged: state.purged,
                     committed: state.committed,
-                    mark: state.mark,
-                    damaged: state.damaged,
+                    flush_mark: state.flush_mark,
+                    corrupt: state.corrupt,
                 },
             );
         }
-        let floor_lsn = self.shared.files.first_lsn(floor_file).unwrap_or(0);
-        Checkpoint { id, lsn: self.encoder.last_lsn(), floor_file, floor_lsn, groups }
+        let oldest_needed_lsn = self.shared.files.first_lsn(oldest_needed_file).unwrap_or(0);
+        Checkpoint { id, lsn: self.encoder.last_lsn(), oldest_needed_file, oldest_needed_lsn, groups }
     }
 }
 
 /// Returns `true` if all requests only wait for earlier writes. An empty batch is a durability marker and
 /// must be written, so it returns `false`.
-fn is_question(requests: &[Request]) -> bool {
-    !requests.is_empty() && requests.iter().all(|request| !request.op.is_written())
+fn needs_no_write(requests: &[WalRequest]) -> bool {
+    !requests.is_empty() && requests.iter().all(|request| !request.op.writes_frame())
 }

@@ -27,9 +27,9 @@ use raft_store::{
 
 /// The openraft type configuration used by the tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Types;
+pub struct TestTypeConfig;
 
-impl RaftTypeConfig for Types {
+impl RaftTypeConfig for TestTypeConfig {
     type D = EntryData;
     type R = u64;
     type NodeId = u64;
@@ -51,30 +51,30 @@ impl RaftTypeConfig for Types {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-pub type Log = GroupLog<Types>;
+pub type TestLog = GroupLog<TestTypeConfig>;
 
 /// A minimal state machine that only tracks the last applied log ID, the membership and the snapshot
 /// metadata.
 #[derive(Debug, Clone, Default)]
-pub struct Machine {
+pub struct TestStateMachine {
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
     pub snapshot: Arc<Mutex<Option<SnapshotMeta<CommittedLeaderId, u64, BrokerRef>>>>,
 }
 
-type MachineSnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, ()>;
+type TestSnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, ()>;
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<TestTypeConfig> for TestStateMachine {
     type SnapshotData = ();
 
-    async fn build_snapshot(&mut self) -> Result<MachineSnapshot, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<TestSnapshot, io::Error> {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         *self.snapshot.lock().unwrap() = Some(meta.clone());
         Ok(Snapshot { meta, snapshot: () })
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<TestTypeConfig> for TestStateMachine {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -84,7 +84,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TestTypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
@@ -113,13 +113,13 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<MachineSnapshot>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<TestSnapshot>, io::Error> {
         Ok(self.snapshot.lock().unwrap().clone().map(|meta| Snapshot { meta, snapshot: () }))
     }
 }
 
 /// Returns a seeded pseudo-random number generator (`SplitMix64`) that is good enough for file salts.
-pub fn salts(seed: u64) -> impl FnMut() -> u64 + Send + 'static {
+pub fn seeded_rng(seed: u64) -> impl FnMut() -> u64 + Send + 'static {
     let mut state = seed;
     move || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -134,8 +134,8 @@ pub fn small_config() -> WalConfig {
     WalConfig {
         file_bytes: 128 << 10,
         pool_files: 3,
-        outstanding_max: 64 << 20,
-        reserve: 1 << 20,
+        max_outstanding_bytes: 64 << 20,
+        reserved_bytes: 1 << 20,
         ..WalConfig::default()
     }
 }
@@ -149,7 +149,7 @@ pub fn open(
     disk.create_dir_all(root)?;
     // The caller of `Wal::open` is responsible for making the root's own directory entry durable.
     disk.sync_dir(root.parent().unwrap())?;
-    Wal::open(disk, Io::inline(), root, config, salts(seed))
+    Wal::open(disk, Io::inline(), root, config, seeded_rng(seed))
 }
 
 pub fn open_with_thread(disk: Arc<dyn Disk>, root: &Path, config: WalConfig) -> (Wal, WalThread, Recovery) {
@@ -157,7 +157,7 @@ pub fn open_with_thread(disk: Arc<dyn Disk>, root: &Path, config: WalConfig) -> 
     (wal, drive_in_thread(writer).unwrap(), recovery)
 }
 
-pub fn spec(group: u64) -> GroupSpec {
+pub fn group_spec(group: u64) -> GroupSpec {
     GroupSpec { group, replica: group + 100, topic: uuid::Uuid::from_u128(group.into()), partition: 0 }
 }
 
@@ -169,15 +169,15 @@ pub fn entry(term: u64, index: u64, body: &[u8]) -> Entry {
 }
 
 /// Builds an entry as its leader proposes it, with a durability token.
-pub fn own_entry(term: u64, index: u64, body: &[u8]) -> Entry {
+pub fn leader_entry(term: u64, index: u64, body: &[u8]) -> Entry {
     let data = EntryData::with_token(bytes::Bytes::copy_from_slice(body), raft_store::DurableToken::new().0);
     Entry { payload: Payload::Normal(data), ..entry(term, index, &[]) }
 }
 
 /// Appends and waits until the entries are durable.
-pub async fn append(log: &mut Log, entries: Vec<Entry>) -> io::Result<()> {
-    let (sender, receiver) = Types::oneshot();
-    let callback = IOFlushed::<Types>::signal(sender);
+pub async fn append(log: &mut TestLog, entries: Vec<Entry>) -> io::Result<()> {
+    let (sender, receiver) = TestTypeConfig::oneshot();
+    let callback = IOFlushed::<TestTypeConfig>::signal(sender);
     log.append(entries, callback).await?;
     receiver.await.map_err(io::Error::other)?
 }

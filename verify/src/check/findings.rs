@@ -84,25 +84,26 @@ pub struct Finding {
     /// The kind of violation.
     pub anomaly: Anomaly,
     /// Where the violation occurred: a topic and partition as `topic/3`, or only a topic.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub location: String,
     /// A one-line description of the values, offsets, calls and times involved.
     pub evidence: String,
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.anomaly, self.place, self.evidence)
+        write!(f, "{} {}: {}", self.anomaly, self.location, self.evidence)
     }
 }
 
 /// Maximum number of findings per anomaly that are retained with their evidence. The rest are only counted.
-pub(super) const KEPT_MAX: u64 = 20;
+pub(super) const MAX_RETAINED_FINDINGS: u64 = 20;
 
 /// Collects the findings of all checks.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     counts: BTreeMap<Anomaly, u64>,
-    kept: Vec<Finding>,
+    retained: Vec<Finding>,
     pub(super) notes: Vec<String>,
 }
 
@@ -110,25 +111,25 @@ impl Findings {
     pub(super) fn add(
         &mut self,
         anomaly: Anomaly,
-        place: &impl fmt::Display,
+        location: &impl fmt::Display,
         evidence: impl FnOnce() -> String,
     ) {
         let count = self.counts.entry(anomaly).or_default();
         *count += 1;
-        if *count <= KEPT_MAX {
-            self.kept.push(Finding { anomaly, place: place.to_string(), evidence: evidence() });
+        if *count <= MAX_RETAINED_FINDINGS {
+            self.retained.push(Finding { anomaly, location: location.to_string(), evidence: evidence() });
         }
     }
 
-    pub(super) fn verdict(mut self) -> Verdict {
-        self.kept.sort_by_key(|finding| finding.anomaly);
-        Verdict { counts: self.counts, findings: self.kept, notes: self.notes }
+    pub(super) fn into_result(mut self) -> CheckResult {
+        self.retained.sort_by_key(|finding| finding.anomaly);
+        CheckResult { counts: self.counts, findings: self.retained, notes: self.notes }
     }
 }
 
 /// Result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Verdict {
+pub struct CheckResult {
     /// Number of findings per anomaly. Anomalies without findings are omitted.
     pub counts: BTreeMap<Anomaly, u64>,
     /// The first 20 findings of each anomaly.
@@ -137,7 +138,7 @@ pub struct Verdict {
     pub notes: Vec<String>,
 }
 
-impl Verdict {
+impl CheckResult {
     /// Returns true if no violation was found.
     pub fn is_clean(&self) -> bool {
         self.counts.is_empty()

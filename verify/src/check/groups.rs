@@ -3,159 +3,159 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Place, Source};
+use super::evidence::{CheckContext, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
-use crate::history::{Answer, Assign, Commit, Moment, Op, Outcome, PolledPartition};
+use crate::history::{Answer, Assign, Commit, EventTime, Op, Outcome, PolledPartition};
 
 /// A period in which one member owned a partition.
-struct Turn {
-    from: Option<u64>,
+struct Ownership {
+    start_offset: Option<u64>,
     /// Index of the `Assign` call that started the ownership.
     call: usize,
 }
 
 /// An offset that was definitely committed, and the call that committed or fetched it.
 #[derive(Clone, Copy)]
-struct Reached {
+struct CommittedOffset {
     offset: u64,
     call: usize,
     /// Assignment epoch of the member that committed the offset, or `None` if the offset was only fetched.
-    since: Option<u64>,
+    epoch: Option<u64>,
 }
 
 /// The ownerships, commits and deliveries of one partition in one group.
 #[derive(Default)]
-struct Shared {
+struct GroupPartition {
     /// Ownerships, keyed by assignment epoch and consumer.
-    turns: BTreeMap<(u64, u64), Turn>,
-    reached: Vec<Reached>,
+    ownerships: BTreeMap<(u64, u64), Ownership>,
+    commits: Vec<CommittedOffset>,
     /// Offsets of the records delivered to members. Sorted after all calls are processed.
-    given: Vec<u64>,
+    delivered: Vec<u64>,
 }
 
-type Key<'h> = (&'h str, Place<'h>);
+type GroupPartitionKey<'h> = (&'h str, TopicPartitionRef<'h>);
 
 /// The state of all groups, built by replaying calls in order of completion.
 #[derive(Default)]
-struct Groups<'h> {
-    shared: BTreeMap<Key<'h>, Shared>,
+struct GroupChecker<'h> {
+    partitions: BTreeMap<GroupPartitionKey<'h>, GroupPartition>,
     /// The group of each consumer.
-    of: BTreeMap<u64, &'h str>,
+    group_by_consumer: BTreeMap<u64, &'h str>,
     /// For each consumer and partition: the epoch of the latest assignment, and whether it was released.
-    turns: BTreeMap<(u64, Place<'h>), (u64, bool)>,
+    assignments: BTreeMap<(u64, TopicPartitionRef<'h>), (u64, bool)>,
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    let mut groups = Groups::default();
-    for index in evidence.by_answer() {
-        let call = evidence.call(index);
+pub(super) fn check(context: &CheckContext<'_>) {
+    let mut groups = GroupChecker::default();
+    for index in context.calls_by_completion() {
+        let call = context.call(index);
         match (&call.op, &call.outcome) {
-            (Op::Assign(assign), Outcome::Ok(_)) => groups.assign(evidence, (index, assign)),
+            (Op::Assign(assign), Outcome::Ok(_)) => groups.assign(context, (index, assign)),
             (Op::Release(release), Outcome::Ok(_)) => {
-                let key = (release.consumer, Place { topic: &release.topic, part: release.part });
-                if let Some((_, is_over)) = groups.turns.get_mut(&key) {
-                    *is_over = true;
+                let key = (release.consumer, TopicPartitionRef { topic: &release.topic, part: release.part });
+                if let Some((_, is_released)) = groups.assignments.get_mut(&key) {
+                    *is_released = true;
                 }
             }
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(answer))) => {
-                if let Some(group) = groups.of.get(&poll.consumer).copied() {
-                    for part in answer.parts.iter().filter(|part| !part.recs.is_empty()) {
-                        groups.poll(evidence, (index, group, poll.consumer, part));
+            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
+                if let Some(group) = groups.group_by_consumer.get(&poll.consumer).copied() {
+                    for part in response.parts.iter().filter(|part| !part.recs.is_empty()) {
+                        groups.poll(context, (index, group, poll.consumer, part));
                     }
                 }
             }
-            (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(evidence, (index, commit)),
-            (Op::Committed(ask), Outcome::Ok(Answer::Committed(answer))) => {
-                let key = (&*ask.group, Place { topic: &ask.topic, part: ask.part });
-                let offset = answer.off.unwrap_or(0);
-                groups.shared.entry(key).or_default().reached.push(Reached {
+            (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(context, (index, commit)),
+            (Op::Committed(query), Outcome::Ok(Answer::Committed(response))) => {
+                let key = (&*query.group, TopicPartitionRef { topic: &query.topic, part: query.part });
+                let offset = response.off.unwrap_or(0);
+                groups.partitions.entry(key).or_default().commits.push(CommittedOffset {
                     offset,
                     call: index,
-                    since: None,
+                    epoch: None,
                 });
             }
             _ => {}
         }
     }
-    for (key, shared) in &mut groups.shared {
-        shared.given.sort_unstable();
-        shared.never_back(evidence, key);
-        shared.nothing_passed_over(evidence, key);
+    for (key, state) in &mut groups.partitions {
+        state.delivered.sort_unstable();
+        state.check_commits_monotonic(context, key);
+        state.check_no_skipped_records(context, key);
     }
-    groups.drained(evidence);
+    groups.check_drained(context);
 }
 
-impl<'h> Groups<'h> {
-    fn assign(&mut self, evidence: &Evidence<'h>, (call, assign): (usize, &'h Assign)) {
-        let place = Place { topic: &assign.topic, part: assign.part };
-        self.of.insert(assign.consumer, &assign.group);
-        self.turns.insert((assign.consumer, place), (assign.since, false));
-        let shared = self.shared.entry((&assign.group, place)).or_default();
-        let (consumer, since) = (assign.consumer, assign.since);
-        let same = shared.turns.range((since, 0)..=(since, u64::MAX));
-        if let Some((_, other)) = same.into_iter().find(|((_, other), _)| *other != consumer) {
-            evidence.found(Anomaly::TwoOwners, &place, || {
+impl<'h> GroupChecker<'h> {
+    fn assign(&mut self, context: &CheckContext<'h>, (call, assign): (usize, &'h Assign)) {
+        let partition_id = TopicPartitionRef { topic: &assign.topic, part: assign.part };
+        self.group_by_consumer.insert(assign.consumer, &assign.group);
+        self.assignments.insert((assign.consumer, partition_id), (assign.since, false));
+        let state = self.partitions.entry((&assign.group, partition_id)).or_default();
+        let (consumer, epoch) = (assign.consumer, assign.since);
+        let same_epoch = state.ownerships.range((epoch, 0)..=(epoch, u64::MAX));
+        if let Some((_, other)) = same_epoch.into_iter().find(|((_, other), _)| *other != consumer) {
+            context.report(Anomaly::TwoOwners, &partition_id, || {
                 format!(
                     "group {:?}: two members were assigned the partition in epoch {}: {} and {}",
                     assign.group,
                     assign.since,
-                    evidence.tell(other.call),
-                    evidence.tell(call)
+                    context.describe_call(other.call),
+                    context.describe_call(call)
                 )
             });
         }
-        shared.turns.insert((since, consumer), Turn { from: assign.from, call });
+        state.ownerships.insert((epoch, consumer), Ownership { start_offset: assign.from, call });
     }
 
     fn poll(
         &mut self,
-        evidence: &Evidence<'h>,
+        context: &CheckContext<'h>,
         (call, group, consumer, part): (usize, &'h str, u64, &'h PolledPartition),
     ) {
-        let place = Place { topic: &part.topic, part: part.part };
-        let turn = self.turns.get(&(consumer, place)).copied();
-        let shared = self.shared.entry((group, place)).or_default();
-        shared.given.extend(part.recs.iter().map(|(offset, _)| *offset));
-        let since = turn.filter(|(_, is_over)| !is_over).map(|(since, _)| since);
-        if since.is_none() {
-            evidence.found(Anomaly::TwoOwners, &place, || {
+        let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
+        let ownership = self.assignments.get(&(consumer, partition_id)).copied();
+        let state = self.partitions.entry((group, partition_id)).or_default();
+        state.delivered.extend(part.recs.iter().map(|(offset, _)| *offset));
+        let epoch = ownership.filter(|(_, is_released)| !is_released).map(|(epoch, _)| epoch);
+        if epoch.is_none() {
+            context.report(Anomaly::TwoOwners, &partition_id, || {
                 format!(
                     "group {group:?}: a member read the partition without owning it: {}",
-                    evidence.tell(call)
+                    context.describe_call(call)
                 )
             });
         }
-        if let Some(since) = since
-            && let Some(other) = shared.successor(evidence, consumer, since, evidence.call(call).invoked)
+        if let Some(epoch) = epoch
+            && let Some(other) = state.find_later_owner(context, consumer, epoch, context.call(call).invoked)
         {
-            evidence.found(Anomaly::TwoOwners, &place, || {
+            context.report(Anomaly::TwoOwners, &partition_id, || {
                 format!(
                     "group {group:?}: {} returned records after the partition was assigned to another \
                          member in {}",
-                    evidence.tell(call),
-                    evidence.tell(other.call)
+                    context.describe_call(call),
+                    context.describe_call(other.call)
                 )
             });
         }
     }
 
-    fn commit(&mut self, evidence: &Evidence<'h>, (call, commit): (usize, &'h Commit)) {
+    fn commit(&mut self, context: &CheckContext<'h>, (call, commit): (usize, &'h Commit)) {
         for part in &commit.parts {
-            let place = Place { topic: &part.topic, part: part.part };
-            let since = self.turns.get(&(commit.consumer, place)).map(|(since, _)| *since);
-            let shared = self.shared.entry((&commit.group, place)).or_default();
-            shared.reached.push(Reached { offset: part.off, call, since: Some(since.unwrap_or(0)) });
-            let invoked = evidence.call(call).invoked;
-            let other = shared.successor(evidence, commit.consumer, since.unwrap_or(0), invoked);
+            let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
+            let epoch = self.assignments.get(&(commit.consumer, partition_id)).map(|(epoch, _)| *epoch);
+            let state = self.partitions.entry((&commit.group, partition_id)).or_default();
+            state.commits.push(CommittedOffset { offset: part.off, call, epoch: Some(epoch.unwrap_or(0)) });
+            let invoked = context.call(call).invoked;
+            let other = state.find_later_owner(context, commit.consumer, epoch.unwrap_or(0), invoked);
             if let Some(other) = other {
-                evidence.found(Anomaly::StaleCommit, &place, || {
+                context.report(Anomaly::StaleCommit, &partition_id, || {
                     format!(
                         "group {:?}: offset {} was committed in {} after the partition was assigned to \
                              another member in {}",
                         commit.group,
                         part.off,
-                        evidence.tell(call),
-                        evidence.tell(other.call)
+                        context.describe_call(call),
+                        context.describe_call(other.call)
                     )
                 });
             }
@@ -163,29 +163,32 @@ impl<'h> Groups<'h> {
     }
 
     /// Checks that every record acknowledged before a group was drained was delivered to one of its members.
-    fn drained(&self, evidence: &Evidence<'h>) {
-        for call in &evidence.history.calls {
+    fn check_drained(&self, context: &CheckContext<'h>) {
+        for call in &context.history.calls {
             let (Op::Drain(drain), Outcome::Ok(_)) = (&call.op, &call.outcome) else { continue };
-            for (place, partition) in &evidence.partitions {
-                if !drain.topics.iter().any(|topic| **topic == *place.topic) {
+            for (partition_id, partition) in &context.partitions {
+                if !drain.topics.iter().any(|topic| **topic == *partition_id.topic) {
                     continue;
                 }
-                let given = self.shared.get(&(&*drain.group, *place)).map(|shared| &shared.given);
-                let start = if evidence.expectations.retention { partition.log_start } else { 0 };
-                let acked = partition.sightings.iter().filter(|seen| seen.source == Source::Ack);
+                let delivered =
+                    self.partitions.get(&(&*drain.group, *partition_id)).map(|state| &state.delivered);
+                let start = if context.expectations.retention { partition.log_start } else { 0 };
+                let acked =
+                    partition.observations.iter().filter(|seen| seen.source == ObservationSource::Ack);
                 let acked = acked.filter(|seen| seen.offset >= start);
                 let missed = acked.filter(|seen| {
                     let is_before =
-                        evidence.call(seen.call).completed.is_some_and(|at| at.before(call.invoked));
-                    is_before && given.is_none_or(|given| given.binary_search(&seen.offset).is_err())
+                        context.call(seen.call).completed.is_some_and(|at| at.happens_before(call.invoked));
+                    is_before
+                        && delivered.is_none_or(|delivered| delivered.binary_search(&seen.offset).is_err())
                 });
                 for seen in missed {
-                    evidence.found(Anomaly::Unprocessed, place, || {
+                    context.report(Anomaly::Unprocessed, partition_id, || {
                         format!(
                             "group {:?}: offset {} was not delivered to any member, but was {}",
                             drain.group,
                             seen.offset,
-                            evidence.tell_sighting(seen)
+                            context.describe_observation(seen)
                         )
                     });
                 }
@@ -194,79 +197,98 @@ impl<'h> Groups<'h> {
     }
 }
 
-impl Shared {
+impl GroupPartition {
     /// Returns an ownership by another member, in a later epoch, that started before `at`.
-    fn successor(&self, evidence: &Evidence<'_>, consumer: u64, since: u64, at: Moment) -> Option<&Turn> {
-        let later = self.turns.range((since.saturating_add(1), 0)..);
-        let mut later = later.filter(|((_, other), _)| *other != consumer).map(|(_, turn)| turn);
-        later.find(|turn| evidence.call(turn.call).completed.is_some_and(|begun| begun.before(at)))
+    fn find_later_owner(
+        &self,
+        context: &CheckContext<'_>,
+        consumer: u64,
+        epoch: u64,
+        at: EventTime,
+    ) -> Option<&Ownership> {
+        let later = self.ownerships.range((epoch.saturating_add(1), 0)..);
+        let mut later = later.filter(|((_, other), _)| *other != consumer).map(|(_, ownership)| ownership);
+        later.find(|ownership| {
+            context.call(ownership.call).completed.is_some_and(|started| started.happens_before(at))
+        })
     }
 
     /// Checks that a new owner starts at or after all offsets committed earlier, and that committed offsets
     /// never decrease.
-    fn never_back(&self, evidence: &Evidence<'_>, (group, place): &Key<'_>) {
-        let tell = |offset: u64, call: usize, before: &Reached| {
-            evidence.found(Anomaly::CommitRegress, place, || {
+    fn check_commits_monotonic(
+        &self,
+        context: &CheckContext<'_>,
+        (group, partition_id): &GroupPartitionKey<'_>,
+    ) {
+        let report = |offset: u64, call: usize, before: &CommittedOffset| {
+            context.report(Anomaly::CommitRegress, partition_id, || {
                 format!(
                     "group {group:?}: the offset is {offset} in {}, but was already {} in {}",
-                    evidence.tell(call),
+                    context.describe_call(call),
                     before.offset,
-                    evidence.tell(before.call)
+                    context.describe_call(before.call)
                 )
             });
         };
-        let mut earlier: Vec<&Reached> =
-            self.reached.iter().filter(|reached| reached.since.is_some()).collect();
-        earlier.sort_by_key(|reached| reached.since);
+        let mut earlier: Vec<&CommittedOffset> =
+            self.commits.iter().filter(|commit| commit.epoch.is_some()).collect();
+        earlier.sort_by_key(|commit| commit.epoch);
         let mut earlier = earlier.into_iter().peekable();
-        let mut highest: Option<&Reached> = None;
-        for ((since, _), turn) in &self.turns {
-            while let Some(before) = earlier.next_if(|reached| reached.since < Some(*since)) {
+        let mut highest: Option<&CommittedOffset> = None;
+        for ((epoch, _), ownership) in &self.ownerships {
+            while let Some(before) = earlier.next_if(|commit| commit.epoch < Some(*epoch)) {
                 if highest.is_none_or(|highest| highest.offset <= before.offset) {
                     highest = Some(before);
                 }
             }
-            if let Some(highest) = highest.filter(|highest| highest.offset > turn.from.unwrap_or(0)) {
-                tell(turn.from.unwrap_or(0), turn.call, highest);
+            if let Some(highest) =
+                highest.filter(|highest| highest.offset > ownership.start_offset.unwrap_or(0))
+            {
+                report(ownership.start_offset.unwrap_or(0), ownership.call, highest);
             }
         }
-        let invoked = |reached: &&Reached| evidence.call(reached.call).invoked;
-        let completed = |reached: &&Reached| evidence.call(reached.call).completed;
-        let mut asked: Vec<&Reached> = self.reached.iter().collect();
-        let mut told = asked.clone();
-        asked.sort_by_key(invoked);
-        told.sort_by_key(completed);
-        let mut told = told.into_iter().peekable();
-        let mut highest: Option<&Reached> = None;
-        for now in asked {
-            let is_before = |before: &&Reached| {
-                completed(before).is_some_and(|completed| completed.before(invoked(&now)))
+        let invoked = |commit: &&CommittedOffset| context.call(commit.call).invoked;
+        let completed = |commit: &&CommittedOffset| context.call(commit.call).completed;
+        let mut by_invocation: Vec<&CommittedOffset> = self.commits.iter().collect();
+        let mut by_completion = by_invocation.clone();
+        by_invocation.sort_by_key(invoked);
+        by_completion.sort_by_key(completed);
+        let mut by_completion = by_completion.into_iter().peekable();
+        let mut highest: Option<&CommittedOffset> = None;
+        for current in by_invocation {
+            let is_before = |before: &&CommittedOffset| {
+                completed(before).is_some_and(|completed| completed.happens_before(invoked(&current)))
             };
-            while let Some(before) = told.next_if(is_before) {
+            while let Some(before) = by_completion.next_if(is_before) {
                 if highest.is_none_or(|highest| highest.offset <= before.offset) {
                     highest = Some(before);
                 }
             }
-            if let Some(highest) = highest.filter(|highest| highest.offset > now.offset) {
-                tell(now.offset, now.call, highest);
+            if let Some(highest) = highest.filter(|highest| highest.offset > current.offset) {
+                report(current.offset, current.call, highest);
             }
         }
     }
 
     /// Checks that every visible record below the committed offset was delivered to a member.
-    fn nothing_passed_over(&self, evidence: &Evidence<'_>, (group, place): &Key<'_>) {
-        let Some(partition) = evidence.partitions.get(place) else { return };
-        let begun = self.turns.values().map(|turn| (turn.from.unwrap_or(0), turn.call));
-        let committed = self.reached.iter().map(|reached| (reached.offset, reached.call));
-        let Some((limit, call)) = begun.chain(committed).max_by_key(|(offset, _)| *offset) else { return };
-        let start = if evidence.expectations.retention { partition.log_start } else { 0 };
-        let visible = partition.visible.iter().filter(|offset| (start..limit).contains(*offset));
-        for offset in visible.filter(|offset| self.given.binary_search(offset).is_err()) {
-            evidence.found(Anomaly::Unprocessed, place, || {
+    fn check_no_skipped_records(
+        &self,
+        context: &CheckContext<'_>,
+        (group, partition_id): &GroupPartitionKey<'_>,
+    ) {
+        let Some(partition) = context.partitions.get(partition_id) else { return };
+        let started =
+            self.ownerships.values().map(|ownership| (ownership.start_offset.unwrap_or(0), ownership.call));
+        let committed = self.commits.iter().map(|commit| (commit.offset, commit.call));
+        let Some((limit, call)) = started.chain(committed).max_by_key(|(offset, _)| *offset) else { return };
+        let start = if context.expectations.retention { partition.log_start } else { 0 };
+        let visible = partition.visible_offsets.iter().filter(|offset| (start..limit).contains(*offset));
+        for offset in visible.filter(|offset| self.delivered.binary_search(offset).is_err()) {
+            context.report(Anomaly::Unprocessed, partition_id, || {
                 format!(
                     "group {group:?}: offset {offset} was not delivered to any member, but the group \
                          reached offset {limit} in {}",
-                    evidence.tell(call)
+                    context.describe_call(call)
                 )
             });
         }

@@ -3,22 +3,25 @@
 
 use std::fmt::Write as _;
 
-use super::evidence::{Evidence, Final, Partition, Place, Sighting, Source, tell_value};
+use super::evidence::{
+    CheckContext, Observation, ObservationSource, PartitionHistory, ReplicaRead, TopicPartitionRef,
+    format_value,
+};
 use super::findings::Anomaly;
 use crate::history::FinalRecord;
 
-pub(super) fn check(evidence: &Evidence<'_>) {
+pub(super) fn check(context: &CheckContext<'_>) {
     let mut unread = 0;
-    for (place, partition) in &evidence.partitions {
-        if partition.finals.is_empty() {
+    for (partition_id, partition) in &context.partitions {
+        if partition.final_reads.is_empty() {
             unread += usize::from(!partition.sends.is_empty());
         } else {
-            stored(evidence, (*place, partition));
+            check_records_stored(context, (*partition_id, partition));
         }
-        replicas_read(evidence, *place, partition);
+        check_all_replicas_read(context, *partition_id, partition);
     }
-    if unread > 0 && evidence.expectations.replicas == 0 {
-        evidence.note(format!(
+    if unread > 0 && context.expectations.replicas == 0 {
+        context.add_note(format!(
             "{unread} partitions were not read at the end of the run, so data loss in them may go \
                  undetected"
         ));
@@ -26,105 +29,126 @@ pub(super) fn check(evidence: &Evidence<'_>) {
 }
 
 /// Checks that every replica of a partition that was written to was read at the end of the run.
-fn replicas_read(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
-    let read = partition.finals.len();
-    let wanted = usize::try_from(evidence.expectations.replicas).unwrap_or(usize::MAX);
-    if read < wanted && !partition.sends.is_empty() {
-        evidence.found(Anomaly::Unseen, &place, || {
-            let replicas: Vec<_> = partition.finals.keys().collect();
-            format!("only {read} of {wanted} replicas were read at the end of the run: {replicas:?}")
+fn check_all_replicas_read(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+) {
+    let read = partition.final_reads.len();
+    let expected = usize::try_from(context.expectations.replicas).unwrap_or(usize::MAX);
+    if read < expected && !partition.sends.is_empty() {
+        context.report(Anomaly::Unseen, &partition_id, || {
+            let replicas: Vec<_> = partition.final_reads.keys().collect();
+            format!("only {read} of {expected} replicas were read at the end of the run: {replicas:?}")
         });
     }
 }
 
 /// What a replica stores at an offset, compared with the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Held {
-    Same,
-    Other(u64),
-    Nothing,
+enum OffsetContent {
+    Expected,
+    Different(u64),
+    Missing,
     /// The offset is below the replica's log start offset, which is allowed if retention is enabled.
-    Retired,
+    BelowLogStart,
     /// The offset is at or above the replica's high watermark.
-    Beyond,
+    AboveHighWatermark,
 }
 
 /// A cursor over one replica's final read, which is compared with the observations in offset order.
-struct Walk<'h> {
+struct ReplicaCursor<'h> {
     replica: u32,
-    read: Final<'h>,
+    read: ReplicaRead<'h>,
     next: usize,
-    held: Held,
+    content: OffsetContent,
 }
 
-impl Walk<'_> {
+impl ReplicaCursor<'_> {
     /// Advances to `offset` and compares the record there with `value`. Offsets must not decrease between
     /// calls.
-    fn look(&mut self, offset: u64, value: u64, retention: bool) {
-        let answer = self.read.answer;
-        let rest: &[FinalRecord] = answer.recs.get(self.next..).unwrap_or_default();
+    fn compare_at(&mut self, offset: u64, value: u64, retention: bool) {
+        let response = self.read.response;
+        let rest: &[FinalRecord] = response.recs.get(self.next..).unwrap_or_default();
         self.next += rest.iter().take_while(|record| record.off < offset).count();
-        let here = answer.recs.get(self.next).filter(|record| record.off == offset);
-        self.held = match here {
-            Some(record) if record.val == value => Held::Same,
-            Some(record) => Held::Other(record.val),
-            None if offset < answer.start && retention => Held::Retired,
-            None if offset >= answer.hw => Held::Beyond,
-            None => Held::Nothing,
+        let current = response.recs.get(self.next).filter(|record| record.off == offset);
+        self.content = match current {
+            Some(record) if record.val == value => OffsetContent::Expected,
+            Some(record) => OffsetContent::Different(record.val),
+            None if offset < response.start && retention => OffsetContent::BelowLogStart,
+            None if offset >= response.hw => OffsetContent::AboveHighWatermark,
+            None => OffsetContent::Missing,
         };
     }
 }
 
 /// Checks that every record that was acknowledged with an offset, or read by a consumer, is in every final
 /// read.
-fn stored(evidence: &Evidence<'_>, (place, partition): (Place<'_>, &Partition<'_>)) {
-    let mut walks: Vec<Walk<'_>> = partition
-        .finals
+fn check_records_stored(
+    context: &CheckContext<'_>,
+    (partition_id, partition): (TopicPartitionRef<'_>, &PartitionHistory<'_>),
+) {
+    let mut cursors: Vec<ReplicaCursor<'_>> = partition
+        .final_reads
         .iter()
-        .map(|(replica, read)| Walk { replica: *replica, read: *read, next: 0, held: Held::Same })
+        .map(|(replica, read)| ReplicaCursor {
+            replica: *replica,
+            read: *read,
+            next: 0,
+            content: OffsetContent::Expected,
+        })
         .collect();
-    for group in partition.sightings.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
-        let Some(seen) = group.iter().find(|seen| seen.source != Source::Final) else { continue };
-        for walk in &mut walks {
-            walk.look(seen.offset, seen.value, evidence.expectations.retention);
+    for group in partition.observations.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
+        let Some(seen) = group.iter().find(|seen| seen.source != ObservationSource::FinalRead) else {
+            continue;
+        };
+        for cursor in &mut cursors {
+            cursor.compare_at(seen.offset, seen.value, context.expectations.retention);
         }
         // A different value at an offset that a consumer read is reported as an inconsistent offset. It also
         // counts as data loss only if the record was acknowledged.
-        let promised = seen.source == Source::Ack;
-        let lost = |walk: &Walk<'_>| match walk.held {
-            Held::Nothing => true,
-            Held::Other(_) => promised,
-            Held::Same | Held::Retired | Held::Beyond => false,
+        let is_acked = seen.source == ObservationSource::Ack;
+        let is_lost = |cursor: &ReplicaCursor<'_>| match cursor.content {
+            OffsetContent::Missing => true,
+            OffsetContent::Different(_) => is_acked,
+            OffsetContent::Expected | OffsetContent::BelowLogStart | OffsetContent::AboveHighWatermark => {
+                false
+            }
         };
-        let beyond = walks.iter().filter(|walk| walk.held == Held::Beyond).count();
-        if walks.iter().any(lost) || beyond == walks.len() {
-            evidence.found(Anomaly::LostWrite, &place, || tell(evidence, seen, &walks));
-        } else if beyond > 0 {
-            evidence.found(Anomaly::Unseen, &place, || tell(evidence, seen, &walks));
+        let lagging =
+            cursors.iter().filter(|cursor| cursor.content == OffsetContent::AboveHighWatermark).count();
+        if cursors.iter().any(is_lost) || lagging == cursors.len() {
+            context.report(Anomaly::LostWrite, &partition_id, || describe_loss(context, seen, &cursors));
+        } else if lagging > 0 {
+            context.report(Anomaly::Unseen, &partition_id, || describe_loss(context, seen, &cursors));
         }
     }
 }
 
-fn tell(evidence: &Evidence<'_>, seen: &Sighting, walks: &[Walk<'_>]) -> String {
+fn describe_loss(context: &CheckContext<'_>, seen: &Observation, cursors: &[ReplicaCursor<'_>]) -> String {
     let mut text = format!(
         "value {} at offset {} was {}",
-        tell_value(seen.value),
+        format_value(seen.value),
         seen.offset,
-        evidence.tell_sighting(seen)
+        context.describe_observation(seen)
     );
-    for walk in walks {
-        let answer = walk.read.answer;
-        let what = match walk.held {
-            Held::Same => "has the record".to_owned(),
-            Held::Other(value) => format!("has value {} at that offset", tell_value(value)),
-            Held::Nothing if seen.offset < answer.start => format!("has log start offset {}", answer.start),
-            Held::Nothing => "has no record at that offset".to_owned(),
-            Held::Retired => format!("deleted it by retention and has log start offset {}", answer.start),
-            Held::Beyond => format!("has high watermark {}", answer.hw),
+    for cursor in cursors {
+        let response = cursor.read.response;
+        let status = match cursor.content {
+            OffsetContent::Expected => "has the record".to_owned(),
+            OffsetContent::Different(value) => format!("has value {} at that offset", format_value(value)),
+            OffsetContent::Missing if seen.offset < response.start => {
+                format!("has log start offset {}", response.start)
+            }
+            OffsetContent::Missing => "has no record at that offset".to_owned(),
+            OffsetContent::BelowLogStart => {
+                format!("deleted it by retention and has log start offset {}", response.start)
+            }
+            OffsetContent::AboveHighWatermark => format!("has high watermark {}", response.hw),
         };
-        let call = evidence.history.call_name(evidence.call(walk.read.call));
+        let call = context.history.call_name(context.call(cursor.read.call));
         // Writing to a string cannot fail.
-        let _ = write!(text, "; replica {} {what} (final read {call})", walk.replica);
+        let _ = write!(text, "; replica {} {status} (final read {call})", cursor.replica);
     }
     text
 }

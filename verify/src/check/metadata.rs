@@ -2,64 +2,65 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Place};
+use super::evidence::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, TopicView};
 
 /// Topic metadata observed so far. Each value is paired with the index of the call that reported it.
 #[derive(Default)]
-struct Known<'h> {
+struct ObservedMetadata<'h> {
     /// Topic ID by topic name.
     ids: BTreeMap<&'h str, (&'h str, usize)>,
     /// Topic name by topic ID.
-    owners: BTreeMap<&'h str, (&'h str, usize)>,
+    names: BTreeMap<&'h str, (&'h str, usize)>,
     /// Partition count by topic and broker. If topics cannot grow, all brokers must agree and share the
     /// broker key 0. Otherwise the count is tracked per queried broker, and requests to an unspecified broker
     /// are not checked.
-    counts: BTreeMap<(&'h str, u32), (usize, usize)>,
-    leaders: BTreeMap<(Place<'h>, u32), (u32, usize)>,
+    partition_counts: BTreeMap<(&'h str, u32), (usize, usize)>,
+    leaders: BTreeMap<(TopicPartitionRef<'h>, u32), (u32, usize)>,
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    let mut known = Known::default();
-    for (index, call) in evidence.history.calls.iter().enumerate() {
-        let (Op::Metadata(ask), Outcome::Ok(Answer::Metadata(answer))) = (&call.op, &call.outcome) else {
+pub(super) fn check(context: &CheckContext<'_>) {
+    let mut observed = ObservedMetadata::default();
+    for (index, call) in context.history.calls.iter().enumerate() {
+        let (Op::Metadata(request), Outcome::Ok(Answer::Metadata(response))) = (&call.op, &call.outcome)
+        else {
             continue;
         };
-        for view in &answer.topics {
-            known.identity(evidence, (index, view));
-            if !evidence.expectations.grows {
-                known.partitions(evidence, (index, view, 0));
-            } else if ask.broker != 0 {
-                known.partitions(evidence, (index, view, ask.broker));
+        for view in &response.topics {
+            observed.check_topic_id(context, (index, view));
+            if !context.expectations.grows {
+                observed.check_partition_count(context, (index, view, 0));
+            } else if request.broker != 0 {
+                observed.check_partition_count(context, (index, view, request.broker));
             }
-            known.leaders(evidence, (index, view));
+            observed.check_leaders(context, (index, view));
         }
     }
 }
 
-impl<'h> Known<'h> {
-    fn identity(&mut self, evidence: &Evidence<'h>, (call, view): (usize, &'h TopicView)) {
+impl<'h> ObservedMetadata<'h> {
+    fn check_topic_id(&mut self, context: &CheckContext<'h>, (call, view): (usize, &'h TopicView)) {
         let topic: &str = &view.topic;
-        let (id, by) = *self.ids.entry(topic).or_insert((&view.id, call));
+        let (id, earlier_call) = *self.ids.entry(topic).or_insert((&view.id, call));
         if id != view.id {
-            evidence.found(Anomaly::TopicChanged, &topic, || {
+            context.report(Anomaly::TopicChanged, &topic, || {
                 format!(
                     "the topic ID is {} in {}, but was {id} in {}",
                     view.id,
-                    evidence.tell(call),
-                    evidence.tell(by)
+                    context.describe_call(call),
+                    context.describe_call(earlier_call)
                 )
             });
         }
-        let (owner, by) = *self.owners.entry(&view.id).or_insert((topic, call));
-        if owner != topic {
-            evidence.found(Anomaly::TopicChanged, &topic, || {
+        let (name, earlier_call) = *self.names.entry(&view.id).or_insert((topic, call));
+        if name != topic {
+            context.report(Anomaly::TopicChanged, &topic, || {
                 format!(
-                    "the topic ID {} ({}) is also the ID of topic {owner} ({})",
+                    "the topic ID {} ({}) is also the ID of topic {name} ({})",
                     view.id,
-                    evidence.tell(call),
-                    evidence.tell(by)
+                    context.describe_call(call),
+                    context.describe_call(earlier_call)
                 )
             });
         }
@@ -67,38 +68,47 @@ impl<'h> Known<'h> {
 
     /// Checks the partition count. If topics cannot grow, it must never change. Otherwise the count reported
     /// by any one broker must never decrease.
-    fn partitions(&mut self, evidence: &Evidence<'h>, (call, view, broker): (usize, &'h TopicView, u32)) {
+    fn check_partition_count(
+        &mut self,
+        context: &CheckContext<'h>,
+        (call, view, broker): (usize, &'h TopicView, u32),
+    ) {
         let topic: &str = &view.topic;
-        let now = view.parts.len();
-        let entry = self.counts.entry((topic, broker)).or_insert((now, call));
-        let (before, by) = *entry;
-        let ordered = evidence.call(by).completed.is_some_and(|at| at.before(evidence.call(call).invoked));
-        if (broker == 0 && now != before) || (now < before && ordered) {
-            evidence.found(Anomaly::TopicChanged, &topic, || {
+        let count = view.parts.len();
+        let entry = self.partition_counts.entry((topic, broker)).or_insert((count, call));
+        let (previous, earlier_call) = *entry;
+        let ordered = context
+            .call(earlier_call)
+            .completed
+            .is_some_and(|at| at.happens_before(context.call(call).invoked));
+        if (broker == 0 && count != previous) || (count < previous && ordered) {
+            context.report(Anomaly::TopicChanged, &topic, || {
                 format!(
-                    "the topic has {now} partitions in {}, but had {before} in {}",
-                    evidence.tell(call),
-                    evidence.tell(by)
+                    "the topic has {count} partitions in {}, but had {previous} in {}",
+                    context.describe_call(call),
+                    context.describe_call(earlier_call)
                 )
             });
         }
-        if now > before {
-            *entry = (now, call);
+        if count > previous {
+            *entry = (count, call);
         }
     }
 
-    fn leaders(&mut self, evidence: &Evidence<'h>, (call, view): (usize, &'h TopicView)) {
-        for (part, told) in (0_u32..).zip(&view.parts) {
-            let Some(leader) = told.leader.filter(|_| told.epoch > 0) else { continue };
-            let place = Place { topic: &view.topic, part };
-            let (before, by) = *self.leaders.entry((place, told.epoch)).or_insert((leader, call));
-            if before != leader {
-                evidence.found(Anomaly::TwoLeaders, &place, || {
+    fn check_leaders(&mut self, context: &CheckContext<'h>, (call, view): (usize, &'h TopicView)) {
+        for (part, reported) in (0_u32..).zip(&view.parts) {
+            let Some(leader) = reported.leader.filter(|_| reported.epoch > 0) else { continue };
+            let partition_id = TopicPartitionRef { topic: &view.topic, part };
+            let (previous, earlier_call) =
+                *self.leaders.entry((partition_id, reported.epoch)).or_insert((leader, call));
+            if previous != leader {
+                context.report(Anomaly::TwoLeaders, &partition_id, || {
                     format!(
-                        "leader epoch {} has broker {leader} as leader in {}, but broker {before} in {}",
-                        told.epoch,
-                        evidence.tell(call),
-                        evidence.tell(by)
+                        "leader epoch {} has broker {leader} as leader in {}, but broker {previous} in \
+                             {}",
+                        reported.epoch,
+                        context.describe_call(call),
+                        context.describe_call(earlier_call)
                     )
                 });
             }

@@ -2,59 +2,67 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Partition, Place, tell_value};
+use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use super::frontier::{Known, Step, falls_behind};
+use super::frontier::{ObservedOffset, OffsetEvent, find_regressions};
 use crate::history::{Answer, Op, Outcome, Send};
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    for (place, partition) in &evidence.partitions {
-        real_time(evidence, *place, partition);
-        producers(evidence, *place, partition);
+pub(super) fn check(context: &CheckContext<'_>) {
+    for (partition_id, partition) in &context.partitions {
+        check_real_time_order(context, *partition_id, partition);
+        check_producer_order(context, *partition_id, partition);
     }
 }
 
 /// Checks that a record sent after another one was acknowledged has a higher offset, regardless of the
 /// producer. Offsets are assigned when entries are applied, and the later record did not exist at that time.
-fn real_time(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
-    let mut steps = Vec::new();
+fn check_real_time_order(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+) {
+    let mut events = Vec::new();
     for index in &partition.sends {
-        let Some((call, send)) = evidence.send(*index) else { continue };
-        if let Some(number) = lowest(partition, send) {
-            steps.push((call.invoked, Step::Asked(Known { number, call: *index })));
+        let Some((call, send)) = context.send(*index) else { continue };
+        if let Some(offset) = lowest_offset(partition, send) {
+            events.push((call.invoked, OffsetEvent::Invoked(ObservedOffset { offset, call: *index })));
         }
         if let (Outcome::Ok(Answer::Send(receipt)), Some(at)) = (&call.outcome, call.completed)
-            && let Some(number) = receipt.off.iter().copied().max()
+            && let Some(offset) = receipt.off.iter().copied().max()
         {
-            steps.push((at, Step::Told(Known { number, call: *index })));
+            events.push((at, OffsetEvent::Observed(ObservedOffset { offset, call: *index })));
         }
     }
-    for (later, earlier) in falls_behind(steps) {
-        evidence.found(Anomaly::NonmonotonicSend, &place, || {
+    for (later, earlier) in find_regressions(events) {
+        context.report(Anomaly::NonmonotonicSend, &partition_id, || {
             format!(
                 "offset {} from {} is lower than offset {}, which was acknowledged earlier in {}",
-                later.number,
-                evidence.tell(later.call),
-                earlier.number,
-                evidence.tell(earlier.call)
+                later.offset,
+                context.describe_call(later.call),
+                earlier.offset,
+                context.describe_call(earlier.call)
             )
         });
     }
 }
 
 /// Returns the lowest offset at which any value of `send` was observed.
-fn lowest(partition: &Partition<'_>, send: &Send) -> Option<u64> {
+fn lowest_offset(partition: &PartitionHistory<'_>, send: &Send) -> Option<u64> {
     send.vals.iter().filter_map(|value| partition.offset_of(*value)).min()
 }
 
 /// Checks that the records of an idempotent producer are stored in send order. The producer may have
 /// abandoned a record with an unknown outcome, which can then be written after its successors, so later
 /// records are compared only with acknowledged ones.
-fn producers(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
+fn check_producer_order(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+) {
     let mut by_producer: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
     for index in &partition.sends {
         // Delayed records have no ordering guarantee.
-        if let Op::Send(send) = &evidence.call(*index).op
+        if let Op::Send(send) = &context.call(*index).op
             && send.idem
         {
             by_producer.entry(send.producer).or_default().push((send.seq, *index));
@@ -62,31 +70,31 @@ fn producers(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_
     }
     for (producer, mut sends) in by_producer {
         sends.sort_unstable();
-        let mut last: Option<(u64, u64)> = None;
+        let mut highest_acked: Option<(u64, u64)> = None;
         for (_, index) in sends {
-            let Some((call, send)) = evidence.send(index) else { continue };
+            let Some((call, send)) = context.send(index) else { continue };
             let acknowledged = matches!(call.outcome, Outcome::Ok(_));
-            let mut own: Option<(u64, u64)> = None;
+            let mut highest_in_send: Option<(u64, u64)> = None;
             for value in &send.vals {
                 let Some(offset) = partition.offset_of(*value) else { continue };
                 // The records of one send must always be in order, because they are written atomically.
-                if let Some((earlier, at)) = own.max(last)
+                if let Some((earlier, earlier_value)) = highest_in_send.max(highest_acked)
                     && offset <= earlier
                 {
-                    evidence.found(Anomaly::ProducerOrder, &place, || {
+                    context.report(Anomaly::ProducerOrder, &partition_id, || {
                         format!(
                             "value {} from producer {producer} is at offset {offset}, but value {}, \
                                  which was sent before it, is at offset {earlier} ({})",
-                            tell_value(*value),
-                            tell_value(at),
-                            evidence.tell(index)
+                            format_value(*value),
+                            format_value(earlier_value),
+                            context.describe_call(index)
                         )
                     });
                 }
-                own = own.max(Some((offset, *value)));
+                highest_in_send = highest_in_send.max(Some((offset, *value)));
             }
             if acknowledged {
-                last = last.max(own);
+                highest_acked = highest_acked.max(highest_in_send);
             }
         }
     }

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Partition, Place, tell_value};
+use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, PolledPartition, SeekTo};
 
 /// The next expected offset for each consumer and partition. If there is no entry, any offset is accepted.
-type Positions<'h> = BTreeMap<(u64, Place<'h>), u64>;
+type Positions<'h> = BTreeMap<(u64, TopicPartitionRef<'h>), u64>;
 
-pub(super) fn check(evidence: &Evidence<'_>) {
+pub(super) fn check(context: &CheckContext<'_>) {
     let mut positions = Positions::new();
-    for index in evidence.by_answer() {
-        let call = evidence.call(index);
+    for index in context.calls_by_completion() {
+        let call = context.call(index);
         match (&call.op, &call.outcome) {
             (Op::Assign(assign), _) => {
-                let key = (assign.consumer, Place { topic: &assign.topic, part: assign.part });
+                let key = (assign.consumer, TopicPartitionRef { topic: &assign.topic, part: assign.part });
                 positions.insert(key, assign.from.unwrap_or(0));
             }
             (Op::Seek(seek), Outcome::Ok(_)) => {
-                let key = (seek.consumer, Place { topic: &seek.topic, part: seek.part });
+                let key = (seek.consumer, TopicPartitionRef { topic: &seek.topic, part: seek.part });
                 match seek.to {
                     // If retention is enabled, skipped offsets below the log start offset are not reported.
                     SeekTo::Earliest => positions.insert(key, 0),
@@ -29,16 +29,16 @@ pub(super) fn check(evidence: &Evidence<'_>) {
             }
             // The seek did not succeed, so the consumer's position is unknown.
             (Op::Seek(seek), _) => {
-                positions.remove(&(seek.consumer, Place { topic: &seek.topic, part: seek.part }));
+                positions.remove(&(seek.consumer, TopicPartitionRef { topic: &seek.topic, part: seek.part }));
             }
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(answer))) => {
-                for part in &answer.parts {
-                    let place = Place { topic: &part.topic, part: part.part };
-                    let Some(partition) = evidence.partitions.get(&place) else { continue };
-                    let due = positions.get(&(poll.consumer, place)).copied();
-                    let judge = Judge { evidence, place, partition, call: index };
-                    if let Some(next) = judge.records(part, due) {
-                        positions.insert((poll.consumer, place), next);
+            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
+                for part in &response.parts {
+                    let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
+                    let Some(partition) = context.partitions.get(&partition_id) else { continue };
+                    let expected = positions.get(&(poll.consumer, partition_id)).copied();
+                    let checker = PollChecker { context, partition_id, partition, call: index };
+                    if let Some(next) = checker.check_records(part, expected) {
+                        positions.insert((poll.consumer, partition_id), next);
                     }
                 }
             }
@@ -52,59 +52,63 @@ pub(super) fn check(evidence: &Evidence<'_>) {
 }
 
 /// Checks the records that one poll returned for one partition.
-struct Judge<'a, 'h> {
-    evidence: &'a Evidence<'h>,
-    place: Place<'h>,
-    partition: &'a Partition<'h>,
+struct PollChecker<'a, 'h> {
+    context: &'a CheckContext<'h>,
+    partition_id: TopicPartitionRef<'h>,
+    partition: &'a PartitionHistory<'h>,
     call: usize,
 }
 
-impl Judge<'_, '_> {
+impl PollChecker<'_, '_> {
     /// Checks the polled records and returns the next expected offset, if it is known.
-    fn records(&self, part: &PolledPartition, due: Option<u64>) -> Option<u64> {
-        let mut due = due;
+    fn check_records(&self, part: &PolledPartition, expected: Option<u64>) -> Option<u64> {
+        let mut expected = expected;
         for (offset, value) in &part.recs {
-            if let Some(due) = due {
-                if *offset < due {
-                    self.evidence.found(Anomaly::NonmonotonicPoll, &self.place, || {
+            if let Some(expected) = expected {
+                if *offset < expected {
+                    self.context.report(Anomaly::NonmonotonicPoll, &self.partition_id, || {
                         format!(
-                            "offset {offset} (value {}) was returned again when offset {due} was \
+                            "offset {offset} (value {}) was returned again when offset {expected} was \
                                  expected ({})",
-                            tell_value(*value),
-                            self.evidence.tell(self.call)
+                            format_value(*value),
+                            self.context.describe_call(self.call)
                         )
                     });
                 } else {
-                    self.gap(due, *offset);
+                    self.check_gap(expected, *offset);
                 }
             }
-            due = Some(offset.saturating_add(1));
+            expected = Some(offset.saturating_add(1));
         }
-        due
+        expected
     }
 
     /// Checks that there is no visible record in the skipped range `[expected, actual)`.
-    fn gap(&self, due: u64, came: u64) {
-        let from = if self.evidence.expectations.retention { due.max(self.partition.log_start) } else { due };
-        if from >= came {
+    fn check_gap(&self, expected: u64, actual: u64) {
+        let from = if self.context.expectations.retention {
+            expected.max(self.partition.log_start)
+        } else {
+            expected
+        };
+        if from >= actual {
             return;
         }
-        let visible = &self.partition.visible;
+        let visible = &self.partition.visible_offsets;
         let first = visible.partition_point(|offset| *offset < from);
-        let end = visible.partition_point(|offset| *offset < came);
+        let end = visible.partition_point(|offset| *offset < actual);
         if first >= end {
             return;
         }
-        self.evidence.found(Anomaly::PollSkip, &self.place, || {
+        self.context.report(Anomaly::PollSkip, &self.partition_id, || {
             let skipped = visible.get(first).copied().unwrap_or(from);
-            let witness = self.partition.sightings.partition_point(|seen| seen.offset < skipped);
-            let witness = self.partition.sightings.get(witness);
+            let observation = self.partition.observations.partition_point(|seen| seen.offset < skipped);
+            let observation = self.partition.observations.get(observation);
             format!(
-                "offset {came} was returned when offset {due} was expected: {} visible records were \
-                     skipped, starting at offset {skipped} ({}) ({})",
+                "offset {actual} was returned when offset {expected} was expected: {} visible records \
+                     were skipped, starting at offset {skipped} ({}) ({})",
                 end - first,
-                witness.map_or_else(String::new, |seen| self.evidence.tell_sighting(seen)),
-                self.evidence.tell(self.call)
+                observation.map_or_else(String::new, |seen| self.context.describe_observation(seen)),
+                self.context.describe_call(self.call)
             )
         });
     }

@@ -3,53 +3,57 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Place, Source, tell_value};
+use super::evidence::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::{Answer, Letter, Moment, Op, OpenQueue, Outcome, ReceiveAnswer, Settle, Word};
+use crate::history::{
+    Answer, DeadLetter, EventTime, Op, OpenQueue, Outcome, ReceiveResponse, Settle, SettleAction,
+};
 
 /// The relevant time of a call (its invocation or its completion), and the call's index.
-type At = (Moment, usize);
+type TimedCall = (EventTime, usize);
 
 /// The deliveries and settlements of one record in one queue.
 #[derive(Default)]
-struct Course<'h> {
+struct DeliveryHistory<'h> {
     key: Option<&'h str>,
     /// Completion of the first receive that delivered the record.
-    came: Option<At>,
+    first_delivery: Option<TimedCall>,
     /// Offset of the first record with the same key in that response, if the worker processes them in order.
     /// Otherwise the record's own offset.
-    came_behind: u64,
+    key_batch_start: u64,
     /// Indexes of all calls that delivered the record.
-    calls: Vec<usize>,
+    deliveries: Vec<usize>,
     /// Invocation of the last receive that delivered the record.
-    came_again: Option<At>,
+    last_delivery: Option<TimedCall>,
     /// Completion of the first confirmed acknowledgement or rejection.
-    ended: Option<At>,
+    confirmed_settlement: Option<TimedCall>,
     /// Invocation of the first acknowledgement or rejection that may have taken effect.
-    may_end: Option<At>,
+    first_settle_attempt: Option<TimedCall>,
     /// True if a worker's acknowledgement may have taken effect.
-    is_done: bool,
-    letters: Vec<&'h Letter>,
+    maybe_acked: bool,
+    dead_letters: Vec<&'h DeadLetter>,
 }
 
 /// The settings and record histories of one queue.
 #[derive(Default)]
-struct Queue<'h> {
+struct QueueHistory<'h> {
     settings: Option<&'h OpenQueue>,
     /// Index of the call that listed the queue's dead letters.
-    letters_read: Option<usize>,
-    records: BTreeMap<(Place<'h>, u64), Course<'h>>,
+    dead_letters_call: Option<usize>,
+    records: BTreeMap<(TopicPartitionRef<'h>, u64), DeliveryHistory<'h>>,
     /// Indexes of the calls that drained the queue, leaving no unsettled records.
-    emptied: Vec<usize>,
+    drain_calls: Vec<usize>,
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    for (name, queue) in gather(evidence) {
-        for ((place, offset), course) in &queue.records {
-            course.ends_once(evidence, (name, place, *offset));
-            if let ([first, second, ..], Some(read)) = (course.letters.as_slice(), queue.letters_read) {
-                evidence.found(Anomaly::LetterRepeated, place, || {
-                    let (first, second, call) = (&first.reason, &second.reason, evidence.tell(read));
+pub(super) fn check(context: &CheckContext<'_>) {
+    for (name, queue) in collect_queues(context) {
+        for ((partition_id, offset), history) in &queue.records {
+            history.check_no_redelivery_after_settlement(context, (name, partition_id, *offset));
+            if let ([first, second, ..], Some(read)) =
+                (history.dead_letters.as_slice(), queue.dead_letters_call)
+            {
+                context.report(Anomaly::LetterRepeated, partition_id, || {
+                    let (first, second, call) = (&first.reason, &second.reason, context.describe_call(read));
                     format!(
                         "queue {name:?}: offset {offset} was dead-lettered twice, with reasons {first:?} \
                          and {second:?}; see {call}"
@@ -58,38 +62,44 @@ pub(super) fn check(evidence: &Evidence<'_>) {
             }
         }
         if queue.settings.is_some_and(|settings| settings.keyed) {
-            queue.keeps_keys_in_order(evidence, name);
+            queue.check_key_order(context, name);
         }
-        queue.drops_nothing(evidence, name);
+        queue.check_no_dropped_records(context, name);
     }
 }
 
-fn gather<'h>(evidence: &Evidence<'h>) -> BTreeMap<&'h str, Queue<'h>> {
-    let mut queues: BTreeMap<&str, Queue<'_>> = BTreeMap::new();
-    for (index, call) in evidence.history.calls.iter().enumerate() {
+fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHistory<'h>> {
+    let mut queues: BTreeMap<&str, QueueHistory<'_>> = BTreeMap::new();
+    for (index, call) in context.history.calls.iter().enumerate() {
         match (&call.op, &call.outcome) {
             (Op::OpenQueue(open), _) => queues.entry(&open.queue).or_default().settings = Some(open),
-            (Op::Receive(receive), Outcome::Ok(Answer::Receive(answer))) => {
+            (Op::Receive(receive), Outcome::Ok(Answer::Receive(response))) => {
                 queues.entry(&receive.queue).or_default().receive(
-                    evidence,
+                    context,
                     (index, receive.in_order),
-                    answer,
+                    response,
                 );
             }
             (Op::Settle(settle), outcome) if !matches!(outcome, Outcome::Fail(_)) => {
-                queues.entry(&settle.queue).or_default().settle(evidence, index, settle);
+                queues.entry(&settle.queue).or_default().settle(context, index, settle);
             }
             (Op::Empty(empty), Outcome::Ok(_)) => {
-                queues.entry(&empty.queue).or_default().emptied.push(index);
+                queues.entry(&empty.queue).or_default().drain_calls.push(index);
             }
-            (Op::Letters(letters), Outcome::Ok(Answer::Letters(answer))) => {
-                let queue = queues.entry(&letters.queue).or_default();
+            (Op::Letters(request), Outcome::Ok(Answer::Letters(response))) => {
+                let queue = queues.entry(&request.queue).or_default();
                 // A later listing includes all dead letters of an earlier one.
-                queue.records.values_mut().for_each(|course| course.letters.clear());
-                queue.letters_read = Some(index);
-                for letter in &answer.letters {
-                    let place = Place { topic: &letter.topic, part: letter.part };
-                    queue.records.entry((place, letter.off)).or_default().letters.push(letter);
+                queue.records.values_mut().for_each(|history| history.dead_letters.clear());
+                queue.dead_letters_call = Some(index);
+                for dead_letter in &response.letters {
+                    let partition_id =
+                        TopicPartitionRef { topic: &dead_letter.topic, part: dead_letter.part };
+                    queue
+                        .records
+                        .entry((partition_id, dead_letter.off))
+                        .or_default()
+                        .dead_letters
+                        .push(dead_letter);
                 }
             }
             _ => {}
@@ -98,128 +108,134 @@ fn gather<'h>(evidence: &Evidence<'h>) -> BTreeMap<&'h str, Queue<'h>> {
     queues
 }
 
-impl<'h> Queue<'h> {
+impl<'h> QueueHistory<'h> {
     fn receive(
         &mut self,
-        evidence: &Evidence<'h>,
+        context: &CheckContext<'h>,
         (index, in_order): (usize, bool),
-        answer: &'h ReceiveAnswer,
+        response: &'h ReceiveResponse,
     ) {
-        let call = evidence.call(index);
-        let (begun, came) = ((call.invoked, index), (call.completed.unwrap_or(call.invoked), index));
-        for part in &answer.parts {
-            let place = Place { topic: &part.topic, part: part.part };
-            let mut first = BTreeMap::new();
+        let call = context.call(index);
+        let (invoked, completed) = ((call.invoked, index), (call.completed.unwrap_or(call.invoked), index));
+        for part in &response.parts {
+            let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
+            let mut first_offset_by_key = BTreeMap::new();
             for record in &part.recs {
-                let course = self.records.entry((place, record.off)).or_default();
-                course.key = record.key.as_deref();
-                course.calls.push(index);
-                let behind = *first.entry(course.key).or_insert(record.off);
-                if course.came.is_none_or(|before| came < before) {
-                    course.came = Some(came);
-                    course.came_behind = if in_order { behind } else { record.off };
+                let history = self.records.entry((partition_id, record.off)).or_default();
+                history.key = record.key.as_deref();
+                history.deliveries.push(index);
+                let batch_start = *first_offset_by_key.entry(history.key).or_insert(record.off);
+                if history.first_delivery.is_none_or(|previous| completed < previous) {
+                    history.first_delivery = Some(completed);
+                    history.key_batch_start = if in_order { batch_start } else { record.off };
                 }
-                course.came_again = course.came_again.max(Some(begun));
+                history.last_delivery = history.last_delivery.max(Some(invoked));
             }
         }
     }
 
-    fn settle(&mut self, evidence: &Evidence<'h>, index: usize, settle: &'h Settle) {
-        if !settle.word.is_end() {
+    fn settle(&mut self, context: &CheckContext<'h>, index: usize, settle: &'h Settle) {
+        if !settle.action.is_terminal() {
             return;
         }
-        let call = evidence.call(index);
+        let call = context.call(index);
         let confirmed = call.completed.filter(|_| matches!(call.outcome, Outcome::Ok(_)));
-        let place = Place { topic: &settle.topic, part: settle.part };
+        let partition_id = TopicPartitionRef { topic: &settle.topic, part: settle.part };
         for offset in settle.off..=settle.last {
-            let course = self.records.entry((place, offset)).or_default();
-            let begun = (call.invoked, index);
-            course.may_end = Some(course.may_end.map_or(begun, |before| before.min(begun)));
+            let history = self.records.entry((partition_id, offset)).or_default();
+            let invoked = (call.invoked, index);
+            history.first_settle_attempt =
+                Some(history.first_settle_attempt.map_or(invoked, |previous| previous.min(invoked)));
             if let Some(confirmed) = confirmed.map(|at| (at, index)) {
-                course.ended = Some(course.ended.map_or(confirmed, |before| before.min(confirmed)));
+                history.confirmed_settlement =
+                    Some(history.confirmed_settlement.map_or(confirmed, |previous| previous.min(confirmed)));
             }
-            course.is_done |= settle.word == Word::Done;
+            history.maybe_acked |= settle.action == SettleAction::Done;
         }
     }
 
     /// Returns true if the set of dead-lettered records is known.
-    fn knows_letters(&self) -> bool {
-        self.letters_read.is_some() || self.settings.is_some_and(|settings| settings.letters.is_none())
+    fn dead_letters_known(&self) -> bool {
+        self.dead_letters_call.is_some()
+            || self.settings.is_some_and(|settings| settings.dead_letter_topic.is_none())
     }
 
     /// Checks that a record was delivered only after all earlier records with the same key were settled, or
     /// in the same batch as those records.
-    fn keeps_keys_in_order(&self, evidence: &Evidence<'_>, name: &str) {
+    fn check_key_order(&self, context: &CheckContext<'_>, name: &str) {
         // Records deleted by retention are never settled by a client.
-        let has_ends = self.knows_letters() && !evidence.expectations.retention;
-        let mut keys: BTreeMap<(Place<'_>, &str), Vec<(u64, &Course<'_>)>> = BTreeMap::new();
-        for ((place, offset), course) in &self.records {
-            if let Some(key) = course.key {
-                keys.entry((*place, key)).or_default().push((*offset, course));
+        let settlements_known = self.dead_letters_known() && !context.expectations.retention;
+        let mut keys: BTreeMap<(TopicPartitionRef<'_>, &str), Vec<(u64, &DeliveryHistory<'_>)>> =
+            BTreeMap::new();
+        for ((partition_id, offset), history) in &self.records {
+            if let Some(key) = history.key {
+                keys.entry((*partition_id, key)).or_default().push((*offset, history));
             }
         }
-        for ((place, key), records) in keys {
+        for ((partition_id, key), records) in keys {
             // For each record: the latest delivery and the latest settlement among that record and all
             // earlier ones.
-            let mut until: Vec<Before> = Vec::with_capacity(records.len());
-            for (offset, course) in &records {
-                let all_before = until.last().copied().unwrap_or_default();
-                let head = records.partition_point(|(other, _)| *other < course.came_behind);
-                let apart =
-                    records.get(head..until.len()).unwrap_or_default().iter().filter(|(_, other)| {
-                        course.came.is_none_or(|(_, call)| !other.calls.contains(&call))
+            let mut prefixes: Vec<KeyPredecessors> = Vec::with_capacity(records.len());
+            for (offset, history) in &records {
+                let predecessors = prefixes.last().copied().unwrap_or_default();
+                let head = records.partition_point(|(other, _)| *other < history.key_batch_start);
+                let other_batches =
+                    records.get(head..prefixes.len()).unwrap_or_default().iter().filter(|(_, other)| {
+                        history.first_delivery.is_none_or(|(_, call)| !other.deliveries.contains(&call))
                     });
-                let before = match head < until.len() {
-                    true => apart.fold(
-                        head.checked_sub(1).and_then(|at| until.get(at)).copied().unwrap_or_default(),
-                        |before, (other, course)| before.and(*other, course, has_ends),
+                let required = match head < prefixes.len() {
+                    true => other_batches.fold(
+                        head.checked_sub(1).and_then(|at| prefixes.get(at)).copied().unwrap_or_default(),
+                        |required, (other, history)| required.with_record(*other, history, settlements_known),
                     ),
-                    false => all_before,
+                    false => predecessors,
                 };
-                if let Some(what) =
-                    before.overtaken_by(course, evidence).or_else(|| all_before.outlives(course, evidence))
+                if let Some(violation) = required
+                    .find_early_delivery(history, context)
+                    .or_else(|| predecessors.find_late_redelivery(history, context))
                 {
-                    evidence.found(Anomaly::KeyOvertaken, &place, || {
-                        format!("queue {name:?}, key {key:?}: offset {offset} {what}")
+                    context.report(Anomaly::KeyOvertaken, &partition_id, || {
+                        format!("queue {name:?}, key {key:?}: offset {offset} {violation}")
                     });
                 }
-                until.push(all_before.and(*offset, course, has_ends));
+                prefixes.push(predecessors.with_record(*offset, history, settlements_known));
             }
         }
     }
 
     /// Checks that every record that existed when the queue was drained was either acknowledged or
     /// dead-lettered.
-    fn drops_nothing(&self, evidence: &Evidence<'_>, name: &str) {
-        let Some(settings) = self.settings.filter(|_| self.knows_letters()) else { return };
-        for emptied in &self.emptied {
-            let begun = evidence.call(*emptied).invoked;
-            for (place, partition) in &evidence.partitions {
-                if !settings.topics.iter().any(|topic| **topic == *place.topic) {
+    fn check_no_dropped_records(&self, context: &CheckContext<'_>, name: &str) {
+        let Some(settings) = self.settings.filter(|_| self.dead_letters_known()) else { return };
+        for drain_call in &self.drain_calls {
+            let invoked = context.call(*drain_call).invoked;
+            for (partition_id, partition) in &context.partitions {
+                if !settings.topics.iter().any(|topic| **topic == *partition_id.topic) {
                     continue;
                 }
-                let start = if evidence.expectations.retention { partition.log_start } else { 0 };
-                for group in partition.sightings.chunk_by(|a, b| a.offset == b.offset) {
-                    let is_before = |seen: &&super::evidence::Sighting| {
-                        seen.source != Source::Final
-                            && evidence.call(seen.call).completed.is_some_and(|at| at.before(begun))
+                let start = if context.expectations.retention { partition.log_start } else { 0 };
+                for group in partition.observations.chunk_by(|a, b| a.offset == b.offset) {
+                    let is_before = |seen: &&super::evidence::Observation| {
+                        seen.source != ObservationSource::FinalRead
+                            && context.call(seen.call).completed.is_some_and(|at| at.happens_before(invoked))
                     };
                     let Some(seen) = group.iter().find(is_before).filter(|seen| seen.offset >= start) else {
                         continue;
                     };
-                    let course = self.records.get(&(*place, seen.offset));
-                    let is_over = course.is_some_and(|course| {
-                        course.is_done || course.letters.iter().any(|letter| letter.val == seen.value)
+                    let history = self.records.get(&(*partition_id, seen.offset));
+                    let is_settled = history.is_some_and(|history| {
+                        history.maybe_acked
+                            || history.dead_letters.iter().any(|dead_letter| dead_letter.val == seen.value)
                     });
-                    if !is_over {
-                        evidence.found(Anomaly::Dropped, place, || {
+                    if !is_settled {
+                        context.report(Anomaly::Dropped, partition_id, || {
                             format!(
                                 "queue {name:?}: value {} at offset {}, {}, was neither acknowledged \
                                      nor dead-lettered before {}",
-                                tell_value(seen.value),
+                                format_value(seen.value),
                                 seen.offset,
-                                evidence.tell_sighting(seen),
-                                evidence.tell(*emptied)
+                                context.describe_observation(seen),
+                                context.describe_call(*drain_call)
                             )
                         });
                     }
@@ -232,24 +248,24 @@ impl<'h> Queue<'h> {
 /// The latest delivery and the latest settlement, each with its offset, among a set of earlier records with
 /// the same key.
 #[derive(Clone, Copy, Default)]
-struct Before {
-    came: Option<(At, u64)>,
-    ended: Option<(Option<At>, u64)>,
+struct KeyPredecessors {
+    last_delivery: Option<(TimedCall, u64)>,
+    last_settlement: Option<(Option<TimedCall>, u64)>,
 }
 
-impl Before {
+impl KeyPredecessors {
     /// Returns the set extended by one record.
-    fn and(mut self, offset: u64, course: &Course<'_>, has_ends: bool) -> Self {
-        self.came = self.came.max(course.came_again.map(|at| (at, offset)));
+    fn with_record(mut self, offset: u64, history: &DeliveryHistory<'_>, settlements_known: bool) -> Self {
+        self.last_delivery = self.last_delivery.max(history.last_delivery.map(|at| (at, offset)));
         // A dead-lettered record may have been settled at any time.
-        if course.letters.is_empty() && has_ends {
-            let is_later = |known: (Option<At>, u64)| match (known.0, course.may_end) {
+        if history.dead_letters.is_empty() && settlements_known {
+            let is_later = |latest: (Option<TimedCall>, u64)| match (latest.0, history.first_settle_attempt) {
                 (None, _) => false,
                 (_, None) => true,
-                (Some(known), Some(own)) => own > known,
+                (Some(latest), Some(candidate)) => candidate > latest,
             };
-            if self.ended.is_none_or(is_later) {
-                self.ended = Some((course.may_end, offset));
+            if self.last_settlement.is_none_or(is_later) {
+                self.last_settlement = Some((history.first_settle_attempt, offset));
             }
         }
         self
@@ -257,36 +273,50 @@ impl Before {
 
     /// Describes the violation if the given record was delivered before one of these predecessors was
     /// settled.
-    fn overtaken_by(&self, course: &Course<'_>, evidence: &Evidence<'_>) -> Option<String> {
-        let (first, call) = course.came?;
-        let call = || evidence.tell(call);
-        if let Some(((again, other), earlier)) = self.came
-            && first.before(again)
+    fn find_early_delivery(
+        &self,
+        history: &DeliveryHistory<'_>,
+        context: &CheckContext<'_>,
+    ) -> Option<String> {
+        let (first, call) = history.first_delivery?;
+        let call = || context.describe_call(call);
+        if let Some(((redelivered, other), earlier)) = self.last_delivery
+            && first.happens_before(redelivered)
         {
-            let (call, other) = (call(), evidence.tell(other));
+            let (call, other) = (call(), context.describe_call(other));
             return Some(format!(
                 "was delivered by {call} before offset {earlier} was settled; the earlier record was \
                      delivered afterwards by {other}"
             ));
         }
-        let (end, earlier) = self.ended.filter(|(end, _)| end.is_none_or(|(end, _)| first.before(end)))?;
-        let (call, end) = (call(), end.map_or("no call".to_owned(), |(_, end)| evidence.tell(end)));
+        let (settlement, earlier) = self.last_settlement.filter(|(settlement, _)| {
+            settlement.is_none_or(|(settlement, _)| first.happens_before(settlement))
+        })?;
+        let (call, settlement) = (
+            call(),
+            settlement.map_or("no call".to_owned(), |(_, settlement)| context.describe_call(settlement)),
+        );
         Some(format!(
             "was delivered by {call} before offset {earlier} was settled; the earlier record was \
-                 settled by {end}"
+                 settled by {settlement}"
         ))
     }
 
     /// Describes the violation if one of these predecessors was redelivered after the last delivery of the
     /// given, later record. The predecessor's effect would then be applied last.
-    fn outlives(&self, course: &Course<'_>, evidence: &Evidence<'_>) -> Option<String> {
-        let ((again, other), earlier) = self.came?;
+    fn find_late_redelivery(
+        &self,
+        history: &DeliveryHistory<'_>,
+        context: &CheckContext<'_>,
+    ) -> Option<String> {
+        let ((redelivered, other), earlier) = self.last_delivery?;
         // Compare completion times, because the receive that started first may complete last.
-        let answers = course.calls.iter().filter_map(|call| Some((evidence.call(*call).completed?, *call)));
-        let (answered, last) = answers.max()?;
-        let is_over = course.letters.is_empty() && answered.before(again);
-        is_over.then(|| {
-            let (last, other) = (evidence.tell(last), evidence.tell(other));
+        let completions =
+            history.deliveries.iter().filter_map(|call| Some((context.call(*call).completed?, *call)));
+        let (completed, last) = completions.max()?;
+        let is_out_of_order = history.dead_letters.is_empty() && completed.happens_before(redelivered);
+        is_out_of_order.then(|| {
+            let (last, other) = (context.describe_call(last), context.describe_call(other));
             format!(
                 "was last delivered by {last}, but the earlier offset {earlier} was redelivered afterwards \
                  by {other}"
@@ -295,16 +325,21 @@ impl Before {
     }
 }
 
-impl Course<'_> {
-    fn ends_once(&self, evidence: &Evidence<'_>, (name, place, offset): (&str, &Place<'_>, u64)) {
-        if let (Some((ended, end)), Some((again, call))) = (self.ended, self.came_again)
-            && ended.before(again)
+impl DeliveryHistory<'_> {
+    fn check_no_redelivery_after_settlement(
+        &self,
+        context: &CheckContext<'_>,
+        (name, partition_id, offset): (&str, &TopicPartitionRef<'_>, u64),
+    ) {
+        if let (Some((settled, settlement)), Some((redelivered, call))) =
+            (self.confirmed_settlement, self.last_delivery)
+            && settled.happens_before(redelivered)
         {
-            evidence.found(Anomaly::DoneAgain, place, || {
+            context.report(Anomaly::DoneAgain, partition_id, || {
                 format!(
                     "queue {name:?}: offset {offset} was redelivered by {} after {} was confirmed",
-                    evidence.tell(call),
-                    evidence.tell(end)
+                    context.describe_call(call),
+                    context.describe_call(settlement)
                 )
             });
         }

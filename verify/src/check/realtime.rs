@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Place};
+use super::evidence::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
-use super::frontier::{Known, Step, falls_behind};
-use crate::history::{Answer, Call, Moment, OffsetKind, Op, Outcome};
+use super::frontier::{ObservedOffset, OffsetEvent, find_regressions};
+use crate::history::{Answer, Call, EventTime, OffsetKind, Op, Outcome};
 
-type Steps = Vec<(Moment, Step)>;
+type OffsetEvents = Vec<(EventTime, OffsetEvent)>;
 
 /// Identifies one client's view of the log start offset or high watermark of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct BoundReader<'h> {
-    place: Place<'h>,
+struct ClientOffsetKey<'h> {
+    partition_id: TopicPartitionRef<'h>,
     /// The name of the offset: log start or high watermark.
-    bound: &'static str,
+    offset_name: &'static str,
     client: Client,
 }
 
@@ -26,95 +26,107 @@ enum Client {
 }
 
 #[derive(Default)]
-struct Timeline<'h> {
+struct OffsetTimeline<'h> {
     /// For each partition: the observed end offsets and all linearizable end offset queries.
-    ends: BTreeMap<Place<'h>, Steps>,
+    end_offsets: BTreeMap<TopicPartitionRef<'h>, OffsetEvents>,
     /// The offsets returned to each client.
-    readers: BTreeMap<BoundReader<'h>, Steps>,
+    by_client: BTreeMap<ClientOffsetKey<'h>, OffsetEvents>,
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    let mut timeline = Timeline::default();
-    for (index, call) in evidence.history.calls.iter().enumerate() {
-        let (Outcome::Ok(answer), Some(at)) = (&call.outcome, call.completed) else { continue };
-        timeline.take(index, call, answer, at);
+pub(super) fn check(context: &CheckContext<'_>) {
+    let mut timeline = OffsetTimeline::default();
+    for (index, call) in context.history.calls.iter().enumerate() {
+        let (Outcome::Ok(response), Some(at)) = (&call.outcome, call.completed) else { continue };
+        timeline.add_call(index, call, response, at);
     }
-    for (place, steps) in timeline.ends {
-        for (own, known) in falls_behind(steps) {
-            evidence.found(Anomaly::RealtimeStale, &place, || {
+    for (partition_id, events) in timeline.end_offsets {
+        for (returned, observed) in find_regressions(events) {
+            context.report(Anomaly::RealtimeStale, &partition_id, || {
                 format!(
                     "the end offset is {} in {}, but {} was observed before that request started, in {}",
-                    own.number,
-                    evidence.tell(own.call),
-                    known.number,
-                    evidence.tell(known.call)
+                    returned.offset,
+                    context.describe_call(returned.call),
+                    observed.offset,
+                    context.describe_call(observed.call)
                 )
             });
         }
     }
-    for (reader, steps) in timeline.readers {
-        for (own, known) in falls_behind(steps) {
-            evidence.found(Anomaly::WatermarkRegress, &reader.place, || {
+    for (key, events) in timeline.by_client {
+        for (returned, observed) in find_regressions(events) {
+            context.report(Anomaly::WatermarkRegress, &key.partition_id, || {
                 format!(
                     "the {} is {} in {}, but was already {} in {}",
-                    reader.bound,
-                    own.number,
-                    evidence.tell(own.call),
-                    known.number,
-                    evidence.tell(known.call)
+                    key.offset_name,
+                    returned.offset,
+                    context.describe_call(returned.call),
+                    observed.offset,
+                    context.describe_call(observed.call)
                 )
             });
         }
     }
 }
 
-impl<'h> Timeline<'h> {
-    fn take(&mut self, index: usize, call: &'h Call, answer: &'h Answer, at: Moment) {
-        match (&call.op, answer) {
+impl<'h> OffsetTimeline<'h> {
+    fn add_call(&mut self, index: usize, call: &'h Call, response: &'h Answer, at: EventTime) {
+        match (&call.op, response) {
             (Op::Send(send), Answer::Send(receipt)) => {
-                let place = Place { topic: &send.topic, part: send.part };
+                let partition_id = TopicPartitionRef { topic: &send.topic, part: send.part };
                 if let Some(last) = receipt.off.iter().max() {
-                    self.end_known(place, at, Known { number: last.saturating_add(1), call: index });
+                    self.add_end_offset(
+                        partition_id,
+                        at,
+                        ObservedOffset { offset: last.saturating_add(1), call: index },
+                    );
                 }
             }
-            (Op::Poll(poll), Answer::Poll(answer)) => {
-                for part in &answer.parts {
-                    let place = Place { topic: &part.topic, part: part.part };
+            (Op::Poll(poll), Answer::Poll(response)) => {
+                for part in &response.parts {
+                    let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
                     let after_last = part.recs.iter().map(|(offset, _)| offset.saturating_add(1)).max();
-                    if let Some(number) = after_last.max(part.hw) {
-                        self.end_known(place, at, Known { number, call: index });
+                    if let Some(offset) = after_last.max(part.hw) {
+                        self.add_end_offset(partition_id, at, ObservedOffset { offset, call: index });
                     }
                     let client = Client::Consumer(poll.consumer);
-                    for (bound, told) in [("high watermark", part.hw), ("log start", part.start)] {
-                        let Some(number) = told else { continue };
-                        self.told(
-                            BoundReader { place, bound, client },
+                    for (offset_name, reported) in [("high watermark", part.hw), ("log start", part.start)] {
+                        let Some(offset) = reported else { continue };
+                        self.add_client_observation(
+                            ClientOffsetKey { partition_id, offset_name, client },
                             call.invoked,
                             at,
-                            Known { number, call: index },
+                            ObservedOffset { offset, call: index },
                         );
                     }
                 }
             }
-            (Op::ListOffsets(ask), Answer::ListOffsets(answer)) => {
-                let place = Place { topic: &ask.topic, part: ask.part };
-                let known = Known { number: answer.off, call: index };
+            (Op::ListOffsets(query), Answer::ListOffsets(response)) => {
+                let partition_id = TopicPartitionRef { topic: &query.topic, part: query.part };
+                let observed = ObservedOffset { offset: response.off, call: index };
                 let client = Client::Worker(call.worker);
-                match ask.what {
+                match query.kind {
                     OffsetKind::Start => {
-                        self.told(BoundReader { place, bound: "log start", client }, call.invoked, at, known);
+                        self.add_client_observation(
+                            ClientOffsetKey { partition_id, offset_name: "log start", client },
+                            call.invoked,
+                            at,
+                            observed,
+                        );
                     }
                     OffsetKind::End => {
-                        self.end_known(place, at, known);
+                        self.add_end_offset(partition_id, at, observed);
                         // Any replica may serve a non-linearizable query from its local state, which can be
                         // stale.
-                        if ask.linearizable {
-                            self.ends.entry(place).or_default().push((call.invoked, Step::Asked(known)));
-                            self.told(
-                                BoundReader { place, bound: "high watermark", client },
+                        if query.linearizable {
+                            self.end_offsets
+                                .entry(partition_id)
+                                .or_default()
+                                .push((call.invoked, OffsetEvent::Invoked(observed)));
+                            self.add_client_observation(
+                                ClientOffsetKey { partition_id, offset_name: "high watermark", client },
                                 call.invoked,
                                 at,
-                                known,
+                                observed,
                             );
                         }
                     }
@@ -124,13 +136,24 @@ impl<'h> Timeline<'h> {
         }
     }
 
-    fn end_known(&mut self, place: Place<'h>, at: Moment, known: Known) {
-        self.ends.entry(place).or_default().push((at, Step::Told(known)));
+    fn add_end_offset(
+        &mut self,
+        partition_id: TopicPartitionRef<'h>,
+        at: EventTime,
+        observed: ObservedOffset,
+    ) {
+        self.end_offsets.entry(partition_id).or_default().push((at, OffsetEvent::Observed(observed)));
     }
 
-    fn told(&mut self, reader: BoundReader<'h>, invoked: Moment, at: Moment, known: Known) {
-        let steps = self.readers.entry(reader).or_default();
-        steps.push((invoked, Step::Asked(known)));
-        steps.push((at, Step::Told(known)));
+    fn add_client_observation(
+        &mut self,
+        key: ClientOffsetKey<'h>,
+        invoked: EventTime,
+        at: EventTime,
+        observed: ObservedOffset,
+    ) {
+        let events = self.by_client.entry(key).or_default();
+        events.push((invoked, OffsetEvent::Invoked(observed)));
+        events.push((at, OffsetEvent::Observed(observed)));
     }
 }

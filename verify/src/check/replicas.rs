@@ -1,45 +1,58 @@
 //! Checks that all replicas of a partition are identical and that no log has offset gaps.
 
-use super::evidence::{Evidence, Final, Place, tell_value};
+use super::evidence::{CheckContext, ReplicaRead, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::FinalRecord;
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    for (place, partition) in &evidence.partitions {
-        for (replica, read) in &partition.finals {
-            in_order(evidence, *place, (*replica, *read));
-            if evidence.expectations.dense {
-                without_holes(evidence, *place, (*replica, *read));
+pub(super) fn check(context: &CheckContext<'_>) {
+    for (partition_id, partition) in &context.partitions {
+        for (replica, read) in &partition.final_reads {
+            check_offsets_increase(context, *partition_id, (*replica, *read));
+            if context.expectations.dense {
+                check_no_gaps(context, *partition_id, (*replica, *read));
             }
         }
         // The replica with the longest log is the reference, because every record of the others can be
         // compared with it.
-        let longest = partition.finals.iter().max_by_key(|(_, read)| read.answer.hw);
-        let Some((yardstick, one)) = longest else { continue };
-        for (replica, other) in partition.finals.iter().filter(|(replica, _)| *replica != yardstick) {
-            same(evidence, *place, [(*yardstick, *one), (*replica, *other)]);
+        let longest = partition.final_reads.iter().max_by_key(|(_, read)| read.response.hw);
+        let Some((reference_id, reference)) = longest else { continue };
+        for (replica, other) in partition.final_reads.iter().filter(|(replica, _)| *replica != reference_id) {
+            check_replicas_match(context, *partition_id, [(*reference_id, *reference), (*replica, *other)]);
         }
     }
 }
 
-fn in_order(evidence: &Evidence<'_>, place: Place<'_>, (_, read): (u32, Final<'_>)) {
-    for pair in read.answer.recs.windows(2) {
-        let [one, next] = pair else { continue };
-        if next.off <= one.off {
-            evidence.found(Anomaly::NonmonotonicPoll, &place, || {
-                format!("{} returned offset {} after offset {}", evidence.tell(read.call), next.off, one.off)
+fn check_offsets_increase(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    (_, read): (u32, ReplicaRead<'_>),
+) {
+    for pair in read.response.recs.windows(2) {
+        let [previous, next] = pair else { continue };
+        if next.off <= previous.off {
+            context.report(Anomaly::NonmonotonicPoll, &partition_id, || {
+                format!(
+                    "{} returned offset {} after offset {}",
+                    context.describe_call(read.call),
+                    next.off,
+                    previous.off
+                )
             });
         }
     }
 }
 
 /// Checks a replica for offset gaps. Reports the first gap and the total number of missing offsets.
-fn without_holes(evidence: &Evidence<'_>, place: Place<'_>, (replica, read): (u32, Final<'_>)) {
-    let answer = read.answer;
-    let mut expected = answer.start;
+fn check_no_gaps(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    (replica, read): (u32, ReplicaRead<'_>),
+) {
+    let response = read.response;
+    let mut expected = response.start;
     let mut first = None;
     let mut missing = 0;
-    for offset in answer.recs.iter().map(|record| record.off).chain([answer.hw]) {
+    for offset in response.recs.iter().map(|record| record.off).chain([response.hw]) {
         if offset > expected {
             first = first.or(Some(expected));
             missing += offset - expected;
@@ -47,61 +60,65 @@ fn without_holes(evidence: &Evidence<'_>, place: Place<'_>, (replica, read): (u3
         expected = expected.max(offset.saturating_add(1));
     }
     if let Some(first) = first {
-        evidence.found(Anomaly::OffsetHole, &place, || {
+        context.report(Anomaly::OffsetHole, &partition_id, || {
             format!(
                 "replica {replica} covers offsets [{}, {}) but has no record at offset {first}; \
                      {missing} offsets are missing in total ({})",
-                answer.start,
-                answer.hw,
-                evidence.tell(read.call)
+                response.start,
+                response.hw,
+                context.describe_call(read.call)
             )
         });
     }
 }
 
 /// Compares two replicas over the offset range that both have committed.
-fn same(evidence: &Evidence<'_>, place: Place<'_>, pair: [(u32, Final<'_>); 2]) {
-    let [(one, a), (other, b)] = pair;
-    let from = a.answer.start.max(b.answer.start);
-    let to = a.answer.hw.min(b.answer.hw);
+fn check_replicas_match(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    pair: [(u32, ReplicaRead<'_>); 2],
+) {
+    let [(left_id, left_read), (right_id, right_read)] = pair;
+    let from = left_read.response.start.max(right_read.response.start);
+    let to = left_read.response.hw.min(right_read.response.hw);
     let within = |record: &&FinalRecord| (from..to).contains(&record.off);
-    let mut left = a.answer.recs.iter().filter(within).peekable();
-    let mut right = b.answer.recs.iter().filter(within).peekable();
+    let mut left = left_read.response.recs.iter().filter(within).peekable();
+    let mut right = right_read.response.recs.iter().filter(within).peekable();
     let mut first = None;
     let mut differing = 0_u64;
     while let Some(offset) = left.peek().into_iter().chain(right.peek()).map(|record| record.off).min() {
-        let at_left = left.next_if(|record| record.off == offset);
-        let at_right = right.next_if(|record| record.off == offset);
-        if !agree(at_left, at_right) {
+        let left_record = left.next_if(|record| record.off == offset);
+        let right_record = right.next_if(|record| record.off == offset);
+        if !records_match(left_record, right_record) {
             differing += 1;
-            first.get_or_insert((offset, at_left, at_right));
+            first.get_or_insert((offset, left_record, right_record));
         }
     }
-    let Some((offset, at_left, at_right)) = first else { return };
-    evidence.found(Anomaly::ReplicaDivergence, &place, || {
+    let Some((offset, left_record, right_record)) = first else { return };
+    context.report(Anomaly::ReplicaDivergence, &partition_id, || {
         format!(
-            "offset {offset} has {} on replica {one} and {} on replica {other}; {differing} offsets in \
-                 [{from}, {to}) differ ({}; {})",
-            tell(at_left),
-            tell(at_right),
-            evidence.tell(a.call),
-            evidence.tell(b.call)
+            "offset {offset} has {} on replica {left_id} and {} on replica {right_id}; {differing} \
+                 offsets in [{from}, {to}) differ ({}; {})",
+            describe_record(left_record),
+            describe_record(right_record),
+            context.describe_call(left_read.call),
+            context.describe_call(right_read.call)
         )
     });
 }
 
 /// Returns true if both records exist and match. An unknown (zero) epoch or checksum matches any value.
-fn agree(one: Option<&FinalRecord>, other: Option<&FinalRecord>) -> bool {
-    let (Some(one), Some(other)) = (one, other) else { return false };
+fn records_match(left: Option<&FinalRecord>, right: Option<&FinalRecord>) -> bool {
+    let (Some(left), Some(right)) = (left, right) else { return false };
     let equal = |a: u32, b: u32| a == b || a == 0 || b == 0;
-    one.val == other.val && equal(one.epoch, other.epoch) && equal(one.sum, other.sum)
+    left.val == right.val && equal(left.epoch, right.epoch) && equal(left.sum, right.sum)
 }
 
-fn tell(record: Option<&FinalRecord>) -> String {
+fn describe_record(record: Option<&FinalRecord>) -> String {
     record.map_or_else(
         || "no record".to_owned(),
         |record| {
-            let value = tell_value(record.val);
+            let value = format_value(record.val);
             format!("value {value} (leader epoch {}, checksum {:08x})", record.epoch, record.sum)
         },
     )

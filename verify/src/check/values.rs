@@ -1,51 +1,63 @@
 //! Checks that every value that was read had been sent, and that its send did not definitely fail.
 
-use super::evidence::{Evidence, Partition, Place, Source, tell_value};
+use super::evidence::{CheckContext, ObservationSource, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::Outcome;
 
-pub(super) fn check(evidence: &Evidence<'_>) {
-    for (place, partition) in &evidence.partitions {
-        check_partition(evidence, *place, partition);
+pub(super) fn check(context: &CheckContext<'_>) {
+    for (partition_id, partition) in &context.partitions {
+        check_partition(context, *partition_id, partition);
     }
 }
 
-fn check_partition(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
-    for group in partition.sightings.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
+fn check_partition(
+    context: &CheckContext<'_>,
+    partition_id: TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+) {
+    for group in partition.observations.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
         // Acknowledgements are skipped because they only repeat the sender's own value.
-        let Some(seen) = group.iter().find(|seen| seen.source != Source::Ack) else { continue };
-        let told = || {
-            let value = tell_value(seen.value);
-            format!("value {value} at offset {} was {}", seen.offset, evidence.tell_sighting(seen))
+        let Some(seen) = group.iter().find(|seen| seen.source != ObservationSource::Ack) else { continue };
+        let describe_read = || {
+            let value = format_value(seen.value);
+            format!("value {value} at offset {} was {}", seen.offset, context.describe_observation(seen))
         };
-        let Some((call, send)) = evidence.sender(seen.value) else {
-            evidence.found(Anomaly::Phantom, &place, || format!("{}, but it was never sent", told()));
+        let Some((call, send)) = context.sender(seen.value) else {
+            context.report(Anomaly::Phantom, &partition_id, || {
+                format!("{}, but it was never sent", describe_read())
+            });
             continue;
         };
-        let sent = || super::evidence::tell(evidence.history, call);
-        if *send.topic != *place.topic || send.part != place.part {
-            evidence.found(Anomaly::Phantom, &place, || {
-                format!("{}, but it was sent to {}/{} in {}", told(), send.topic, send.part, sent())
+        let describe_send = || super::evidence::describe_call(context.history, call);
+        if *send.topic != *partition_id.topic || send.part != partition_id.part {
+            context.report(Anomaly::Phantom, &partition_id, || {
+                format!(
+                    "{}, but it was sent to {}/{} in {}",
+                    describe_read(),
+                    send.topic,
+                    send.part,
+                    describe_send()
+                )
             });
             continue;
         }
         if let Outcome::Fail(error) = &call.outcome {
-            evidence.found(Anomaly::FailedRead, &place, || {
-                format!("{}, but {} definitely failed ({error})", told(), sent())
+            context.report(Anomaly::FailedRead, &partition_id, || {
+                format!("{}, but {} definitely failed ({error})", describe_read(), describe_send())
             });
         }
-        let too_early = |seen: &&super::evidence::Sighting| {
-            seen.source != Source::Ack
-                && evidence.call(seen.call).completed.is_some_and(|at| at.before(call.invoked))
+        let too_early = |seen: &&super::evidence::Observation| {
+            seen.source != ObservationSource::Ack
+                && context.call(seen.call).completed.is_some_and(|at| at.happens_before(call.invoked))
         };
         if let Some(early) = group.iter().find(too_early) {
-            evidence.found(Anomaly::Phantom, &place, || {
-                let value = tell_value(early.value);
-                let who = evidence.tell_sighting(early);
+            context.report(Anomaly::Phantom, &partition_id, || {
+                let value = format_value(early.value);
+                let observed_in = context.describe_observation(early);
                 format!(
-                    "value {value} at offset {} was {who}, before it was sent in {}",
+                    "value {value} at offset {} was {observed_in}, before it was sent in {}",
                     early.offset,
-                    sent()
+                    describe_send()
                 )
             });
         }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::group::{Assign, Commit, Committed, CommittedAnswer, Drain, Release};
-use super::queue::{Arrive, Empty, Letters, LettersAnswer, OpenQueue, Receive, ReceiveAnswer, Settle};
+use super::group::{Assign, Commit, Committed, CommittedResponse, Drain, Release};
+use super::queue::{
+    Arrive, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse, Settle,
+};
 
 /// The history format version that this code reads and writes. Increment it when the meaning of an event
 /// changes, or when older code must not ignore a new event type.
@@ -60,7 +62,7 @@ pub enum EventKind {
         id: CallId,
         /// The response.
         #[serde(flatten)]
-        answer: Answer,
+        response: Answer,
     },
     /// The call definitely had no effect.
     Fail {
@@ -107,8 +109,8 @@ impl Default for Expectations {
     }
 }
 
-/// Deserializes the fields of `T` from a JSON line.
-pub(super) fn read<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
+/// Deserializes the fields of `BASE_MS` from a JSON line.
+pub(super) fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string())
 }
 
@@ -157,14 +159,14 @@ macro_rules! calls {
             /// Parses the request from a history line.
             pub(super) fn op(self, line: &[u8]) -> Result<Op, String> {
                 Ok(match self {
-                    $(Self::$name => Op::$name(read(line)?),)+
+                    $(Self::$name => Op::$name(parse_json(line)?),)+
                 })
             }
 
             /// Parses the response from a history line.
             pub(super) fn answer(self, line: &[u8]) -> Result<Answer, String> {
                 Ok(match self {
-                    $(Self::$name => Answer::$name $((read::<$answer>(line)?))?,)+
+                    $(Self::$name => Answer::$name $((parse_json::<$answer>(line)?))?,)+
                 })
             }
         }
@@ -173,17 +175,17 @@ macro_rules! calls {
 
 calls! {
     /// Produces records to one partition at the requested `acks` level.
-    Send -> SendAnswer,
+    Send -> SendResponse,
     /// A consumer polls for records. The result may be empty.
-    Poll -> PollAnswer,
+    Poll -> PollResponse,
     /// Sets a consumer's position.
     Seek,
     /// Queries the start or end offset of a partition.
-    ListOffsets -> ListOffsetsAnswer,
+    ListOffsets -> ListOffsetsResponse,
     /// Queries one broker for topics, partitions and leaders.
-    Metadata -> MetadataAnswer,
+    Metadata -> MetadataResponse,
     /// Reads one replica of a partition in full at the end of a run.
-    FinalRead -> FinalReadAnswer,
+    FinalRead -> FinalReadResponse,
     /// A partition is assigned to a group member.
     Assign,
     /// A group member releases a partition.
@@ -191,19 +193,19 @@ calls! {
     /// A group member commits offsets. The outcome applies to all of them.
     Commit,
     /// Fetches a committed offset.
-    Committed -> CommittedAnswer,
+    Committed -> CommittedResponse,
     /// A group consumes and commits all remaining records.
     Drain,
     /// Creates a queue.
     OpenQueue,
     /// A worker receives records from a queue. The result may be empty.
-    Receive -> ReceiveAnswer,
+    Receive -> ReceiveResponse,
     /// A worker settles records that it received.
     Settle,
     /// Drains a queue until every record is acknowledged or dead-lettered.
     Empty,
     /// Lists the dead letters of a queue.
-    Letters -> LettersAnswer,
+    Letters -> DeadLettersResponse,
     /// Produces a delayed record. Success means that the record is scheduled.
     Delay,
     /// Waits until all delayed records have been delivered to their topics.
@@ -254,7 +256,7 @@ pub struct Send {
 
 /// The acknowledgement (receipt) of a send.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SendAnswer {
+pub struct SendResponse {
     /// The offset of each value. Empty if `acks` is `leader` or `none`.
     #[serde(default)]
     pub off: Vec<u64>,
@@ -279,7 +281,7 @@ pub struct Poll {
 
 /// Result of a poll.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PollAnswer {
+pub struct PollResponse {
     /// The records, grouped by partition. Partitions without records may be omitted.
     pub parts: Vec<PolledPartition>,
 }
@@ -338,7 +340,8 @@ pub struct ListOffsets {
     /// Partition.
     pub part: u32,
     /// Which offset is requested.
-    pub what: OffsetKind,
+    #[serde(rename = "what")]
+    pub kind: OffsetKind,
     /// True if the result must reflect every record acknowledged before the call.
     pub linearizable: bool,
 }
@@ -355,7 +358,7 @@ pub enum OffsetKind {
 
 /// The response to a query for the start or end offset of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListOffsetsAnswer {
+pub struct ListOffsetsResponse {
     /// The offset.
     pub off: u64,
 }
@@ -370,7 +373,7 @@ pub struct Metadata {
 
 /// Metadata from one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MetadataAnswer {
+pub struct MetadataResponse {
     /// The workload's topics. Topics that the broker does not know yet are omitted.
     pub topics: Vec<TopicView>,
 }
@@ -410,7 +413,7 @@ pub struct FinalRead {
 
 /// The contents of one replica of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FinalReadAnswer {
+pub struct FinalReadResponse {
     /// Log start of the replica.
     pub start: u64,
     /// High watermark of the replica.
@@ -480,7 +483,7 @@ impl FaultOutcome {
 impl Op {
     /// Returns the send of an immediate or delayed write, or `None` for other calls.
     #[must_use]
-    pub const fn sent(&self) -> Option<&Send> {
+    pub const fn as_send(&self) -> Option<&Send> {
         match self {
             Self::Send(send) => Some(send),
             Self::Delay(delay) => Some(&delay.send),

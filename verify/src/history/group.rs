@@ -48,12 +48,12 @@ pub struct Commit {
     /// The group.
     pub group: Arc<str>,
     /// The offsets.
-    pub parts: Vec<CommitPart>,
+    pub parts: Vec<PartitionCommit>,
 }
 
 /// The offset committed for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommitPart {
+pub struct PartitionCommit {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
@@ -76,7 +76,7 @@ pub struct Committed {
 
 /// The response to a committed offset query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommittedAnswer {
+pub struct CommittedResponse {
     /// The committed offset, or `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub off: Option<u64>,

@@ -2,23 +2,23 @@
 
 use serde::Deserialize;
 
-use super::event::{CallId, Event, EventKind, OpName, read};
+use super::event::{CallId, Event, EventKind, OpName, parse_json};
 
 /// The common fields of a line, which determine how to parse the rest. They are parsed first because
 /// `#[serde(flatten)]` would buffer every line.
 #[derive(Deserialize)]
-struct Head {
+struct EventHeader {
     t: u64,
     #[serde(default)]
     w: u32,
-    e: LineName,
+    e: EventType,
     id: Option<CallId>,
     op: Option<OpName>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum LineName {
+enum EventType {
     Begin,
     Expect,
     Invoke,
@@ -30,18 +30,18 @@ enum LineName {
 }
 
 #[derive(Deserialize)]
-struct Begin {
+struct BeginFields {
     version: u32,
 }
 
 #[derive(Deserialize)]
-struct Error {
+struct ErrorFields {
     #[serde(default)]
     err: String,
 }
 
 #[derive(Deserialize)]
-struct End {
+struct EndFields {
     events: u64,
 }
 
@@ -51,19 +51,19 @@ impl Event {
     /// # Errors
     /// Returns a description of the problem if the line is not a valid event.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let head: Head = read(line)?;
-        let id = || head.id.ok_or_else(|| "call event is missing \"id\"".to_owned());
-        let op = || head.op.ok_or_else(|| "call event is missing \"op\"".to_owned());
-        let kind = match head.e {
-            LineName::Begin => EventKind::Begin { version: read::<Begin>(line)?.version },
-            LineName::Expect => EventKind::Expect(read(line)?),
-            LineName::Invoke => EventKind::Invoke { id: id()?, op: op()?.op(line)? },
-            LineName::Ok => EventKind::Ok { id: id()?, answer: op()?.answer(line)? },
-            LineName::Fail => EventKind::Fail { id: id()?, err: read::<Error>(line)?.err },
-            LineName::Info => EventKind::Info { id: id()?, err: read::<Error>(line)?.err },
-            LineName::Fault => EventKind::Fault(read(line)?),
-            LineName::End => EventKind::End { events: read::<End>(line)?.events },
+        let header: EventHeader = parse_json(line)?;
+        let id = || header.id.ok_or_else(|| "call event is missing \"id\"".to_owned());
+        let op = || header.op.ok_or_else(|| "call event is missing \"op\"".to_owned());
+        let kind = match header.e {
+            EventType::Begin => EventKind::Begin { version: parse_json::<BeginFields>(line)?.version },
+            EventType::Expect => EventKind::Expect(parse_json(line)?),
+            EventType::Invoke => EventKind::Invoke { id: id()?, op: op()?.op(line)? },
+            EventType::Ok => EventKind::Ok { id: id()?, response: op()?.answer(line)? },
+            EventType::Fail => EventKind::Fail { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
+            EventType::Info => EventKind::Info { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
+            EventType::Fault => EventKind::Fault(parse_json(line)?),
+            EventType::End => EventKind::End { events: parse_json::<EndFields>(line)?.events },
         };
-        Ok(Self { t: head.t, w: head.w, kind })
+        Ok(Self { t: header.t, w: header.w, kind })
     }
 }

@@ -7,7 +7,7 @@ use super::event::{Answer, CallId, Event, EventKind, Expectations, Fault, Op, VE
 
 /// The position of an event in a history: its time, file and line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment {
+pub struct EventTime {
     /// Nanoseconds since the harness started.
     pub t: u64,
     /// The file, as an index in [`History::files`].
@@ -16,10 +16,10 @@ pub struct Moment {
     pub line: u32,
 }
 
-impl Moment {
+impl EventTime {
     /// Returns true if this event definitely happened before `other`: on an earlier line of the same file, or
     /// at an earlier time in a different file. Events with the same time in different files are unordered.
-    pub fn before(self, other: Self) -> bool {
+    pub fn happens_before(self, other: Self) -> bool {
         if self.file == other.file { self.line < other.line } else { self.t < other.t }
     }
 }
@@ -45,18 +45,18 @@ pub struct Call {
     /// The request.
     pub op: Op,
     /// When the call started.
-    pub invoked: Moment,
+    pub invoked: EventTime,
     /// When the outcome was recorded, or `None` if the call never completed.
-    pub completed: Option<Moment>,
+    pub completed: Option<EventTime>,
     /// The outcome of the call.
     pub outcome: Outcome,
 }
 
 /// An injected fault and the time at which it was recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Installed {
+pub struct FaultEvent {
     /// When the fault was recorded.
-    pub at: Moment,
+    pub at: EventTime,
     /// The fault.
     pub fault: Fault,
 }
@@ -67,7 +67,7 @@ pub struct History {
     /// The calls, sorted by invocation time.
     pub calls: Vec<Call>,
     /// The faults, sorted by time.
-    pub faults: Vec<Installed>,
+    pub faults: Vec<FaultEvent>,
     /// The expectations, if the recording has any.
     pub expectations: Option<Expectations>,
     /// Names of the files that the history was read from.
@@ -98,8 +98,8 @@ pub enum HistoryError {
         source: std::io::Error,
     },
     /// A line is malformed or inconsistent with the preceding lines.
-    #[error("{path}:{line}: {problem}; {advice}")]
-    Damaged {
+    #[error("{path}:{line}: {problem}; {hint}")]
+    Corrupt {
         /// The file.
         path: String,
         /// The line number, starting at 1.
@@ -107,11 +107,11 @@ pub enum HistoryError {
         /// A description of the problem.
         problem: String,
         /// A hint on how to fix the problem.
-        advice: &'static str,
+        hint: &'static str,
     },
     /// A directory contains no history files.
     #[error("{path}: no .jsonl file found; pass the directory of one run, or its history files")]
-    NoneThere {
+    NoHistoryFiles {
         /// The directory.
         path: String,
     },
@@ -136,17 +136,18 @@ pub enum HistoryError {
     },
 }
 
-const ADVICE_CUT: &str =
+const HINT_TRUNCATED: &str =
     "the writer was killed in the middle of a line: delete that line to check the preceding events";
-const ADVICE_LINE: &str = "the file was modified or is not a history: record the run again";
-const ADVICE_HOLE: &str = "lines are missing: pass the complete file as it was recorded, not an excerpt";
-const ADVICE_VERSION: &str = "check it with the version of Altair that recorded it";
-const ADVICE_BEGIN: &str =
+const HINT_INVALID_LINE: &str = "the file was modified or is not a history: record the run again";
+const HINT_MISSING_LINES: &str =
+    "lines are missing: pass the complete file as it was recorded, not an excerpt";
+const HINT_VERSION: &str = "check it with the version of Altair that recorded it";
+const HINT_BEGIN: &str =
     "pass the complete file as it was recorded: the first line, and no other, must be a \"begin\" event";
-const ADVICE_EXPECT: &str = "pass the files of only one run";
-const ADVICE_VALUE: &str = "each value must be sent only once: give each worker of a run a unique number, and pass the files of \
+const HINT_MULTIPLE_RUNS: &str = "pass the files of only one run";
+const HINT_DUPLICATE_VALUE: &str = "each value must be sent only once: give each worker of a run a unique number, and pass the files of \
      only one run";
-const ADVICE_ORDER: &str = "do not sort or concatenate history files: pass each recorded file unchanged";
+const HINT_ORDER: &str = "do not sort or concatenate history files: pass each recorded file unchanged";
 
 impl History {
     /// Reads the files of one run and merges them by time.
@@ -159,9 +160,9 @@ impl History {
             let name = path.as_ref().display().to_string();
             let bytes = std::fs::read(path.as_ref())
                 .map_err(|source| HistoryError::Io { path: name.clone(), source })?;
-            history.add(&name, parse_lines(&name, &bytes))?;
+            history.add_file(&name, parse_lines(&name, &bytes))?;
         }
-        history.complete()
+        history.finish()
     }
 
     /// Parses the contents of one history file from memory.
@@ -170,8 +171,8 @@ impl History {
     /// Same as [`read`](Self::read). `name` is used as the file name.
     pub fn from_bytes(name: &str, bytes: &[u8]) -> Result<Self, HistoryError> {
         let mut history = Self::default();
-        history.add(name, parse_lines(name, bytes))?;
-        history.complete()
+        history.add_file(name, parse_lines(name, bytes))?;
+        history.finish()
     }
 
     /// Builds a history directly from the events of several recorders, without files.
@@ -181,9 +182,9 @@ impl History {
     pub fn from_events(recorders: Vec<(String, Vec<Event>)>) -> Result<Self, HistoryError> {
         let mut history = Self::default();
         for (name, events) in recorders {
-            history.add(&name, events.into_iter().map(Ok))?;
+            history.add_file(&name, events.into_iter().map(Ok))?;
         }
-        history.complete()
+        history.finish()
     }
 
     /// Returns the display name of a call: its ID, prefixed with the file name if there are several files.
@@ -194,7 +195,7 @@ impl History {
         }
     }
 
-    fn add(
+    fn add_file(
         &mut self,
         name: &str,
         events: impl Iterator<Item = Result<Event, HistoryError>>,
@@ -202,38 +203,39 @@ impl History {
         let file = u16::try_from(self.files.len())
             .map_err(|_| HistoryError::TooLarge { path: name.to_owned(), limit: "65,535 files" })?;
         self.files.push(name.to_owned());
-        let mut joiner = Joiner { path: name, file, first: self.calls.len(), ..Joiner::default() };
+        let mut loader =
+            FileLoader { path: name, file, first_call: self.calls.len(), ..FileLoader::default() };
         for (number, event) in (1_u64..).zip(events) {
             let line = u32::try_from(number)
                 .map_err(|_| HistoryError::TooLarge { path: name.to_owned(), limit: "4 billion lines" })?;
-            joiner.take(self, line, event?)?;
+            loader.add_event(self, line, event?)?;
         }
-        if joiner.lines == 0 {
+        if loader.lines == 0 {
             return Err(HistoryError::Empty { path: name.to_owned() });
         }
-        self.events += joiner.lines;
-        self.end = self.end.max(joiner.last);
+        self.events += loader.lines;
+        self.end = self.end.max(loader.last_time);
         Ok(())
     }
 
     /// Sorts the calls and faults of all files, and rejects values that were sent twice.
-    fn complete(mut self) -> Result<Self, HistoryError> {
+    fn finish(mut self) -> Result<Self, HistoryError> {
         self.calls.sort_by_key(|call| call.invoked);
         self.faults.sort_by_key(|fault| fault.at);
         let mut senders = HashMap::new();
         for call in &self.calls {
-            let Some(send) = call.op.sent() else { continue };
+            let Some(send) = call.op.as_send() else { continue };
             for value in &send.vals {
                 if let Some(first) = senders.insert(*value, call) {
                     let file = usize::from(call.invoked.file);
                     let (call_name, first) = (self.call_name(call), self.call_name(first));
-                    return Err(HistoryError::Damaged {
+                    return Err(HistoryError::Corrupt {
                         path: self.files.get(file).cloned().unwrap_or_default(),
                         line: call.invoked.line,
                         problem: format!(
                             "call {call_name} sends value {value}, which call {first} already sent"
                         ),
-                        advice: ADVICE_VALUE,
+                        hint: HINT_DUPLICATE_VALUE,
                     });
                 }
             }
@@ -244,86 +246,82 @@ impl History {
 
 /// Parses the events of one file. The last line must end with a newline.
 fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Result<Event, HistoryError>> + 'a {
-    let cut = !bytes.is_empty() && bytes.last() != Some(&b'\n');
+    let is_truncated = !bytes.is_empty() && bytes.last() != Some(&b'\n');
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     let count = if bytes.is_empty() { 0 } else { body.split(|byte| *byte == b'\n').count() };
     body.split(|byte| *byte == b'\n').take(count).enumerate().map(move |(index, text)| {
-        let damaged = |problem, advice| HistoryError::Damaged {
+        let corrupt = |problem, hint| HistoryError::Corrupt {
             path: path.to_owned(),
             line: u32::try_from(index + 1).unwrap_or(u32::MAX),
             problem,
-            advice,
+            hint,
         };
-        if cut && index + 1 == count {
-            return Err(damaged("the last line is truncated".to_owned(), ADVICE_CUT));
+        if is_truncated && index + 1 == count {
+            return Err(corrupt("the last line is truncated".to_owned(), HINT_TRUNCATED));
         }
-        Event::parse(text).map_err(|problem| damaged(problem, ADVICE_LINE))
+        Event::parse(text).map_err(|problem| corrupt(problem, HINT_INVALID_LINE))
     })
 }
 
 /// Loads the events of one file into a history and matches each outcome with its call.
 #[derive(Default)]
-struct Joiner<'a> {
+struct FileLoader<'a> {
     path: &'a str,
     file: u16,
     /// Index of this file's first call in the history. Call n is at `first_call + n - 1`.
-    first: usize,
+    first_call: usize,
     lines: u64,
-    last: u64,
+    last_time: u64,
     calls: u64,
     ended: bool,
 }
 
-impl Joiner<'_> {
-    fn take(&mut self, history: &mut History, line: u32, event: Event) -> Result<(), HistoryError> {
+impl FileLoader<'_> {
+    fn add_event(&mut self, history: &mut History, line: u32, event: Event) -> Result<(), HistoryError> {
         if self.ended {
-            return Err(self.damaged(
-                line,
-                "unexpected line after the \"end\" event".to_owned(),
-                ADVICE_ORDER,
-            ));
+            return Err(self.corrupt(line, "unexpected line after the \"end\" event".to_owned(), HINT_ORDER));
         }
-        if event.t < self.last {
-            let problem = format!("time goes backwards from {} ns to {} ns", self.last, event.t);
-            return Err(self.damaged(line, problem, ADVICE_ORDER));
+        if event.t < self.last_time {
+            let problem = format!("time goes backwards from {} ns to {} ns", self.last_time, event.t);
+            return Err(self.corrupt(line, problem, HINT_ORDER));
         }
-        let at = Moment { t: event.t, file: self.file, line };
-        let begins = matches!(event.kind, EventKind::Begin { .. });
-        if begins != (self.lines == 0) {
-            let problem = if begins { "duplicate \"begin\" event" } else { "missing \"begin\" event" };
-            return Err(self.damaged(line, problem.to_owned(), ADVICE_BEGIN));
+        let at = EventTime { t: event.t, file: self.file, line };
+        let is_begin = matches!(event.kind, EventKind::Begin { .. });
+        if is_begin != (self.lines == 0) {
+            let problem = if is_begin { "duplicate \"begin\" event" } else { "missing \"begin\" event" };
+            return Err(self.corrupt(line, problem.to_owned(), HINT_BEGIN));
         }
         match event.kind {
-            EventKind::Begin { version } => self.begin(line, version)?,
-            EventKind::Expect(expectations) => self.expect(history, line, expectations)?,
-            EventKind::Invoke { id, op } => self.invoke(history, at, (id, event.w, op))?,
-            EventKind::Ok { id, answer } => self.resolve(history, at, id, Outcome::Ok(answer))?,
-            EventKind::Fail { id, err } => self.resolve(history, at, id, Outcome::Fail(err))?,
-            EventKind::Info { id, err } => self.resolve(history, at, id, Outcome::Info(err))?,
-            EventKind::Fault(fault) => history.faults.push(Installed { at, fault }),
+            EventKind::Begin { version } => self.check_version(line, version)?,
+            EventKind::Expect(expectations) => self.set_expectations(history, line, expectations)?,
+            EventKind::Invoke { id, op } => self.add_call(history, at, (id, event.w, op))?,
+            EventKind::Ok { id, response } => self.complete_call(history, at, id, Outcome::Ok(response))?,
+            EventKind::Fail { id, err } => self.complete_call(history, at, id, Outcome::Fail(err))?,
+            EventKind::Info { id, err } => self.complete_call(history, at, id, Outcome::Info(err))?,
+            EventKind::Fault(fault) => history.faults.push(FaultEvent { at, fault }),
             EventKind::End { events } if events == self.lines => self.ended = true,
             EventKind::End { events } => {
                 let problem = format!(
                     "the \"end\" event expects {events} preceding lines, but there are {}",
                     self.lines
                 );
-                return Err(self.damaged(line, problem, ADVICE_HOLE));
+                return Err(self.corrupt(line, problem, HINT_MISSING_LINES));
             }
         }
-        self.last = event.t;
+        self.last_time = event.t;
         self.lines += 1;
         Ok(())
     }
 
-    fn begin(&self, line: u32, version: u32) -> Result<(), HistoryError> {
+    fn check_version(&self, line: u32, version: u32) -> Result<(), HistoryError> {
         if version == VERSION {
             return Ok(());
         }
         let problem = format!("unsupported history format version {version} (expected {VERSION})");
-        Err(self.damaged(line, problem, ADVICE_VERSION))
+        Err(self.corrupt(line, problem, HINT_VERSION))
     }
 
-    fn expect(
+    fn set_expectations(
         &self,
         history: &mut History,
         line: u32,
@@ -331,19 +329,19 @@ impl Joiner<'_> {
     ) -> Result<(), HistoryError> {
         match history.expectations.replace(expectations) {
             None => Ok(()),
-            Some(_) => Err(self.damaged(line, "duplicate \"expect\" event".to_owned(), ADVICE_EXPECT)),
+            Some(_) => Err(self.corrupt(line, "duplicate \"expect\" event".to_owned(), HINT_MULTIPLE_RUNS)),
         }
     }
 
-    fn invoke(
+    fn add_call(
         &mut self,
         history: &mut History,
-        at: Moment,
+        at: EventTime,
         (id, worker, op): (CallId, u32, Op),
     ) -> Result<(), HistoryError> {
         if id.0 != self.calls + 1 {
             let problem = format!("found call {id}, but expected call #{}", self.calls + 1);
-            return Err(self.damaged(at.line, problem, ADVICE_HOLE));
+            return Err(self.corrupt(at.line, problem, HINT_MISSING_LINES));
         }
         self.calls += 1;
         let outcome = Outcome::Info(String::new());
@@ -351,45 +349,45 @@ impl Joiner<'_> {
         Ok(())
     }
 
-    fn resolve(
+    fn complete_call(
         &self,
         history: &mut History,
-        at: Moment,
+        at: EventTime,
         id: CallId,
         outcome: Outcome,
     ) -> Result<(), HistoryError> {
         let call =
             id.0.checked_sub(1)
-                .and_then(|before| usize::try_from(before).ok())
-                .and_then(|before| history.calls.get_mut(self.first + before));
+                .and_then(|call_index| usize::try_from(call_index).ok())
+                .and_then(|call_index| history.calls.get_mut(self.first_call + call_index));
         let Some(call) = call else {
             let problem = format!("outcome for call {id}, which was never invoked");
-            return Err(self.damaged(at.line, problem, ADVICE_HOLE));
+            return Err(self.corrupt(at.line, problem, HINT_MISSING_LINES));
         };
         if let Some(earlier) = call.completed {
             let problem = format!("call {id} has a second outcome; the first is on line {}", earlier.line);
-            return Err(self.damaged(at.line, problem, ADVICE_LINE));
+            return Err(self.corrupt(at.line, problem, HINT_INVALID_LINE));
         }
-        if let Some(problem) = misfit(&call.op, &outcome) {
-            return Err(self.damaged(at.line, format!("call {id} {problem}"), ADVICE_LINE));
+        if let Some(problem) = outcome_mismatch(&call.op, &outcome) {
+            return Err(self.corrupt(at.line, format!("call {id} {problem}"), HINT_INVALID_LINE));
         }
         call.completed = Some(at);
         call.outcome = outcome;
         Ok(())
     }
 
-    fn damaged(&self, line: u32, problem: String, advice: &'static str) -> HistoryError {
-        HistoryError::Damaged { path: self.path.to_owned(), line, problem, advice }
+    fn corrupt(&self, line: u32, problem: String, hint: &'static str) -> HistoryError {
+        HistoryError::Corrupt { path: self.path.to_owned(), line, problem, hint }
     }
 }
 
 /// Describes the mismatch if an outcome does not fit its request.
-fn misfit(op: &Op, outcome: &Outcome) -> Option<String> {
-    let Outcome::Ok(answer) = outcome else { return None };
-    if op.name() != answer.name() {
-        return Some(format!("is a {:?} request, but has a {:?} response", op.name(), answer.name()));
+fn outcome_mismatch(op: &Op, outcome: &Outcome) -> Option<String> {
+    let Outcome::Ok(response) = outcome else { return None };
+    if op.name() != response.name() {
+        return Some(format!("is a {:?} request, but has a {:?} response", op.name(), response.name()));
     }
-    if let (Op::Send(send), Answer::Send(receipt)) = (op, answer)
+    if let (Op::Send(send), Answer::Send(receipt)) = (op, response)
         && !receipt.off.is_empty()
         && receipt.off.len() != send.vals.len()
     {

@@ -15,7 +15,8 @@ pub struct OpenQueue {
     pub keyed: bool,
     /// The dead letter topic, or `None` if records are never dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub letters: Option<Arc<str>>,
+    #[serde(rename = "letters")]
+    pub dead_letter_topic: Option<Arc<str>>,
 }
 
 /// A worker's request to receive records from a queue.
@@ -31,7 +32,7 @@ pub struct Receive {
 
 /// The records that a worker received.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReceiveAnswer {
+pub struct ReceiveResponse {
     /// The records, grouped by partition.
     pub parts: Vec<ReceivedPartition>,
 }
@@ -44,13 +45,13 @@ pub struct ReceivedPartition {
     /// Partition.
     pub part: u32,
     /// The records.
-    pub recs: Vec<Received>,
+    pub recs: Vec<ReceivedRecord>,
 }
 
 /// A received record with its delivery attempt, serialized as `[offset, value, attempt, key]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "(u64, u64, u32, Option<Arc<str>>)")]
-pub struct Received {
+pub struct ReceivedRecord {
     /// Offset.
     pub off: u64,
     /// Value.
@@ -61,8 +62,8 @@ pub struct Received {
     pub key: Option<Arc<str>>,
 }
 
-impl From<Received> for (u64, u64, u32, Option<Arc<str>>) {
-    fn from(record: Received) -> Self {
+impl From<ReceivedRecord> for (u64, u64, u32, Option<Arc<str>>) {
+    fn from(record: ReceivedRecord) -> Self {
         (record.off, record.val, record.attempt, record.key)
     }
 }
@@ -70,7 +71,7 @@ impl From<Received> for (u64, u64, u32, Option<Arc<str>>) {
 /// How a worker settles records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Word {
+pub enum SettleAction {
     /// Acknowledge: the records were processed and must not be redelivered.
     Done,
     /// Reject: the records can never be processed and must not be retried.
@@ -78,10 +79,11 @@ pub enum Word {
     /// Negatively acknowledge (nack): processing failed, and the records are redelivered.
     Fail,
     /// Release: the records are returned to the queue for another worker.
-    GiveBack,
+    #[serde(rename = "give_back")]
+    Release,
 }
 
-impl Word {
+impl SettleAction {
     /// The name of the action in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -89,13 +91,13 @@ impl Word {
             Self::Done => "acknowledgement",
             Self::Reject => "rejection",
             Self::Fail => "nack",
-            Self::GiveBack => "release",
+            Self::Release => "release",
         }
     }
 
     /// Returns true if the records must not be redelivered after this action.
     #[must_use]
-    pub const fn is_end(self) -> bool {
+    pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Done | Self::Reject)
     }
 }
@@ -114,7 +116,8 @@ pub struct Settle {
     /// Offset of the last record (inclusive).
     pub last: u64,
     /// How the records are settled.
-    pub word: Word,
+    #[serde(rename = "word")]
+    pub action: SettleAction,
 }
 
 /// Drains a queue until it has no unsettled records. The outcome is `ok` if the queue became empty.
@@ -133,14 +136,14 @@ pub struct Letters {
 
 /// The dead letters of a queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LettersAnswer {
+pub struct DeadLettersResponse {
     /// The dead letters, in no particular order.
-    pub letters: Vec<Letter>,
+    pub letters: Vec<DeadLetter>,
 }
 
 /// A dead-lettered record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Letter {
+pub struct DeadLetter {
     /// The record's original topic.
     pub topic: Arc<str>,
     /// The record's original partition.

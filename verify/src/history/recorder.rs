@@ -20,18 +20,18 @@ pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
 #[derive(Clone)]
 pub struct Recorder {
     clock: Clock,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<RecorderState>>,
 }
 
-struct State {
+struct RecorderState {
     sink: Sink,
     calls: u64,
     /// The worker of each call that has no outcome yet.
-    open: BTreeMap<CallId, u32>,
+    pending: BTreeMap<CallId, u32>,
     events: u64,
-    last: u64,
+    last_time: u64,
     finished: bool,
-    failure: Option<std::io::Error>,
+    write_error: Option<std::io::Error>,
 }
 
 enum Sink {
@@ -71,14 +71,14 @@ impl Recorder {
     }
 
     fn new(clock: Clock, sink: Sink) -> Self {
-        let state = State {
+        let state = RecorderState {
             sink,
             calls: 0,
-            open: BTreeMap::new(),
+            pending: BTreeMap::new(),
             events: 0,
-            last: 0,
+            last_time: 0,
             finished: false,
-            failure: None,
+            write_error: None,
         };
         let recorder = Self { clock, state: Arc::new(Mutex::new(state)) };
         recorder.write(&mut recorder.lock(), 0, EventKind::Begin { version: VERSION });
@@ -101,24 +101,24 @@ impl Recorder {
         let mut state = self.lock();
         state.calls += 1;
         let id = CallId(state.calls);
-        state.open.insert(id, worker);
+        state.pending.insert(id, worker);
         self.write(&mut state, worker, EventKind::Invoke { id, op });
         id
     }
 
     /// Records that the call succeeded. Call this after the response has arrived.
-    pub fn ok(&self, id: CallId, answer: Answer) {
-        self.resolve(id, EventKind::Ok { id, answer });
+    pub fn ok(&self, id: CallId, response: Answer) {
+        self.record_outcome(id, EventKind::Ok { id, response });
     }
 
     /// Records that the call definitely had no effect. `err` is the reason.
     pub fn fail(&self, id: CallId, err: impl fmt::Display) {
-        self.resolve(id, EventKind::Fail { id, err: err.to_string() });
+        self.record_outcome(id, EventKind::Fail { id, err: err.to_string() });
     }
 
     /// Records that the outcome of the call is unknown.
     pub fn info(&self, id: CallId, err: impl fmt::Display) {
-        self.resolve(id, EventKind::Info { id, err: err.to_string() });
+        self.record_outcome(id, EventKind::Info { id, err: err.to_string() });
     }
 
     /// Records an injected fault with its type, target, outcome and human-readable details.
@@ -153,10 +153,10 @@ impl Recorder {
             if let Sink::Writer(writer) = &mut state.sink
                 && let Err(error) = writer.flush()
             {
-                state.failure.get_or_insert(error);
+                state.write_error.get_or_insert(error);
             }
         }
-        match state.failure.take() {
+        match state.write_error.take() {
             Some(source) => Err(HistoryError::Write { source }),
             None => Ok(()),
         }
@@ -183,20 +183,20 @@ impl Recorder {
 
     /// Records the outcome of a call. A duplicate outcome indicates a bug in the harness, and is written
     /// anyway so that loading the history fails.
-    fn resolve(&self, id: CallId, kind: EventKind) {
+    fn record_outcome(&self, id: CallId, kind: EventKind) {
         let mut state = self.lock();
-        let worker = state.open.remove(&id).unwrap_or(0);
+        let worker = state.pending.remove(&id).unwrap_or(0);
         self.write(&mut state, worker, kind);
     }
 
-    fn write(&self, state: &mut State, worker: u32, kind: EventKind) {
+    fn write(&self, state: &mut RecorderState, worker: u32, kind: EventKind) {
         if state.finished {
             return;
         }
         // The clock is read under the lock and clamped so that it never decreases within a file. This keeps
         // the lines in time order.
-        state.last = state.last.max((self.clock)());
-        let event = Event { t: state.last, w: worker, kind };
+        state.last_time = state.last_time.max((self.clock)());
+        let event = Event { t: state.last_time, w: worker, kind };
         state.events += 1;
         match &mut state.sink {
             Sink::Memory(events) => events.push(event),
@@ -205,13 +205,13 @@ impl Recorder {
                     .map_err(std::io::Error::from)
                     .and_then(|()| writer.write_all(b"\n"));
                 if let Err(error) = written {
-                    state.failure.get_or_insert(error);
+                    state.write_error.get_or_insert(error);
                 }
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RecorderState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

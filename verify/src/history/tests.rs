@@ -7,7 +7,7 @@ use super::*;
 const BEGIN: &str = "{\"t\":0,\"w\":0,\"e\":\"begin\",\"version\":1}\n";
 
 /// Returns a clock that advances by 10 ns each time it is read.
-fn ticking() -> Clock {
+fn ticking_clock() -> Clock {
     let now = AtomicU64::new(0);
     Arc::new(move || now.fetch_add(10, Ordering::Relaxed))
 }
@@ -18,7 +18,7 @@ fn send(vals: Vec<u64>) -> Op {
 }
 
 fn receipt(off: Vec<u64>) -> Answer {
-    Answer::Send(SendAnswer { off, epoch: 9, index: 40, dup: false })
+    Answer::Send(SendResponse { off, epoch: 9, index: 40, dup: false })
 }
 
 /// Records every event type at least once.
@@ -35,15 +35,15 @@ fn record_all(recorder: &Recorder) {
         hw: Some(7),
         start: None,
     };
-    recorder.ok(id, Answer::Poll(PollAnswer { parts: vec![polled] }));
+    recorder.ok(id, Answer::Poll(PollResponse { parts: vec![polled] }));
     for to in [SeekTo::Earliest, SeekTo::Latest, SeekTo::Offset(5)] {
         let id = recorder.invoke(8, Op::Seek(Seek { consumer: 8, topic: "t".into(), part: 3, to }));
         recorder.ok(id, Answer::Seek);
     }
-    for what in [OffsetKind::Start, OffsetKind::End] {
-        let ask = ListOffsets { topic: "t".into(), part: 3, what, linearizable: true };
-        let id = recorder.invoke(8, Op::ListOffsets(ask));
-        recorder.ok(id, Answer::ListOffsets(ListOffsetsAnswer { off: 7 }));
+    for kind in [OffsetKind::Start, OffsetKind::End] {
+        let query = ListOffsets { topic: "t".into(), part: 3, kind, linearizable: true };
+        let id = recorder.invoke(8, Op::ListOffsets(query));
+        recorder.ok(id, Answer::ListOffsets(ListOffsetsResponse { off: 7 }));
     }
     recorder.fault("kill", "broker 2", FaultOutcome::Indeterminate, "pid 17");
     let id = recorder.invoke(9, Op::Metadata(Metadata { broker: 2 }));
@@ -52,10 +52,10 @@ fn record_all(recorder: &Recorder) {
         id: "1f".into(),
         parts: vec![PartitionLeader { leader: Some(1), epoch: 4 }, PartitionLeader::default()],
     };
-    recorder.ok(id, Answer::Metadata(MetadataAnswer { topics: vec![topic] }));
+    recorder.ok(id, Answer::Metadata(MetadataResponse { topics: vec![topic] }));
     let id = recorder.invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 3, replica: 2 }));
     let recs = vec![FinalRecord { off: 5, val: value(7, 0), epoch: 9, sum: 77 }];
-    recorder.ok(id, Answer::FinalRead(FinalReadAnswer { start: 5, hw: 6, recs }));
+    recorder.ok(id, Answer::FinalRead(FinalReadResponse { start: 5, hw: 6, recs }));
     record_group(recorder);
     record_queue(recorder);
     let id = recorder.invoke(7, send(vec![value(7, 3)]));
@@ -71,16 +71,16 @@ fn record_group(recorder: &Recorder) {
         let id = recorder.invoke(8, op);
         recorder.ok(id, Answer::Assign);
     }
-    let parts = vec![CommitPart { topic: topic.clone(), part: 3, off: 6 }];
+    let parts = vec![PartitionCommit { topic: topic.clone(), part: 3, off: 6 }];
     let id = recorder.invoke(8, Op::Commit(Commit { consumer: 8, group: group.clone(), parts }));
     recorder.ok(id, Answer::Commit);
     let op = Op::Release(Release { consumer: 8, group: group.clone(), topic: topic.clone(), part: 3 });
     let id = recorder.invoke(8, op);
     recorder.ok(id, Answer::Release);
     for off in [None, Some(6)] {
-        let ask = Committed { group: group.clone(), topic: topic.clone(), part: 3 };
-        let id = recorder.invoke(8, Op::Committed(ask));
-        recorder.ok(id, Answer::Committed(CommittedAnswer { off }));
+        let query = Committed { group: group.clone(), topic: topic.clone(), part: 3 };
+        let id = recorder.invoke(8, Op::Committed(query));
+        recorder.ok(id, Answer::Committed(CommittedResponse { off }));
     }
     let id = recorder.invoke(8, Op::Drain(Drain { group, topics: vec![topic] }));
     recorder.ok(id, Answer::Drain);
@@ -89,26 +89,31 @@ fn record_group(recorder: &Recorder) {
 fn record_queue(recorder: &Recorder) {
     let (queue, topic): (Arc<str>, Arc<str>) = ("q".into(), "t".into());
     let topics = vec![topic.clone()];
-    let open = OpenQueue { queue: queue.clone(), topics, keyed: true, letters: Some("q.dlq".into()) };
+    let open =
+        OpenQueue { queue: queue.clone(), topics, keyed: true, dead_letter_topic: Some("q.dlq".into()) };
     let id = recorder.invoke(9, Op::OpenQueue(open));
     recorder.ok(id, Answer::OpenQueue);
     let id = recorder.invoke(9, Op::Receive(Receive { queue: queue.clone(), in_order: false }));
-    let received =
-        |off, key: Option<&str>| Received { off, val: value(7, 0), attempt: 2, key: key.map(Into::into) };
+    let received = |off, key: Option<&str>| ReceivedRecord {
+        off,
+        val: value(7, 0),
+        attempt: 2,
+        key: key.map(Into::into),
+    };
     let recs = vec![received(5, Some("key \"7\"")), received(6, None)];
     let parts = vec![ReceivedPartition { topic: topic.clone(), part: 3, recs }];
-    recorder.ok(id, Answer::Receive(ReceiveAnswer { parts }));
-    for word in [Word::Done, Word::Reject, Word::Fail, Word::GiveBack] {
-        let settle = Settle { queue: queue.clone(), topic: topic.clone(), part: 3, off: 5, last: 6, word };
+    recorder.ok(id, Answer::Receive(ReceiveResponse { parts }));
+    for action in [SettleAction::Done, SettleAction::Reject, SettleAction::Fail, SettleAction::Release] {
+        let settle = Settle { queue: queue.clone(), topic: topic.clone(), part: 3, off: 5, last: 6, action };
         let id = recorder.invoke(9, Op::Settle(settle));
         recorder.ok(id, Answer::Settle);
     }
     let id = recorder.invoke(9, Op::Empty(Empty { queue: queue.clone() }));
     recorder.ok(id, Answer::Empty);
     let id = recorder.invoke(9, Op::Letters(Letters { queue }));
-    let letter =
-        Letter { topic: topic.clone(), part: 3, off: 5, val: value(7, 0), reason: "rejected".into() };
-    recorder.ok(id, Answer::Letters(LettersAnswer { letters: vec![letter] }));
+    let dead_letter =
+        DeadLetter { topic: topic.clone(), part: 3, off: 5, val: value(7, 0), reason: "rejected".into() };
+    recorder.ok(id, Answer::Letters(DeadLettersResponse { letters: vec![dead_letter] }));
     let vals = vec![value(10, 0)];
     let send = Send { topic, part: 3, producer: 10, idem: true, acks: AckLevel::All, seq: 0, vals };
     let id = recorder.invoke(10, Op::Delay(Delay { send, delay_ms: 700 }));
@@ -118,30 +123,30 @@ fn record_queue(recorder: &Recorder) {
 }
 
 #[test]
-fn a_file_reads_back_as_what_was_in_memory() {
+fn history_file_matches_in_memory_history() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history.jsonl");
-    let memory = Recorder::memory(ticking());
-    let file = Recorder::file(ticking(), &path).unwrap();
+    let memory = Recorder::memory(ticking_clock());
+    let file = Recorder::file(ticking_clock(), &path).unwrap();
     record_all(&memory);
     record_all(&file);
     file.finish().unwrap();
-    let read = History::read(&[&path]).unwrap();
-    let mut kept = memory.history().unwrap();
-    assert_eq!(kept.calls.len(), 29);
-    assert_eq!(kept.faults.len(), 1);
-    assert_eq!(kept.calls[28].completed, None, "the last send has no outcome");
-    assert_eq!(kept.calls[28].outcome, Outcome::Info(String::new()));
-    kept.files.clone_from(&read.files);
-    assert_eq!(kept, read);
+    let from_file = History::read(&[&path]).unwrap();
+    let mut in_memory = memory.history().unwrap();
+    assert_eq!(in_memory.calls.len(), 29);
+    assert_eq!(in_memory.faults.len(), 1);
+    assert_eq!(in_memory.calls[28].completed, None, "the last send has no outcome");
+    assert_eq!(in_memory.calls[28].outcome, Outcome::Info(String::new()));
+    in_memory.files.clone_from(&from_file.files);
+    assert_eq!(in_memory, from_file);
 }
 
 #[test]
-fn the_same_calls_give_the_same_bytes() {
+fn identical_calls_produce_identical_files() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str| {
         let path = dir.path().join(name);
-        let recorder = Recorder::file(ticking(), &path).unwrap();
+        let recorder = Recorder::file(ticking_clock(), &path).unwrap();
         record_all(&recorder);
         recorder.finish().unwrap();
         std::fs::read(path).unwrap()
@@ -150,7 +155,7 @@ fn the_same_calls_give_the_same_bytes() {
 }
 
 #[test]
-fn the_lines_shown_in_the_doc_are_what_is_read() {
+fn module_doc_example_parses_and_round_trips() {
     let doc = include_str!("../history.rs");
     let lines: String = doc
         .lines()
@@ -182,10 +187,10 @@ fn files_are_merged_by_time() {
     assert_eq!(order, [(10, 0), (10, 1), (20, 1), (30, 0)]);
     let (first, second) = (history.calls[0].invoked, history.calls[1].invoked);
     assert!(
-        !first.before(second) && !second.before(first),
+        !first.happens_before(second) && !second.happens_before(first),
         "events with the same time in different files must be unordered"
     );
-    assert!(first.before(history.calls[2].invoked));
+    assert!(first.happens_before(history.calls[2].invoked));
     assert!(
         history.call_name(&history.calls[2]).ends_with("b#2"),
         "{}",
@@ -194,7 +199,7 @@ fn files_are_merged_by_time() {
 }
 
 #[test]
-fn damaged_histories_are_refused_with_line_and_advice() {
+fn corrupt_history_is_rejected_with_line_number_and_hint() {
     let invoke = |t: u64, id: u64| {
         format!("{{\"t\":{t},\"w\":1,\"e\":\"invoke\",\"id\":{id},\"op\":\"poll\",\"consumer\":1}}\n")
     };
@@ -243,7 +248,7 @@ fn damaged_histories_are_refused_with_line_and_advice() {
     ];
     let cases = cases.map(|(text, expected)| (BEGIN.to_owned() + &text, expected));
     let expect = "{\"t\":0,\"e\":\"expect\",\"replicas\":3}\n";
-    let beginnings = [
+    let header_cases = [
         (String::new(), "the file is empty"),
         ("not json\n".to_owned(), "h:1: expected"),
         (invoke(1, 1), "h:1: missing \"begin\" event"),
@@ -255,21 +260,21 @@ fn damaged_histories_are_refused_with_line_and_advice() {
         (BEGIN.replace(",\"version\":1", ""), "h:1: missing field `version`"),
         (BEGIN.to_owned() + expect + expect, "h:3: duplicate \"expect\" event"),
     ];
-    for (text, expected) in beginnings.into_iter().chain(cases) {
+    for (text, expected) in header_cases.into_iter().chain(cases) {
         let error = History::from_bytes("h", text.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(expected), "{text}\nfailed with {error}\nexpected {expected}");
     }
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn missing_file_error_includes_the_path() {
     let error = History::read(&["/nowhere/at/all.jsonl"]).unwrap_err().to_string();
     assert!(error.starts_with("/nowhere/at/all.jsonl: cannot be opened"), "{error}");
 }
 
 #[test]
-fn what_is_recorded_after_the_end_is_dropped() {
-    let recorder = Recorder::memory(ticking());
+fn events_recorded_after_finish_are_dropped() {
+    let recorder = Recorder::memory(ticking_clock());
     let id = recorder.invoke(1, send(vec![1]));
     recorder.finish().unwrap();
     recorder.ok(id, receipt(vec![0]));
@@ -278,9 +283,9 @@ fn what_is_recorded_after_the_end_is_dropped() {
 }
 
 #[test]
-fn a_recording_that_could_not_be_written_says_so() {
-    struct Full;
-    impl std::io::Write for Full {
+fn finish_reports_write_errors() {
+    struct FullDisk;
+    impl std::io::Write for FullDisk {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
             Err(std::io::ErrorKind::StorageFull.into())
         }
@@ -288,13 +293,13 @@ fn a_recording_that_could_not_be_written_says_so() {
             Ok(())
         }
     }
-    let recorder = Recorder::writer(ticking(), Box::new(Full));
+    let recorder = Recorder::writer(ticking_clock(), Box::new(FullDisk));
     recorder.invoke(1, send(vec![1]));
     assert!(matches!(recorder.finish(), Err(HistoryError::Write { .. })));
 }
 
 #[test]
-fn values_tell_their_worker() {
+fn value_encodes_worker_and_counter() {
     assert_eq!(value(7, 981), 7 << 40 | 981);
     assert_eq!(value_parts(value(7, 981)), (7, 981));
 }

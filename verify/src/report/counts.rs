@@ -9,7 +9,7 @@ use crate::history::{AckLevel, Answer, Call, FaultOutcome, History, Op, Outcome}
 
 /// Call counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Calls {
+pub struct CallCounts {
     /// Calls that succeeded.
     pub ok: u64,
     /// Calls that definitely had no effect.
@@ -18,7 +18,7 @@ pub struct Calls {
     pub unknown: u64,
 }
 
-impl Calls {
+impl CallCounts {
     fn add(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Ok(_) => self.ok += 1,
@@ -43,7 +43,7 @@ pub struct SentRecords {
 
 /// Counts of sent records, by `acks` level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Sends {
+pub struct SendCounts {
     /// `acks=all`.
     pub all: SentRecords,
     /// `acks=leader`.
@@ -52,14 +52,14 @@ pub struct Sends {
     pub none: SentRecords,
 }
 
-impl Sends {
+impl SendCounts {
     /// Returns the number of acknowledged records across all `acks` levels.
     #[must_use]
     pub const fn acked(&self) -> u64 {
         self.all.acked + self.leader.acked + self.none.acked
     }
 
-    const fn level(&mut self, acks: AckLevel) -> &mut SentRecords {
+    const fn level_mut(&mut self, acks: AckLevel) -> &mut SentRecords {
         match acks {
             AckLevel::All => &mut self.all,
             AckLevel::Leader => &mut self.leader,
@@ -70,15 +70,15 @@ impl Sends {
 
 /// Counts of read operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Reads {
+pub struct ReadCounts {
     /// Consumer polls.
-    pub polls: Calls,
+    pub polls: CallCounts,
     /// Records returned by polls.
     pub records: u64,
     /// Consumer seeks.
     pub seeks: u64,
     /// Final reads of replicas. Each attempt of a retried read is counted.
-    pub final_reads: Calls,
+    pub final_reads: CallCounts,
     /// Records returned by final reads, counted once per replica.
     pub final_records: u64,
 }
@@ -89,7 +89,7 @@ pub struct GroupCounts {
     /// Partition assignments to members.
     pub assigned: u64,
     /// Offset commits.
-    pub commits: Calls,
+    pub commits: CallCounts,
     /// Groups that consumed all records.
     pub drained: u64,
 }
@@ -100,13 +100,13 @@ pub struct QueueCounts {
     /// Records delivered to workers, including redeliveries.
     pub received: u64,
     /// Settlements, each covering one record or a range of records.
-    pub settled: Calls,
+    pub settled: CallCounts,
     /// Dead letters.
     pub letters: u64,
     /// Queues that were fully drained.
     pub emptied: u64,
     /// Sends of delayed records.
-    pub delayed: Calls,
+    pub delayed: CallCounts,
 }
 
 impl QueueCounts {
@@ -118,14 +118,14 @@ impl QueueCounts {
 
     fn add(&mut self, call: &Call) {
         match (&call.op, &call.outcome) {
-            (Op::Receive(_), Outcome::Ok(Answer::Receive(answer))) => {
-                self.received += answer.parts.iter().map(|part| part.recs.len() as u64).sum::<u64>();
+            (Op::Receive(_), Outcome::Ok(Answer::Receive(response))) => {
+                self.received += response.parts.iter().map(|part| part.recs.len() as u64).sum::<u64>();
             }
             (Op::Settle(_), outcome) => self.settled.add(outcome),
             (Op::Delay(_), outcome) => self.delayed.add(outcome),
             (Op::Empty(_), Outcome::Ok(_)) => self.emptied += 1,
-            (Op::Letters(_), Outcome::Ok(Answer::Letters(answer))) => {
-                self.letters += answer.letters.len() as u64;
+            (Op::Letters(_), Outcome::Ok(Answer::Letters(response))) => {
+                self.letters += response.letters.len() as u64;
             }
             _ => {}
         }
@@ -145,15 +145,15 @@ pub struct FaultCounts {
 
 /// Counts of all client operations and injected faults in a history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Counts {
+pub struct HistoryCounts {
     /// Records passed to producers, by `acks` level.
-    pub sends: Sends,
+    pub sends: SendCounts,
     /// Polls, seeks and final reads.
-    pub reads: Reads,
+    pub reads: ReadCounts,
     /// Queries for offsets.
-    pub list_offsets: Calls,
+    pub list_offsets: CallCounts,
     /// Queries for metadata.
-    pub metadata: Calls,
+    pub metadata: CallCounts,
     /// Consumer group operations.
     pub groups: GroupCounts,
     /// Queue operations. Omitted from the JSON if there were none.
@@ -162,52 +162,52 @@ pub struct Counts {
     /// Faults by kind.
     pub faults: BTreeMap<String, FaultCounts>,
     #[serde(skip)]
-    places: BTreeSet<(Arc<str>, u32)>,
+    topic_partitions: BTreeSet<(Arc<str>, u32)>,
 }
 
-impl Counts {
-    pub(super) fn of(history: &History) -> Self {
+impl HistoryCounts {
+    pub(super) fn from_history(history: &History) -> Self {
         let mut counts = Self::default();
         for call in &history.calls {
             counts.add(call);
         }
         for fault in &history.faults {
-            let of_kind = counts.faults.entry(fault.fault.kind.clone()).or_default();
+            let kind_counts = counts.faults.entry(fault.fault.kind.clone()).or_default();
             match fault.fault.outcome {
-                FaultOutcome::Installed => of_kind.installed += 1,
-                FaultOutcome::Skipped => of_kind.skipped += 1,
-                FaultOutcome::Indeterminate => of_kind.indeterminate += 1,
+                FaultOutcome::Installed => kind_counts.installed += 1,
+                FaultOutcome::Skipped => kind_counts.skipped += 1,
+                FaultOutcome::Indeterminate => kind_counts.indeterminate += 1,
             }
         }
         counts
     }
 
     pub(super) fn topics(&self) -> usize {
-        self.places.iter().map(|(topic, _)| topic).collect::<BTreeSet<_>>().len()
+        self.topic_partitions.iter().map(|(topic, _)| topic).collect::<BTreeSet<_>>().len()
     }
 
     pub(super) fn partitions(&self) -> usize {
-        self.places.len()
+        self.topic_partitions.len()
     }
 
     fn add(&mut self, call: &Call) {
         match &call.op {
             Op::Send(send) => {
-                self.place(&send.topic, send.part);
+                self.add_partition(&send.topic, send.part);
                 let records = send.vals.len() as u64;
-                let of_level = self.sends.level(send.acks);
-                of_level.sent += records;
+                let level_counts = self.sends.level_mut(send.acks);
+                level_counts.sent += records;
                 match call.outcome {
-                    Outcome::Ok(_) => of_level.acked += records,
-                    Outcome::Fail(_) => of_level.failed += records,
-                    Outcome::Info(_) => of_level.unknown += records,
+                    Outcome::Ok(_) => level_counts.acked += records,
+                    Outcome::Fail(_) => level_counts.failed += records,
+                    Outcome::Info(_) => level_counts.unknown += records,
                 }
             }
             Op::Poll(_) => {
                 self.reads.polls.add(&call.outcome);
-                if let Outcome::Ok(Answer::Poll(answer)) = &call.outcome {
-                    for part in &answer.parts {
-                        self.place(&part.topic, part.part);
+                if let Outcome::Ok(Answer::Poll(response)) = &call.outcome {
+                    for part in &response.parts {
+                        self.add_partition(&part.topic, part.part);
                         self.reads.records += part.recs.len() as u64;
                     }
                 }
@@ -216,10 +216,10 @@ impl Counts {
             Op::ListOffsets(_) => self.list_offsets.add(&call.outcome),
             Op::Metadata(_) => self.metadata.add(&call.outcome),
             Op::FinalRead(read) => {
-                self.place(&read.topic, read.part);
+                self.add_partition(&read.topic, read.part);
                 self.reads.final_reads.add(&call.outcome);
-                if let Outcome::Ok(Answer::FinalRead(answer)) = &call.outcome {
-                    self.reads.final_records += answer.recs.len() as u64;
+                if let Outcome::Ok(Answer::FinalRead(response)) = &call.outcome {
+                    self.reads.final_records += response.recs.len() as u64;
                 }
             }
             Op::Assign(_) => self.groups.assigned += 1,
@@ -232,7 +232,7 @@ impl Counts {
         }
     }
 
-    fn place(&mut self, topic: &Arc<str>, part: u32) {
-        self.places.insert((Arc::clone(topic), part));
+    fn add_partition(&mut self, topic: &Arc<str>, part: u32) {
+        self.topic_partitions.insert((Arc::clone(topic), part));
     }
 }

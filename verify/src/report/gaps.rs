@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::history::{AckLevel, History, Moment, Op, Outcome};
+use crate::history::{AckLevel, EventTime, History, Op, Outcome};
 
 /// Minimum length of a gap that counts as an unavailability window, in milliseconds. It is longer than the
 /// latency of a single write on a slow disk or a busy machine, and shorter than an outage that users would
@@ -14,7 +14,7 @@ use crate::history::{AckLevel, History, Moment, Op, Outcome};
 pub const WINDOW_MIN_MS: u64 = 500;
 
 /// Maximum number of partitions whose longest gap is listed in a report.
-const KEPT_PARTITIONS: usize = 20;
+const MAX_REPORTED_PARTITIONS: usize = 20;
 
 /// Statistics of the periods in which a partition acknowledged no `acks=all` record although one was pending.
 ///
@@ -22,7 +22,7 @@ const KEPT_PARTITIONS: usize = 20;
 /// then. It ends at the next acknowledgement; failed sends do not end it. If no acknowledgement follows, it
 /// ends at the last send outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Gaps {
+pub struct AckGapSummary {
     /// Number of unavailability windows (gaps of at least [`WINDOW_MIN_MS`]) across all partitions.
     pub windows: u64,
     /// Median window length in milliseconds, or 0 if there are no windows.
@@ -34,14 +34,15 @@ pub struct Gaps {
     /// Length of the longest gap in milliseconds, even if it is too short to count as a window.
     pub longest_ms: u64,
     /// The longest gap of each partition, longest first; at most 20.
-    pub partitions: Vec<Gap>,
+    pub partitions: Vec<AckGap>,
 }
 
 /// A period in which one partition acknowledged no write although one was pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Gap {
+pub struct AckGap {
     /// Topic and partition as `topic/3`.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub partition: String,
     /// Length of the gap in milliseconds.
     pub ms: u64,
     /// Start of the gap, in milliseconds since the harness started.
@@ -52,35 +53,39 @@ pub struct Gap {
 
 /// An event in the lifecycle of a send.
 #[derive(Clone, Copy)]
-enum Step {
-    Began,
+enum SendEvent {
+    Invoked,
     Acked,
     /// The send failed, or its outcome is unknown.
-    GivenUp,
+    NotAcked,
 }
 
-impl Gap {
+impl AckGap {
     /// Returns all gaps of at least [`WINDOW_MIN_MS`], ordered by partition and time.
     #[must_use]
     pub fn windows(history: &History) -> Vec<Self> {
-        let all = steps(history).into_iter().flat_map(|(place, steps)| gaps(&place, steps));
+        let all = send_events_by_partition(history)
+            .into_iter()
+            .flat_map(|(partition, events)| find_gaps(&partition, events));
         all.filter(|gap| gap.ms >= WINDOW_MIN_MS).collect()
     }
 }
 
-impl Gaps {
+impl AckGapSummary {
     /// Finds the gaps of a history.
     #[must_use]
-    pub fn of(history: &History) -> Self {
-        let mut windows: Vec<u64> = Gap::windows(history).iter().map(|gap| gap.ms).collect();
+    pub fn from_history(history: &History) -> Self {
+        let mut windows: Vec<u64> = AckGap::windows(history).iter().map(|gap| gap.ms).collect();
         windows.sort_unstable();
         // Among gaps of equal length, pick the first.
-        let longest = |gaps: Vec<Gap>| gaps.into_iter().rev().max_by_key(|gap| gap.ms);
-        let mut partitions: Vec<Gap> =
-            steps(history).into_iter().filter_map(|(place, steps)| longest(gaps(&place, steps))).collect();
+        let longest = |gaps: Vec<AckGap>| gaps.into_iter().rev().max_by_key(|gap| gap.ms);
+        let mut partitions: Vec<AckGap> = send_events_by_partition(history)
+            .into_iter()
+            .filter_map(|(partition, events)| longest(find_gaps(&partition, events)))
+            .collect();
         // The sort is stable, so gaps of equal length stay in partition order.
         partitions.sort_by_key(|gap| std::cmp::Reverse(gap.ms));
-        partitions.truncate(KEPT_PARTITIONS);
+        partitions.truncate(MAX_REPORTED_PARTITIONS);
         Self {
             windows: windows.len() as u64,
             p50_ms: percentile(&windows, 50),
@@ -92,55 +97,55 @@ impl Gaps {
     }
 }
 
-type Place = (Arc<str>, u32);
-type Steps = Vec<(Moment, Step)>;
+type TopicPartition = (Arc<str>, u32);
+type SendEvents = Vec<(EventTime, SendEvent)>;
 
 /// Returns the events of the `acks=all` sends of each partition, in time order.
-fn steps(history: &History) -> BTreeMap<Place, Steps> {
-    let mut places: BTreeMap<Place, Steps> = BTreeMap::new();
+fn send_events_by_partition(history: &History) -> BTreeMap<TopicPartition, SendEvents> {
+    let mut by_partition: BTreeMap<TopicPartition, SendEvents> = BTreeMap::new();
     for call in &history.calls {
         let Op::Send(send) = &call.op else { continue };
         if send.acks != AckLevel::All {
             continue;
         }
-        let steps = places.entry((Arc::clone(&send.topic), send.part)).or_default();
-        steps.push((call.invoked, Step::Began));
+        let events = by_partition.entry((Arc::clone(&send.topic), send.part)).or_default();
+        events.push((call.invoked, SendEvent::Invoked));
         if let Some(at) = call.completed {
             let acked = matches!(call.outcome, Outcome::Ok(_));
-            steps.push((at, if acked { Step::Acked } else { Step::GivenUp }));
+            events.push((at, if acked { SendEvent::Acked } else { SendEvent::NotAcked }));
         }
     }
-    for steps in places.values_mut() {
-        steps.sort_by_key(|(at, _)| *at);
+    for events in by_partition.values_mut() {
+        events.sort_by_key(|(at, _)| *at);
     }
-    places
+    by_partition
 }
 
-fn gaps((topic, part): &Place, steps: Steps) -> Vec<Gap> {
+fn find_gaps((topic, part): &TopicPartition, events: SendEvents) -> Vec<AckGap> {
     const NS_PER_MS: u64 = 1_000_000;
     let gap = |from: u64, to: u64, ended| {
         let (ms, from_ms) = ((to - from) / NS_PER_MS, from / NS_PER_MS);
-        Gap { place: format!("{topic}/{part}"), ms, from_ms, ended }
+        AckGap { partition: format!("{topic}/{part}"), ms, from_ms, ended }
     };
-    let (mut gaps, mut waiting, mut last) = (Vec::new(), 0_u64, 0);
+    let (mut gaps, mut pending, mut last) = (Vec::new(), 0_u64, 0);
     // Start of the gap in progress, if any.
-    let mut since = None;
-    for (at, step) in steps {
+    let mut gap_start = None;
+    for (at, event) in events {
         last = at.t;
-        match step {
-            Step::Began => {
-                waiting += 1;
-                since.get_or_insert(at.t);
+        match event {
+            SendEvent::Invoked => {
+                pending += 1;
+                gap_start.get_or_insert(at.t);
             }
-            Step::Acked => {
-                waiting = waiting.saturating_sub(1);
-                gaps.push(gap(since.unwrap_or(at.t), at.t, true));
-                since = (waiting > 0).then_some(at.t);
+            SendEvent::Acked => {
+                pending = pending.saturating_sub(1);
+                gaps.push(gap(gap_start.unwrap_or(at.t), at.t, true));
+                gap_start = (pending > 0).then_some(at.t);
             }
-            Step::GivenUp => waiting = waiting.saturating_sub(1),
+            SendEvent::NotAcked => pending = pending.saturating_sub(1),
         }
     }
-    gaps.extend(since.map(|from| gap(from, last, false)));
+    gaps.extend(gap_start.map(|from| gap(from, last, false)));
     gaps
 }
 

@@ -3,18 +3,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::history::{
-    AckLevel, Answer, CallId, FaultOutcome, FinalRead, FinalReadAnswer, FinalRecord, Op, Poll, PollAnswer,
-    PolledPartition, Recorder, Send, SendAnswer, value,
+    AckLevel, Answer, CallId, FaultOutcome, FinalRead, FinalReadResponse, FinalRecord, Op, Poll,
+    PollResponse, PolledPartition, Recorder, Send, SendResponse, value,
 };
 
 /// A recorder with a manual clock that the test sets in milliseconds.
-struct Tape {
+struct HistoryBuilder {
     recorder: Recorder,
     now: Arc<AtomicU64>,
     sent: AtomicU64,
 }
 
-impl Tape {
+impl HistoryBuilder {
     fn new() -> Self {
         let now = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&now);
@@ -36,7 +36,7 @@ impl Tape {
     }
 
     fn ack(&self, ms: u64, call: CallId, off: u64) {
-        let receipt = SendAnswer { off: vec![off], ..SendAnswer::default() };
+        let receipt = SendResponse { off: vec![off], ..SendResponse::default() };
         self.at(ms).ok(call, Answer::Send(receipt));
     }
 
@@ -44,43 +44,43 @@ impl Tape {
         let call = self.at(ms).invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 0, replica }));
         let hw = recs.last().map_or(0, |(off, _)| off + 1);
         let recs = recs.into_iter().map(|(off, val)| FinalRecord { off, val, epoch: 1, sum: 1 }).collect();
-        self.recorder.ok(call, Answer::FinalRead(FinalReadAnswer { start: 0, hw, recs }));
+        self.recorder.ok(call, Answer::FinalRead(FinalReadResponse { start: 0, hw, recs }));
     }
 
     fn report(&self, expectations: &Expectations) -> Report {
-        Report::judge(&self.recorder.history().unwrap(), expectations)
+        Report::from_history(&self.recorder.history().unwrap(), expectations)
     }
 }
 
 /// Builds the report of a run with three acknowledged records, in which a broker is killed between the first
 /// and the second. The last `lost` records are missing from the final reads.
-fn run(lost: usize) -> Report {
-    let tape = Tape::new();
-    let first = tape.send(100, 0, AckLevel::All);
-    tape.ack(105, first, 0);
-    tape.at(110).fault("kill", "broker 2", FaultOutcome::Installed, "");
-    tape.at(110).fault("kill", "broker 3", FaultOutcome::Skipped, "");
-    let second = tape.send(120, 0, AckLevel::All);
-    let refused = tape.send(130, 0, AckLevel::All);
-    tape.at(900).fail(refused, "NotLeader");
-    tape.ack(1_620, second, 1);
-    let third = tape.send(1_700, 0, AckLevel::All);
-    tape.ack(1_710, third, 2);
-    let weak = tape.send(1_720, 1, AckLevel::Leader);
-    tape.at(1_730).info(weak, "RequestTimedOut");
-    let poll = tape.at(1_800).invoke(8, Op::Poll(Poll { consumer: 8 }));
+fn report_with_lost_records(lost: usize) -> Report {
+    let builder = HistoryBuilder::new();
+    let first = builder.send(100, 0, AckLevel::All);
+    builder.ack(105, first, 0);
+    builder.at(110).fault("kill", "broker 2", FaultOutcome::Installed, "");
+    builder.at(110).fault("kill", "broker 3", FaultOutcome::Skipped, "");
+    let second = builder.send(120, 0, AckLevel::All);
+    let rejected = builder.send(130, 0, AckLevel::All);
+    builder.at(900).fail(rejected, "NotLeader");
+    builder.ack(1_620, second, 1);
+    let third = builder.send(1_700, 0, AckLevel::All);
+    builder.ack(1_710, third, 2);
+    let leader_acks_send = builder.send(1_720, 1, AckLevel::Leader);
+    builder.at(1_730).info(leader_acks_send, "RequestTimedOut");
+    let poll = builder.at(1_800).invoke(8, Op::Poll(Poll { consumer: 8 }));
     let recs = vec![(0, value(7, 0))];
     let part = PolledPartition { topic: "t".into(), part: 0, recs, hw: None, start: None };
-    tape.recorder.ok(poll, Answer::Poll(PollAnswer { parts: vec![part] }));
-    let kept: Vec<(u64, u64)> = [(0, value(7, 0)), (1, value(7, 1)), (2, value(7, 3))][..3 - lost].to_vec();
+    builder.recorder.ok(poll, Answer::Poll(PollResponse { parts: vec![part] }));
+    let stored: Vec<(u64, u64)> = [(0, value(7, 0)), (1, value(7, 1)), (2, value(7, 3))][..3 - lost].to_vec();
     for replica in [1, 2] {
-        tape.final_read(2_000, replica, kept.clone());
+        builder.final_read(2_000, replica, stored.clone());
     }
-    tape.report(&Expectations::default())
+    builder.report(&Expectations::default())
 }
 
 #[test]
-fn a_clean_run_is_told_in_a_few_lines() {
+fn clean_run_renders_a_short_report() {
     let expected = "\
 verdict      clean: no client observed a violation of the cluster's guarantees
 history      1 file, 20 lines, 2.0 s; 1 topic, 2 partitions
@@ -94,24 +94,24 @@ write stalls 1 lasting 0.5 s or more: p50 1.5 s, p90 1.5 s, p99 1.5 s, longest 1
              t/0: 1.5 s, starting at 0.1 s
 note         1 partitions were not read at the end of the run, so data loss in them may go undetected
 ";
-    assert_eq!(run(0).to_string(), expected);
-    assert!(run(0).is_clean());
+    assert_eq!(report_with_lost_records(0).to_string(), expected);
+    assert!(report_with_lost_records(0).is_clean());
 }
 
 #[test]
-fn lost_records_are_told_with_the_lines_that_prove_it() {
-    let report = run(2);
+fn lost_records_are_reported_with_history_line_numbers() {
+    let report = report_with_lost_records(2);
     let text = report.to_string();
     assert!(text.starts_with("verdict      VIOLATED, 2 findings: lost-write 2\n"), "{text}");
-    let proof = "t/0: value 7:1 at offset 1 was acknowledged in send #2 by worker 7 (0.120000 s..1.620000 s, lines \
+    let evidence = "t/0: value 7:1 at offset 1 was acknowledged in send #2 by worker 7 (0.120000 s..1.620000 s, lines \
          6 and 9)";
-    assert!(text.contains(proof), "{text}");
+    assert!(text.contains(evidence), "{text}");
     assert_eq!((report.lost, report.duplicated, report.violations), (2, 0, 2));
 }
 
 #[test]
-fn the_json_is_one_line_with_the_figures_that_scripts_want() {
-    let line = run(1).json_line();
+fn json_report_is_one_line_with_expected_fields() {
+    let line = report_with_lost_records(1).json_line();
     assert!(!line.contains('\n'));
     let json: serde_json::Value = serde_json::from_str(&line).unwrap();
     let expected = [
@@ -136,28 +136,28 @@ fn the_json_is_one_line_with_the_figures_that_scripts_want() {
 }
 
 #[test]
-fn a_gap_begins_with_the_send_that_waits_and_ends_with_the_next_ack() {
-    let tape = Tape::new();
+fn gap_lasts_from_pending_send_to_next_ack() {
+    let builder = HistoryBuilder::new();
     // No send is pending from 10 ms to 5,000 ms, so that period is not a gap.
-    let first = tape.send(0, 0, AckLevel::All);
-    tape.ack(10, first, 0);
-    let second = tape.send(5_000, 0, AckLevel::All);
-    tape.ack(5_020, second, 1);
+    let first = builder.send(0, 0, AckLevel::All);
+    builder.ack(10, first, 0);
+    let second = builder.send(5_000, 0, AckLevel::All);
+    builder.ack(5_020, second, 1);
     // A send that fails does not end the gap.
-    let failed = tape.send(6_000, 0, AckLevel::All);
-    tape.at(6_300).fail(failed, "NotLeader");
-    let third = tape.send(6_900, 0, AckLevel::All);
-    tape.ack(7_000, third, 2);
+    let failed = builder.send(6_000, 0, AckLevel::All);
+    builder.at(6_300).fail(failed, "NotLeader");
+    let third = builder.send(6_900, 0, AckLevel::All);
+    builder.ack(7_000, third, 2);
     // In partition 1, a second send is still pending after the first ack. It is never acknowledged, so its
     // gap lasts until its outcome.
-    let (early, late) = (tape.send(8_000, 1, AckLevel::All), tape.send(8_000, 1, AckLevel::All));
-    tape.ack(8_600, early, 0);
-    tape.at(9_400).info(late, "RequestTimedOut");
+    let (early, late) = (builder.send(8_000, 1, AckLevel::All), builder.send(8_000, 1, AckLevel::All));
+    builder.ack(8_600, early, 0);
+    builder.at(9_400).info(late, "RequestTimedOut");
     // Sends with acks=leader or acks=none carry no guarantee and are ignored.
-    let weak = tape.send(0, 2, AckLevel::Leader);
-    tape.at(60_000).info(weak, "RequestTimedOut");
-    let gaps = tape.report(&Expectations::default()).without_ack;
-    let told: Vec<_> = gaps.partitions.iter().map(|g| (&*g.place, g.ms, g.from_ms, g.ended)).collect();
-    assert_eq!(told, [("t/0", 1_000, 6_000, true), ("t/1", 800, 8_600, false)]);
+    let leader_acks_send = builder.send(0, 2, AckLevel::Leader);
+    builder.at(60_000).info(leader_acks_send, "RequestTimedOut");
+    let gaps = builder.report(&Expectations::default()).without_ack;
+    let actual: Vec<_> = gaps.partitions.iter().map(|g| (&*g.partition, g.ms, g.from_ms, g.ended)).collect();
+    assert_eq!(actual, [("t/0", 1_000, 6_000, true), ("t/1", 800, 8_600, false)]);
     assert_eq!((gaps.windows, gaps.p50_ms, gaps.p90_ms, gaps.longest_ms), (3, 800, 1_000, 1_000));
 }

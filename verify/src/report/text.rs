@@ -2,17 +2,17 @@
 
 use std::fmt;
 
-use super::counts::{Calls, FaultCounts, QueueCounts, SentRecords};
-use super::{Gap, Report, WINDOW_MIN_MS};
+use super::counts::{CallCounts, FaultCounts, QueueCounts, SentRecords};
+use super::{AckGap, Report, WINDOW_MIN_MS};
 use crate::check::{Anomaly, Finding};
 
 /// Maximum number of findings shown per anomaly in the text report. The JSON report includes more.
-const SHOWN_OF_A_KIND: usize = 3;
+const MAX_SHOWN_PER_ANOMALY: usize = 3;
 /// If there are more anomaly types than this, only one finding of each is shown so that the report fits on
 /// one screen.
-const KINDS_IN_FULL: usize = 4;
+const MAX_DETAILED_ANOMALIES: usize = 4;
 /// Maximum number of partitions whose longest gap is shown in the text report.
-const SHOWN_GAPS: usize = 3;
+const MAX_SHOWN_GAPS: usize = 3;
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -20,43 +20,48 @@ impl fmt::Display for Report {
         let counts = &self.counts;
         let [files, topics, partitions] =
             [(self.files, "file"), (self.topics, "topic"), (self.partitions, "partition")]
-                .map(|(n, what)| if n == 1 { format!("1 {what}") } else { format!("{n} {what}s") });
-        let (lines, time) = (number(self.lines), seconds(self.duration_ms));
+                .map(|(n, noun)| if n == 1 { format!("1 {noun}") } else { format!("{n} {noun}s") });
+        let (lines, time) = (format_count(self.lines), format_seconds(self.duration_ms));
         writeln!(f, "history      {files}, {lines} lines, {time}; {topics}, {partitions}")?;
         let sends =
             [("all", &counts.sends.all), ("leader", &counts.sends.leader), ("none", &counts.sends.none)];
         for (level, records) in sends.into_iter().filter(|(_, records)| records.sent > 0) {
-            writeln!(f, "acks={level:<7} {}", told_records(records))?;
+            writeln!(f, "acks={level:<7} {}", format_sent_records(records))?;
         }
         let reads = &counts.reads;
-        let records = number(reads.records);
+        let records = format_count(reads.records);
         writeln!(
             f,
             "reads        {records} records consumed; polls: {}; {} seeks",
-            told(reads.polls),
+            format_calls(reads.polls),
             reads.seeks
         )?;
-        let records = number(reads.final_records);
-        writeln!(f, "final reads  {records} records read from replicas; reads: {}", told(reads.final_reads))?;
+        let records = format_count(reads.final_records);
+        writeln!(
+            f,
+            "final reads  {records} records read from replicas; reads: {}",
+            format_calls(reads.final_reads)
+        )?;
         writeln!(
             f,
             "queries      offsets: {}; metadata: {}",
-            told(counts.list_offsets),
-            told(counts.metadata)
+            format_calls(counts.list_offsets),
+            format_calls(counts.metadata)
         )?;
         if counts.groups.assigned > 0 {
-            let (assigned, commits) = (number(counts.groups.assigned), told(counts.groups.commits));
+            let (assigned, commits) =
+                (format_count(counts.groups.assigned), format_calls(counts.groups.commits));
             writeln!(f, "groups       {assigned} partitions assigned; commits: {commits}")?;
         }
         if !counts.queues.is_empty() {
-            let QueueCounts { received, settled, letters, delayed, .. } = counts.queues;
-            let (received, letters) = (number(received), number(letters));
+            let QueueCounts { received, settled, letters: dead_letters, delayed, .. } = counts.queues;
+            let (received, dead_letters) = (format_count(received), format_count(dead_letters));
             writeln!(
                 f,
-                "queues       {received} records received; settled: {}; {letters} dead letters",
-                told(settled)
+                "queues       {received} records received; settled: {}; {dead_letters} dead letters",
+                format_calls(settled)
             )?;
-            writeln!(f, "delayed      {}", told(delayed))?;
+            writeln!(f, "delayed      {}", format_calls(delayed))?;
         }
         self.write_faults(f)?;
         self.write_gaps(f)?;
@@ -70,15 +75,18 @@ impl fmt::Display for Report {
 impl Report {
     fn write_verdict(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_clean() {
-            return writeln!(f, "verdict      clean: {}", self.promise());
+            return writeln!(f, "verdict      clean: {}", self.clean_summary());
         }
-        let kinds: Vec<String> =
-            self.findings.iter().map(|(anomaly, count)| format!("{anomaly} {}", number(*count))).collect();
-        writeln!(f, "verdict      VIOLATED, {} findings: {}", number(self.violations), kinds.join(", "))
+        let kinds: Vec<String> = self
+            .findings
+            .iter()
+            .map(|(anomaly, count)| format!("{anomaly} {}", format_count(*count)))
+            .collect();
+        writeln!(f, "verdict      VIOLATED, {} findings: {}", format_count(self.violations), kinds.join(", "))
     }
 
     /// Describes what a clean result establishes, limited to what was actually checked.
-    fn promise(&self) -> String {
+    fn clean_summary(&self) -> String {
         match self.expectations.replicas {
             0 => "no client observed a violation of the cluster's guarantees".to_owned(),
             replicas => format!(
@@ -96,100 +104,105 @@ impl Report {
             .counts
             .faults
             .iter()
-            .map(|(kind, counts)| format!("{kind} {}", told_faults(counts)))
+            .map(|(kind, counts)| format!("{kind} {}", format_faults(counts)))
             .collect();
         writeln!(f, "faults       {}", kinds.join(", "))
     }
 
     fn write_gaps(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gaps = &self.without_ack;
-        let least = seconds(WINDOW_MIN_MS);
+        let threshold = format_seconds(WINDOW_MIN_MS);
         if gaps.windows == 0 {
             let longest = gaps.longest_ms;
             return writeln!(
                 f,
-                "write stalls none lasting {least} or more; longest wait for an ack {longest} ms"
+                "write stalls none lasting {threshold} or more; longest wait for an ack {longest} ms"
             );
         }
         writeln!(
             f,
-            "write stalls {} lasting {least} or more: p50 {}, p90 {}, p99 {}, longest {}",
-            number(gaps.windows),
-            seconds(gaps.p50_ms),
-            seconds(gaps.p90_ms),
-            seconds(gaps.p99_ms),
-            seconds(gaps.longest_ms)
+            "write stalls {} lasting {threshold} or more: p50 {}, p90 {}, p99 {}, longest {}",
+            format_count(gaps.windows),
+            format_seconds(gaps.p50_ms),
+            format_seconds(gaps.p90_ms),
+            format_seconds(gaps.p99_ms),
+            format_seconds(gaps.longest_ms)
         )?;
-        for gap in gaps.partitions.iter().filter(|gap| gap.ms >= WINDOW_MIN_MS).take(SHOWN_GAPS) {
-            writeln!(f, "             {}", told_gap(gap))?;
+        for gap in gaps.partitions.iter().filter(|gap| gap.ms >= WINDOW_MIN_MS).take(MAX_SHOWN_GAPS) {
+            writeln!(f, "             {}", format_gap(gap))?;
         }
         Ok(())
     }
 
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = if self.findings.len() > KINDS_IN_FULL { 1 } else { SHOWN_OF_A_KIND };
+        let shown = if self.findings.len() > MAX_DETAILED_ANOMALIES { 1 } else { MAX_SHOWN_PER_ANOMALY };
         for (anomaly, count) in &self.findings {
             writeln!(f, "\n{anomaly}: {}", anomaly.meaning())?;
-            for finding in self.of_kind(*anomaly).take(shown) {
-                writeln!(f, "  {}: {}", finding.place, finding.evidence)?;
+            for finding in self.findings_for(*anomaly).take(shown) {
+                writeln!(f, "  {}: {}", finding.location, finding.evidence)?;
             }
             let more = count.saturating_sub(shown as u64);
             if more > 0 {
-                writeln!(f, "  and {} more", number(more))?;
+                writeln!(f, "  and {} more", format_count(more))?;
             }
         }
         Ok(())
     }
 
-    fn of_kind(&self, anomaly: Anomaly) -> impl Iterator<Item = &Finding> {
+    fn findings_for(&self, anomaly: Anomaly) -> impl Iterator<Item = &Finding> {
         self.evidence.iter().filter(move |finding| finding.anomaly == anomaly)
     }
 }
 
-fn told_records(records: &SentRecords) -> String {
+fn format_sent_records(records: &SentRecords) -> String {
     format!(
         "{} records sent: {} acknowledged, {} failed, {} unknown",
-        number(records.sent),
-        number(records.acked),
-        number(records.failed),
-        number(records.unknown)
+        format_count(records.sent),
+        format_count(records.acked),
+        format_count(records.failed),
+        format_count(records.unknown)
     )
 }
 
-fn told(calls: Calls) -> String {
-    format!("{} ok, {} failed, {} unknown", number(calls.ok), number(calls.failed), number(calls.unknown))
+fn format_calls(calls: CallCounts) -> String {
+    format!(
+        "{} ok, {} failed, {} unknown",
+        format_count(calls.ok),
+        format_count(calls.failed),
+        format_count(calls.unknown)
+    )
 }
 
 /// Formats fault counts, for example `3 (and 1 skipped)`.
-fn told_faults(counts: &FaultCounts) -> String {
-    let mut besides = Vec::new();
-    for (count, what) in [(counts.skipped, "skipped"), (counts.indeterminate, "indeterminate")] {
+fn format_faults(counts: &FaultCounts) -> String {
+    let mut extras = Vec::new();
+    for (count, label) in [(counts.skipped, "skipped"), (counts.indeterminate, "indeterminate")] {
         if count > 0 {
-            besides.push(format!("{} {what}", number(count)));
+            extras.push(format!("{} {label}", format_count(count)));
         }
     }
-    match besides.is_empty() {
-        true => number(counts.installed),
-        false => format!("{} (and {})", number(counts.installed), besides.join(", ")),
+    match extras.is_empty() {
+        true => format_count(counts.installed),
+        false => format!("{} (and {})", format_count(counts.installed), extras.join(", ")),
     }
 }
 
-fn told_gap(gap: &Gap) -> String {
+fn format_gap(gap: &AckGap) -> String {
     let end = if gap.ended { "" } else { ", until the end of the run" };
-    format!("{}: {}, starting at {}{end}", gap.place, seconds(gap.ms), seconds(gap.from_ms))
+    format!("{}: {}, starting at {}{end}", gap.partition, format_seconds(gap.ms), format_seconds(gap.from_ms))
 }
 
 /// Formats milliseconds as seconds, for example `1.2 s`.
-fn seconds(ms: u64) -> String {
+fn format_seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1_000, ms % 1_000 / 100)
 }
 
 /// Formats a number with thousands separators, for example `1,234,567`.
-fn number(n: u64) -> String {
+fn format_count(n: u64) -> String {
     let digits = n.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);

@@ -14,29 +14,29 @@ use wire::ids::ProducerId;
 use wire::pb;
 use wire::record::RecordBatchBuilder;
 
-use super::reader::pause;
-use super::spec::BareSpec;
+use super::reader::sleep_or_stop;
+use super::spec::RawWriterSpec;
 use super::value;
-use super::worker::{Place, Worker};
-use crate::history::{AckLevel, Answer, CallId, Op, Send, SendAnswer, value as value_of};
+use super::worker::{Worker, WorkloadPartition};
+use crate::history::{AckLevel, Answer, CallId, Op, Send, SendResponse, value as value_of};
 
 /// Error name recorded for a batch that was never sent.
 const NOT_SENT: &str = "not_sent";
 
 /// Error codes that, in response to an in-order batch, mean that the broker does not know the producer or no
 /// longer accepts it.
-const DEAD: [ErrorCode; 3] =
+const FATAL_PRODUCER_ERRORS: [ErrorCode; 3] =
     [ErrorCode::OutOfOrderSequence, ErrorCode::ProducerFenced, ErrorCode::UnknownProducer];
 
 /// The state of the idempotent producer that writes to one partition.
 #[derive(Debug, Clone, Copy)]
-struct Lane {
+struct ProducerState {
     id: ProducerId,
     epoch: u16,
     /// The producer's number in the history.
     session: u64,
     /// Sequence number of the next batch. Each batch has one record.
-    next: u32,
+    next_sequence: u32,
 }
 
 /// A single-record batch with its sequence number.
@@ -47,28 +47,28 @@ struct Batch {
 }
 
 /// The outcome of one produce request.
-enum Outcome {
-    Written(SendAnswer),
+enum ProduceOutcome {
+    Written(SendResponse),
     /// The batch was definitely not written.
-    Refused(String),
+    Rejected(String),
     Unknown(String),
 }
 
-pub(super) struct Bare {
+pub(super) struct RawWriter {
     worker: Worker,
-    spec: BareSpec,
+    spec: RawWriterSpec,
     /// The current producer of each partition.
-    lanes: BTreeMap<Place, Lane>,
+    producers: BTreeMap<WorkloadPartition, ProducerState>,
     /// Address of the last known leader of each partition.
-    leaders: BTreeMap<Place, String>,
-    sessions: u32,
-    values: u64,
+    leaders: BTreeMap<WorkloadPartition, String>,
+    producers_created: u32,
+    values_sent: u64,
 }
 
-impl Bare {
-    pub(super) fn new(worker: Worker, spec: BareSpec) -> Self {
-        let (lanes, leaders) = Default::default();
-        Self { worker, spec, lanes, leaders, sessions: 0, values: 0 }
+impl RawWriter {
+    pub(super) fn new(worker: Worker, spec: RawWriterSpec) -> Self {
+        let (producers, leaders) = Default::default();
+        Self { worker, spec, producers, leaders, producers_created: 0, values_sent: 0 }
     }
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
@@ -79,112 +79,128 @@ impl Bare {
             }
         };
         while !stop.is_cancelled() {
-            let places = Arc::clone(&self.worker.places);
-            let Some(place) = self.worker.choices.one_of(&places) else { return };
-            if let Err(error) = self.turn(&client, place).await {
+            let partitions = Arc::clone(&self.worker.partitions);
+            let Some(target) = self.worker.rng.choose(&partitions) else { return };
+            if let Err(error) = self.send_next(&client, target).await {
                 tracing::debug!(worker = self.worker.number, %error, "failed to send batch");
             }
-            pause(self.spec.pace, &stop).await;
+            sleep_or_stop(self.spec.interval, &stop).await;
         }
     }
 
     /// Sends one batch, or two batches out of order.
-    async fn turn(&mut self, client: &Client, place: &Place) -> Result<(), ClientError> {
-        let leader = self.leader(client, place).await?;
-        let lane = self.lane(client, place, &leader).await?;
+    async fn send_next(&mut self, client: &Client, target: &WorkloadPartition) -> Result<(), ClientError> {
+        let leader = self.leader_address(client, target).await?;
+        let producer = self.ensure_producer(client, target, &leader).await?;
         // A producer's first batch is never reordered, because the broker would not yet know the producer
         // when the second batch arrives.
-        let overtakes = lane.next > 0 && self.worker.choices.below(u64::from(self.spec.overtake_every)) == 0;
-        let first = self.begin(place, lane, 0);
-        if !overtakes {
-            let outcome = self.send(client, place, lane, &first).await;
-            self.end(place, &first, outcome);
+        let reorder =
+            producer.next_sequence > 0 && self.worker.rng.below(u64::from(self.spec.reorder_one_in)) == 0;
+        let first = self.begin_send(target, producer, 0);
+        if !reorder {
+            let outcome = self.send(client, target, producer, &first).await;
+            self.complete_send(target, &first, outcome);
             return Ok(());
         }
-        let second = self.begin(place, lane, 1);
-        let early = match self.send(client, place, lane, &second).await {
-            unknown @ Outcome::Unknown(_) => {
-                self.end(place, &second, unknown);
-                self.end(place, &first, Outcome::Refused(NOT_SENT.to_owned()));
+        let second = self.begin_send(target, producer, 1);
+        let out_of_order = match self.send(client, target, producer, &second).await {
+            unknown @ ProduceOutcome::Unknown(_) => {
+                self.complete_send(target, &second, unknown);
+                self.complete_send(target, &first, ProduceOutcome::Rejected(NOT_SENT.to_owned()));
                 // The next batch could still arrive before this one, so start a new producer.
-                self.lanes.remove(place);
+                self.producers.remove(target);
                 return Ok(());
             }
-            early => early,
+            out_of_order => out_of_order,
         };
-        let outcome = self.send(client, place, lane, &first).await;
-        let is_written = matches!(outcome, Outcome::Written(_));
-        self.end(place, &first, outcome);
-        let outcome = match early {
-            Outcome::Refused(_) if is_written => self.send(client, place, lane, &second).await,
-            early => early,
+        let outcome = self.send(client, target, producer, &first).await;
+        let is_written = matches!(outcome, ProduceOutcome::Written(_));
+        self.complete_send(target, &first, outcome);
+        let outcome = match out_of_order {
+            ProduceOutcome::Rejected(_) if is_written => self.send(client, target, producer, &second).await,
+            out_of_order => out_of_order,
         };
-        self.end(place, &second, outcome);
+        self.complete_send(target, &second, outcome);
         Ok(())
     }
 
     /// Returns the address of the partition's leader, from the cache or from one broker's metadata.
-    async fn leader(&mut self, client: &Client, place: &Place) -> Result<String, ClientError> {
-        if let Some(known) = self.leaders.get(place) {
-            return Ok(known.clone());
+    async fn leader_address(
+        &mut self,
+        client: &Client,
+        target: &WorkloadPartition,
+    ) -> Result<String, ClientError> {
+        if let Some(cached) = self.leaders.get(target) {
+            return Ok(cached.clone());
         }
-        let told = client.admin().metadata(vec![place.topic.to_string()]).await?;
-        let partitions = told.topics.iter().flat_map(|topic| &topic.partitions);
+        let metadata = client.admin().metadata(vec![target.topic.to_string()]).await?;
+        let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
         let leader =
-            partitions.filter(|partition| partition.partition == place.part).find_map(|of| of.leader);
-        let broker = told.brokers.iter().find(|broker| leader.is_none_or(|leader| broker.id == leader));
+            partitions.filter(|partition| partition.partition == target.part).find_map(|info| info.leader);
+        let broker = metadata.brokers.iter().find(|broker| leader.is_none_or(|leader| broker.id == leader));
         let address = broker.map(|broker| broker.grpc_address.clone()).unwrap_or_default();
-        self.leaders.insert(place.clone(), address.clone());
+        self.leaders.insert(target.clone(), address.clone());
         Ok(address)
     }
 
-    async fn lane(&mut self, client: &Client, place: &Place, broker: &str) -> Result<Lane, ClientError> {
-        if let Some(lane) = self.lanes.get(place) {
-            return Ok(*lane);
+    async fn ensure_producer(
+        &mut self,
+        client: &Client,
+        target: &WorkloadPartition,
+        broker: &str,
+    ) -> Result<ProducerState, ClientError> {
+        if let Some(producer) = self.producers.get(target) {
+            return Ok(*producer);
         }
         let request = pb::InitProducerRequest { client_id: "bare".to_owned() };
-        let made = client.pinned(broker).init_producer(request).await;
-        let made = made.inspect_err(|_| drop(self.leaders.remove(place)))?;
-        self.sessions += 1;
-        let lane = Lane {
-            id: ProducerId(made.producer_id),
-            epoch: u16::try_from(made.epoch).unwrap_or(u16::MAX),
-            session: self.worker.session(self.sessions),
-            next: 0,
+        let response = client.pinned(broker).init_producer(request).await;
+        let response = response.inspect_err(|_| drop(self.leaders.remove(target)))?;
+        self.producers_created += 1;
+        let producer = ProducerState {
+            id: ProducerId(response.producer_id),
+            epoch: u16::try_from(response.epoch).unwrap_or(u16::MAX),
+            session: self.worker.session_id(self.producers_created),
+            next_sequence: 0,
         };
-        self.lanes.insert(place.clone(), lane);
-        Ok(lane)
+        self.producers.insert(target.clone(), producer);
+        Ok(producer)
     }
 
     /// Records the start of a send whose sequence number is `nth` after the producer's next one.
-    fn begin(&mut self, place: &Place, lane: Lane, nth: u32) -> Batch {
-        let (number, sequence) = (self.worker.number, lane.next + nth);
-        let value = value_of(number, self.values);
-        self.values += 1;
+    fn begin_send(&mut self, target: &WorkloadPartition, producer: ProducerState, nth: u32) -> Batch {
+        let (worker_id, sequence) = (self.worker.number, producer.next_sequence + nth);
+        let value = value_of(worker_id, self.values_sent);
+        self.values_sent += 1;
         let send = Send {
-            topic: Arc::clone(&place.topic),
-            part: place.part,
-            producer: lane.session,
+            topic: Arc::clone(&target.topic),
+            part: target.part,
+            producer: producer.session,
             idem: true,
             acks: AckLevel::All,
             seq: u64::from(sequence),
             vals: vec![value],
         };
-        let call = self.worker.begin(Op::Send(send));
-        self.worker.count(|worker| worker.sent += 1);
+        let call = self.worker.begin_call(Op::Send(send));
+        self.worker.update_progress(|worker| worker.sent += 1);
         Batch { call, value, sequence }
     }
 
     /// Sends the batch in a single produce request, without retries.
-    async fn send(&mut self, client: &Client, place: &Place, lane: Lane, batch: &Batch) -> Outcome {
+    async fn send(
+        &mut self,
+        client: &Client,
+        target: &WorkloadPartition,
+        producer: ProducerState,
+        batch: &Batch,
+    ) -> ProduceOutcome {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let now_ms = self.worker.config.clock.now_ms();
         builder.push(now_ms, None, Some(&value::encode(batch.value, value::DIGITS)), &[]);
-        let batches = match builder.producer(lane.id, lane.epoch, batch.sequence).build() {
+        let batches = match builder.producer(producer.id, producer.epoch, batch.sequence).build() {
             Ok(batches) => batches,
-            Err(error) => return Outcome::Refused(error.to_string()),
+            Err(error) => return ProduceOutcome::Rejected(error.to_string()),
         };
-        let (topic, partition) = (place.topic.to_string(), Some(place.part));
+        let (topic, partition) = (target.topic.to_string(), Some(target.part));
         let item = pb::PartitionProduce { topic, partition, batches, records: Vec::new() };
         let request = pb::ProduceRequest {
             timeout_ms: self.spec.timeout_ms,
@@ -192,56 +208,61 @@ impl Bare {
             partitions: vec![item],
             ..pb::ProduceRequest::default()
         };
-        let leader = self.leaders.get(place).cloned().unwrap_or_default();
-        let answer = client.pinned(leader).produce(request).await;
-        let outcome = outcome_of(answer);
-        if !matches!(outcome, Outcome::Written(_)) {
-            self.leaders.remove(place);
+        let leader = self.leaders.get(target).cloned().unwrap_or_default();
+        let response = client.pinned(leader).produce(request).await;
+        let outcome = classify_response(response);
+        if !matches!(outcome, ProduceOutcome::Written(_)) {
+            self.leaders.remove(target);
         }
         outcome
     }
 
     /// Records the outcome of a batch and updates the producer state.
-    fn end(&mut self, place: &Place, batch: &Batch, outcome: Outcome) {
+    fn complete_send(&mut self, target: &WorkloadPartition, batch: &Batch, outcome: ProduceOutcome) {
         let Worker { recorder, .. } = &self.worker;
         match outcome {
-            Outcome::Written(answer) => {
-                recorder.ok(batch.call, Answer::Send(answer));
-                self.worker.count(|worker| worker.acked += 1);
-                if let Some(lane) = self.lanes.get_mut(place) {
-                    lane.next = lane.next.max(batch.sequence + 1);
+            ProduceOutcome::Written(response) => {
+                recorder.ok(batch.call, Answer::Send(response));
+                self.worker.update_progress(|worker| worker.acked += 1);
+                if let Some(producer) = self.producers.get_mut(target) {
+                    producer.next_sequence = producer.next_sequence.max(batch.sequence + 1);
                 }
             }
-            Outcome::Refused(error) => {
-                let is_dead = DEAD.iter().any(|dead| dead.name() == error);
+            ProduceOutcome::Rejected(error) => {
+                let is_fatal = FATAL_PRODUCER_ERRORS.iter().any(|code| code.name() == error);
                 recorder.fail(batch.call, error);
-                self.worker.count(|worker| worker.failed += 1);
-                if is_dead && self.lanes.get(place).is_some_and(|lane| lane.next == batch.sequence) {
-                    self.lanes.remove(place);
+                self.worker.update_progress(|worker| worker.failed += 1);
+                if is_fatal
+                    && self
+                        .producers
+                        .get(target)
+                        .is_some_and(|producer| producer.next_sequence == batch.sequence)
+                {
+                    self.producers.remove(target);
                 }
             }
-            Outcome::Unknown(error) => {
+            ProduceOutcome::Unknown(error) => {
                 recorder.info(batch.call, error);
-                self.worker.count(|worker| worker.unknown += 1);
+                self.worker.update_progress(|worker| worker.unknown += 1);
                 // The sequence number may or may not have been consumed, so the next batch needs a new
                 // producer.
-                self.lanes.remove(place);
+                self.producers.remove(target);
             }
         }
     }
 }
 
-fn outcome_of(answer: Result<pb::ProduceResponse, ClientError>) -> Outcome {
-    let result = match answer {
-        Ok(answer) => answer.results.into_iter().next().unwrap_or_default(),
-        Err(ClientError::Unknown(error)) => return Outcome::Unknown(error.code.name().to_owned()),
-        Err(error) => return Outcome::Refused(error.code().name().to_owned()),
+fn classify_response(response: Result<pb::ProduceResponse, ClientError>) -> ProduceOutcome {
+    let result = match response {
+        Ok(response) => response.results.into_iter().next().unwrap_or_default(),
+        Err(ClientError::Unknown(error)) => return ProduceOutcome::Unknown(error.code.name().to_owned()),
+        Err(error) => return ProduceOutcome::Rejected(error.code().name().to_owned()),
     };
     match (result.error, result.base_offset) {
-        (Some(error), _) if error.definite => Outcome::Refused(error.name),
-        (Some(error), _) => Outcome::Unknown(error.name),
-        (None, None) => Outcome::Unknown("receipt_without_offset".to_owned()),
-        (None, Some(offset)) => Outcome::Written(SendAnswer {
+        (Some(error), _) if error.definite => ProduceOutcome::Rejected(error.name),
+        (Some(error), _) => ProduceOutcome::Unknown(error.name),
+        (None, None) => ProduceOutcome::Unknown("receipt_without_offset".to_owned()),
+        (None, Some(offset)) => ProduceOutcome::Written(SendResponse {
             off: vec![offset],
             epoch: result.leader_epoch,
             index: result.raft_index,

@@ -13,13 +13,13 @@ use wire::pb;
 
 use super::replica;
 use super::spec::TopicTarget;
-use super::worker::Place;
+use super::worker::WorkloadPartition;
 use crate::history::{Answer, FinalRead, Op, Recorder};
 
 /// Interval between checks of replicas that have not caught up, and between read attempts.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of concurrent reads: enough to keep three brokers busy, but few enough to fit in memory.
-const READS_MAX: usize = 3;
+const MAX_CONCURRENT_READS: usize = 3;
 
 /// Options of the final read.
 #[derive(Debug, Clone)]
@@ -32,9 +32,9 @@ pub struct FinalReadSpec {
     pub worker: u32,
     /// Time allowed for all replicas to reach the leader's end offset, measured from the start of the final
     /// read.
-    pub catch_up: Duration,
+    pub catch_up_timeout: Duration,
     /// Time allowed for reading one replica, including retries.
-    pub read: Duration,
+    pub read_timeout: Duration,
 }
 
 impl FinalReadSpec {
@@ -45,15 +45,15 @@ impl FinalReadSpec {
             client,
             topics,
             worker: (1 << 24) - 2,
-            catch_up: Duration::from_secs(30),
-            read: Duration::from_secs(60),
+            catch_up_timeout: Duration::from_secs(30),
+            read_timeout: Duration::from_secs(60),
         }
     }
 }
 
 /// A replica that did not catch up or could not be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
+pub struct ReplicaProblem {
     /// Topic.
     pub topic: String,
     /// Partition.
@@ -64,30 +64,30 @@ pub struct Trouble {
     /// than a replica that is known to be lagging.
     pub in_sync: bool,
     /// A description of the problem.
-    pub what: String,
+    pub reason: String,
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ReplicaProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.topic, self.partition)?;
         if let Some(broker) = self.broker {
             let sync = if self.in_sync { "in sync" } else { "not in sync" };
             write!(f, " on broker {broker} ({sync})")?;
         }
-        write!(f, ": {}", self.what)
+        write!(f, ": {}", self.reason)
     }
 }
 
 /// Summary of the final read. The records themselves are in the history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FinalReads {
+pub struct FinalReadSummary {
     /// Number of replicas that were read.
     pub replicas: u32,
     /// Number of records read, counted once per replica.
     pub records: u64,
     /// Replicas that were not read, or were not read up to the leader's end offset. Empty if there were no
     /// problems.
-    pub troubles: Vec<Trouble>,
+    pub problems: Vec<ReplicaProblem>,
 }
 
 /// Waits until the replicas of every partition have reached the leader's linearizable (quorum-confirmed) end
@@ -106,44 +106,44 @@ pub struct FinalReads {
 ///
 /// # Cancel safety
 /// Dropping the future leaves calls without an outcome in the history, which counts as unknown.
-pub async fn final_read(spec: &FinalReadSpec, recorder: &Recorder) -> Result<FinalReads, ClientError> {
+pub async fn final_read(spec: &FinalReadSpec, recorder: &Recorder) -> Result<FinalReadSummary, ClientError> {
     let client = Client::start(spec.client.clone())?;
-    let places = Place::all(&spec.topics);
-    let deadline = Instant::now() + spec.catch_up;
-    let (replicas, troubles) = loop {
-        let found = look(&client, spec, &places).await;
-        let is_late = Instant::now() >= deadline;
-        match found {
-            Ok((replicas, troubles)) if troubles.is_empty() || is_late => break (replicas, troubles),
-            Err(error) if is_late => return Err(error),
-            _ => tokio::time::sleep(LOOK_EVERY).await,
+    let partitions = WorkloadPartition::all(&spec.topics);
+    let deadline = Instant::now() + spec.catch_up_timeout;
+    let (replicas, problems) = loop {
+        let status = check_replicas(&client, spec, &partitions).await;
+        let timed_out = Instant::now() >= deadline;
+        match status {
+            Ok((replicas, problems)) if problems.is_empty() || timed_out => break (replicas, problems),
+            Err(error) if timed_out => return Err(error),
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    let mut reads = FinalReads { troubles, ..FinalReads::default() };
-    let read = replicas.into_iter().map(|replica| read_one(spec, recorder, replica));
-    let mut read = futures::stream::iter(read).buffer_unordered(READS_MAX);
-    while let Some(outcome) = read.next().await {
+    let mut summary = FinalReadSummary { problems, ..FinalReadSummary::default() };
+    let pending_reads = replicas.into_iter().map(|replica| read_replica(spec, recorder, replica));
+    let mut pending_reads = futures::stream::iter(pending_reads).buffer_unordered(MAX_CONCURRENT_READS);
+    while let Some(outcome) = pending_reads.next().await {
         match outcome {
             Ok(records) => {
-                reads.replicas += 1;
-                reads.records += records;
+                summary.replicas += 1;
+                summary.records += records;
             }
-            Err(trouble) => {
+            Err(problem) => {
                 // This reason is more specific than the lag reported earlier, so it replaces that entry.
-                reads.troubles.retain(|known| {
-                    (&known.topic, known.partition, known.broker)
-                        != (&trouble.topic, trouble.partition, trouble.broker)
+                summary.problems.retain(|existing| {
+                    (&existing.topic, existing.partition, existing.broker)
+                        != (&problem.topic, problem.partition, problem.broker)
                 });
-                reads.troubles.push(trouble);
+                summary.problems.push(problem);
             }
         }
     }
-    Ok(reads)
+    Ok(summary)
 }
 
 /// A replica to read.
-struct Replica<'a> {
-    place: &'a Place,
+struct ReplicaToRead<'a> {
+    target: &'a WorkloadPartition,
     broker: u32,
     in_sync: bool,
     pinned: PinnedBroker,
@@ -151,82 +151,94 @@ struct Replica<'a> {
     end: u64,
 }
 
-type Found<'a> = (Vec<Replica<'a>>, Vec<Trouble>);
+type ReplicaStatus<'a> = (Vec<ReplicaToRead<'a>>, Vec<ReplicaProblem>);
 
 /// Returns the replicas that can be read, and the problems of those that have not reached their leader's end
 /// offset.
-async fn look<'a>(
+async fn check_replicas<'a>(
     client: &Client,
     spec: &FinalReadSpec,
-    places: &'a [Place],
-) -> Result<Found<'a>, ClientError> {
+    partitions: &'a [WorkloadPartition],
+) -> Result<ReplicaStatus<'a>, ClientError> {
     let names = spec.topics.iter().map(|topic| topic.name.clone()).collect();
-    let answer = client.admin().metadata(names).await?;
-    let looks = places.iter().map(|place| look_at(client, &answer, place));
-    let mut found = Found::default();
-    for (replicas, troubles) in join_all(looks).await {
-        found.0.extend(replicas);
-        found.1.extend(troubles);
+    let metadata = client.admin().metadata(names).await?;
+    let checks = partitions.iter().map(|target| check_partition(client, &metadata, target));
+    let mut status = ReplicaStatus::default();
+    for (replicas, problems) in join_all(checks).await {
+        status.0.extend(replicas);
+        status.1.extend(problems);
     }
-    Ok(found)
+    Ok(status)
 }
 
-async fn look_at<'a>(client: &Client, cluster: &pb::GetMetadataResponse, place: &'a Place) -> Found<'a> {
+async fn check_partition<'a>(
+    client: &Client,
+    cluster: &pb::GetMetadataResponse,
+    target: &'a WorkloadPartition,
+) -> ReplicaStatus<'a> {
     const LATEST: pb::partition_offset_query::At = pb::partition_offset_query::At::Latest(true);
-    let of_no_use = |what: &str| (Vec::new(), vec![trouble(place, None, what)]);
+    let unreadable = |reason: &str| (Vec::new(), vec![new_problem(target, None, reason)]);
     let pinned = |broker: u32| {
-        let found = cluster.brokers.iter().find(|found| found.id == broker && !found.grpc_address.is_empty());
-        found.map(|found| client.pinned(&*found.grpc_address))
+        let info = cluster.brokers.iter().find(|info| info.id == broker && !info.grpc_address.is_empty());
+        info.map(|info| client.pinned(&*info.grpc_address))
     };
-    let topic = cluster.topics.iter().find(|topic| *topic.name == *place.topic && topic.error.is_none());
+    let topic = cluster.topics.iter().find(|topic| *topic.name == *target.topic && topic.error.is_none());
     let partition =
-        topic.and_then(|topic| topic.partitions.iter().find(|found| found.partition == place.part));
-    let Some(partition) = partition else { return of_no_use("the partition is not in the cluster metadata") };
+        topic.and_then(|topic| topic.partitions.iter().find(|info| info.partition == target.part));
+    let Some(partition) = partition else {
+        return unreadable("the partition is not in the cluster metadata");
+    };
     let Some(leader) = partition.leader.and_then(pinned) else {
-        return of_no_use("the partition has no leader");
+        return unreadable("the partition has no leader");
     };
-    let end = match replica::bound(&leader, place, LATEST, true).await {
+    let end = match replica::list_offset(&leader, target, LATEST, true).await {
         Ok(end) => end,
-        Err(error) => return of_no_use(&format!("the leader failed to confirm the end offset: {error}")),
+        Err(error) => return unreadable(&format!("the leader failed to confirm the end offset: {error}")),
     };
-    let (mut replicas, mut troubles) = Found::default();
+    let (mut replicas, mut problems) = ReplicaStatus::default();
     for broker in partition.replicas.iter().copied() {
         let in_sync = partition.isr.contains(&broker);
         let Some(pinned) = pinned(broker) else {
-            troubles.push(trouble(place, Some((broker, in_sync)), "the broker's address is unknown"));
+            problems.push(new_problem(target, Some((broker, in_sync)), "the broker's address is unknown"));
             continue;
         };
-        let behind = match replica::bound(&pinned, place, LATEST, false).await {
-            Ok(own) if own == end => None,
-            Ok(own) => Some(format!("the replica's high watermark is {own}, but the leader's is {end}")),
+        let lag_reason = match replica::list_offset(&pinned, target, LATEST, false).await {
+            Ok(high_watermark) if high_watermark == end => None,
+            Ok(high_watermark) => {
+                Some(format!("the replica's high watermark is {high_watermark}, but the leader's is {end}"))
+            }
             Err(error) => Some(error.to_string()),
         };
-        if behind.is_none() || in_sync {
-            replicas.push(Replica { place, broker, in_sync, pinned, end });
+        if lag_reason.is_none() || in_sync {
+            replicas.push(ReplicaToRead { target, broker, in_sync, pinned, end });
         }
-        troubles.extend(behind.map(|what| trouble(place, Some((broker, in_sync)), &what)));
+        problems.extend(lag_reason.map(|reason| new_problem(target, Some((broker, in_sync)), &reason)));
     }
-    (replicas, troubles)
+    (replicas, problems)
 }
 
 /// Reads one replica into the history and returns its record count.
-async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_>) -> Result<u64, Trouble> {
-    let Replica { place, broker, in_sync, pinned, end } = replica;
-    let in_trouble = |what: String| trouble(place, Some((broker, in_sync)), &what);
-    let deadline = Instant::now() + spec.read;
+async fn read_replica(
+    spec: &FinalReadSpec,
+    recorder: &Recorder,
+    replica: ReplicaToRead<'_>,
+) -> Result<u64, ReplicaProblem> {
+    let ReplicaToRead { target, broker, in_sync, pinned, end } = replica;
+    let to_problem = |reason: String| new_problem(target, Some((broker, in_sync)), &reason);
+    let deadline = Instant::now() + spec.read_timeout;
     loop {
-        let op = FinalRead { topic: place.topic.clone(), part: place.part, replica: broker };
+        let op = FinalRead { topic: target.topic.clone(), part: target.part, replica: broker };
         let call = recorder.invoke(spec.worker, Op::FinalRead(op));
-        let error = match tokio::time::timeout_at(deadline, replica::content(&pinned, place)).await {
+        let error = match tokio::time::timeout_at(deadline, replica::read_all(&pinned, target)).await {
             // The replica had reached the end offset a moment ago, so it must have been replaced by a new
             // one, perhaps because this read detected corruption. Retry, and accept its contents if it still
             // lags at the deadline.
-            Ok(Ok(content)) if content.hw < end && Instant::now() + LOOK_EVERY < deadline => {
-                let what = format!(
+            Ok(Ok(content)) if content.hw < end && Instant::now() + POLL_INTERVAL < deadline => {
+                let reason = format!(
                     "the replica's high watermark dropped to {}, but the leader's is {end}",
                     content.hw
                 );
-                ApiError::new(ErrorCode::NotReady, what)
+                ApiError::new(ErrorCode::NotReady, reason)
             }
             Ok(Ok(content)) => {
                 let records = content.recs.len() as u64;
@@ -236,29 +248,32 @@ async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_
             Ok(Err(error)) => error,
             Err(_elapsed) => {
                 recorder.fail(call, "timeout");
-                return Err(in_trouble(format!("reading the replica timed out after {:?}", spec.read)));
+                return Err(to_problem(format!(
+                    "reading the replica timed out after {:?}",
+                    spec.read_timeout
+                )));
             }
         };
         recorder.fail(call, error.code.name());
-        if !may_pass(&error) || Instant::now() + LOOK_EVERY >= deadline {
-            return Err(in_trouble(error.to_string()));
+        if !is_transient(&error) || Instant::now() + POLL_INTERVAL >= deadline {
+            return Err(to_problem(error.to_string()));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns true for errors that a retry may resolve: connection failures, replicas being reassigned, or a
 /// changed log start offset.
-fn may_pass(error: &ApiError) -> bool {
+fn is_transient(error: &ApiError) -> bool {
     error.code.retriable() || error.code == ErrorCode::OffsetOutOfRange
 }
 
-fn trouble(place: &Place, broker: Option<(u32, bool)>, what: &str) -> Trouble {
-    Trouble {
-        topic: place.topic.to_string(),
-        partition: place.part,
+fn new_problem(target: &WorkloadPartition, broker: Option<(u32, bool)>, reason: &str) -> ReplicaProblem {
+    ReplicaProblem {
+        topic: target.topic.to_string(),
+        partition: target.part,
         broker: broker.map(|(broker, _)| broker),
         in_sync: broker.is_none_or(|(_, in_sync)| in_sync),
-        what: what.to_owned(),
+        reason: reason.to_owned(),
     }
 }

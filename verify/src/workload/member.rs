@@ -12,58 +12,66 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::pb;
 
-use super::reader::{pause, polled_parts};
-use super::spec::{DrainSpec, MemberSpec};
-use super::worker::{Place, STOPPED, Worker};
+use super::reader::{group_by_partition, sleep_or_stop};
+use super::spec::{GroupDrainSpec, MemberSpec};
+use super::worker::{STOPPED, Worker, WorkloadPartition};
 use crate::history::{
-    Answer, Assign, CallId, Commit, CommitPart, Committed, CommittedAnswer, Drain, Op, Poll, PollAnswer,
-    Recorder, Release,
+    Answer, Assign, CallId, Commit, Committed, CommittedResponse, Drain, Op, PartitionCommit, Poll,
+    PollResponse, Recorder, Release,
 };
 
 /// Backoff after a failed poll, so that a permanent error does not flood the history.
-const ERROR_PAUSE: Duration = Duration::from_millis(200);
+const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 /// One in this many commits is fetched back immediately after it completes.
-const ASKS_EVERY: u64 = 4;
+const READ_BACK_ONE_IN: u64 = 4;
 /// Timeout for closing the consumer and leaving the group.
-const GOODBYE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Member {
+pub(super) struct GroupMember {
     worker: Worker,
     spec: MemberSpec,
     group: Arc<str>,
     /// Number of consumers created so far.
-    consumers: u32,
+    consumers_created: u32,
     /// The partitions that the current consumer owns, with their assignment epochs.
     owned: BTreeMap<TopicPartition, u64>,
     /// Partitions assigned since the last check. A partition can be revoked and reassigned in the same epoch
     /// during one poll, in which case it restarts at its committed offset.
-    begun: Arc<Mutex<Vec<TopicPartition>>>,
+    newly_assigned: Arc<Mutex<Vec<TopicPartition>>>,
 }
 
-impl Member {
+impl GroupMember {
     pub(super) fn new(worker: Worker, spec: MemberSpec) -> Self {
         let group = spec.group.as_str().into();
-        Self { worker, spec, group, consumers: 0, owned: BTreeMap::new(), begun: Arc::default() }
+        Self {
+            worker,
+            spec,
+            group,
+            consumers_created: 0,
+            owned: BTreeMap::new(),
+            newly_assigned: Arc::default(),
+        }
     }
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
         while !stop.is_cancelled() {
             match self.join() {
-                Ok((asking, consumer)) => self.live(&asking, consumer, &stop).await,
+                Ok((offset_client, consumer)) => self.consume(&offset_client, consumer, &stop).await,
                 Err(error) => {
                     tracing::debug!(worker = self.worker.number, %error, "failed to create group member")
                 }
             }
-            pause(ERROR_PAUSE, &stop).await;
+            sleep_or_stop(ERROR_BACKOFF, &stop).await;
         }
     }
 
     /// Creates a new group consumer, and a separate client for fetching committed offsets.
     fn join(&mut self) -> Result<(Client, GroupConsumer), ClientError> {
-        self.consumers += 1;
-        (self.owned, self.begun) = Default::default();
+        self.consumers_created += 1;
+        (self.owned, self.newly_assigned) = Default::default();
         // Each new client needs a different seed, or it would reuse the previous client's member ID.
-        let random_seed = self.worker.config.random_seed.map(|seed| seed ^ u64::from(self.consumers) << 40);
+        let random_seed =
+            self.worker.config.random_seed.map(|seed| seed ^ u64::from(self.consumers_created) << 40);
         let config = ClientConfig { random_seed, ..self.worker.config.clone() };
         let group = GroupConfig {
             session_timeout_ms: self.spec.session_timeout_ms,
@@ -72,143 +80,160 @@ impl Member {
             consumer: ConsumerConfig { offset_reset: OffsetReset::Earliest, ..ConsumerConfig::default() },
             ..GroupConfig::new(self.spec.group.clone())
         };
-        let asking = Client::start(config.clone())?;
+        let offset_client = Client::start(config.clone())?;
         let mut consumer = Client::start(config)?.group_consumer(group)?;
         consumer.subscribe(self.worker.topics().iter().map(|topic| &**topic))?;
-        let begun = Arc::clone(&self.begun);
+        let newly_assigned = Arc::clone(&self.newly_assigned);
         consumer.on_rebalance(move |change| {
             if let Rebalance::Assigned(partitions) = change {
-                begun.lock().unwrap_or_else(PoisonError::into_inner).extend(partitions);
+                newly_assigned.lock().unwrap_or_else(PoisonError::into_inner).extend(partitions);
             }
             std::future::ready(())
         });
-        Ok((asking, consumer))
+        Ok((offset_client, consumer))
     }
 
     /// Consumes and commits until `stop` is cancelled or the member is due to restart.
-    async fn live(&mut self, asking: &Client, mut consumer: GroupConsumer, stop: &CancellationToken) {
-        let every = self.spec.restart_every;
-        let ends = (!every.is_zero()).then(|| Instant::now() + self.worker.choices.around(every));
-        while ends.is_none_or(|ends| Instant::now() < ends) {
-            let call = self.poll();
+    async fn consume(
+        &mut self,
+        offset_client: &Client,
+        mut consumer: GroupConsumer,
+        stop: &CancellationToken,
+    ) {
+        let restart_interval = self.spec.restart_every;
+        let restart_at =
+            (!restart_interval.is_zero()).then(|| Instant::now() + self.worker.rng.jitter(restart_interval));
+        while restart_at.is_none_or(|restart_at| Instant::now() < restart_at) {
+            let call = self.begin_poll();
             let polled = tokio::select! {
                 biased;
                 () = stop.cancelled() => None,
-                polled = consumer.poll(self.spec.poll) => Some(polled),
+                polled = consumer.poll(self.spec.poll_timeout) => Some(polled),
             };
-            self.owns(&consumer);
+            self.record_assignment_changes(&consumer);
             match polled {
                 None => {
                     self.worker.recorder.fail(call, STOPPED);
-                    let _ = tokio::time::timeout(GOODBYE, consumer.close()).await;
+                    let _ = tokio::time::timeout(CLOSE_TIMEOUT, consumer.close()).await;
                     return;
                 }
                 Some(Ok(records)) => {
                     let committer = (consumer.committer(), consumer.member().is_some());
-                    let asked = self.take(call, &records, committer).await;
+                    let committed_partition = self.record_and_commit(call, &records, committer).await;
                     // Read the offset back before another commit can change it.
-                    if let Some(at) = asked.filter(|_| self.worker.choices.below(ASKS_EVERY) == 0) {
-                        self.committed(asking, &at).await;
+                    if let Some(partition) =
+                        committed_partition.filter(|_| self.worker.rng.below(READ_BACK_ONE_IN) == 0)
+                    {
+                        self.fetch_committed(offset_client, &partition).await;
                     }
                 }
                 Some(Err(error)) => {
-                    self.worker.note_error(call, &error);
-                    pause(ERROR_PAUSE, stop).await;
+                    self.worker.record_error(call, &error);
+                    sleep_or_stop(ERROR_BACKOFF, stop).await;
                 }
             }
         }
         // Half of the members exit without leaving the group, as if they had crashed.
-        if self.worker.choices.below(2) == 0 {
-            self.lets_go();
-            let _ = tokio::time::timeout(GOODBYE, consumer.close()).await;
+        if self.worker.rng.below(2) == 0 {
+            self.release_all();
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, consumer.close()).await;
         }
     }
 
-    fn consumer(&self) -> u64 {
-        self.worker.session(self.consumers)
+    fn consumer_id(&self) -> u64 {
+        self.worker.session_id(self.consumers_created)
     }
 
-    fn poll(&self) -> CallId {
-        self.worker.begin(Op::Poll(Poll { consumer: self.consumer() }))
+    fn begin_poll(&self) -> CallId {
+        self.worker.begin_call(Op::Poll(Poll { consumer: self.consumer_id() }))
     }
 
     /// Records the assignment changes that happened during a poll. They must precede the poll's records in
     /// the history.
-    fn owns(&mut self, consumer: &GroupConsumer) {
-        let now = consumer.owned();
-        let begun = std::mem::take(&mut *self.begun.lock().unwrap_or_else(PoisonError::into_inner));
-        let is_kept = |at: &TopicPartition, since: u64| {
-            !begun.contains(at) && now.iter().any(|owned| owned.at == *at && owned.since == since)
+    fn record_assignment_changes(&mut self, consumer: &GroupConsumer) {
+        let current = consumer.owned();
+        let newly_assigned =
+            std::mem::take(&mut *self.newly_assigned.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_kept = |partition: &TopicPartition, epoch: u64| {
+            !newly_assigned.contains(partition)
+                && current.iter().any(|owned| owned.at == *partition && owned.since == epoch)
         };
-        let gone: Vec<TopicPartition> =
-            self.owned.iter().filter(|(at, since)| !is_kept(at, **since)).map(|(at, _)| at.clone()).collect();
-        for at in gone {
-            self.release(&at);
+        let revoked: Vec<TopicPartition> = self
+            .owned
+            .iter()
+            .filter(|(partition, epoch)| !is_kept(partition, **epoch))
+            .map(|(partition, _)| partition.clone())
+            .collect();
+        for partition in revoked {
+            self.release(&partition);
         }
-        for owned in now {
+        for owned in current {
             if self.owned.insert(owned.at.clone(), owned.since).is_none() {
                 let op = Op::Assign(Assign {
-                    consumer: self.consumer(),
+                    consumer: self.consumer_id(),
                     group: Arc::clone(&self.group),
                     topic: owned.at.topic.as_str().into(),
                     part: owned.at.partition.0,
                     since: owned.since,
                     from: owned.from,
                 });
-                self.worker.did(op, Answer::Assign);
+                self.worker.record_completed_call(op, Answer::Assign);
             }
         }
     }
 
     /// Records the release of all partitions before the consumer closes.
-    fn lets_go(&mut self) {
+    fn release_all(&mut self) {
         let all: Vec<TopicPartition> = self.owned.keys().cloned().collect();
-        all.iter().for_each(|at| self.release(at));
+        all.iter().for_each(|partition| self.release(partition));
     }
 
-    fn release(&mut self, at: &TopicPartition) {
-        self.owned.remove(at);
-        let (consumer, group) = (self.consumer(), Arc::clone(&self.group));
-        let (topic, part) = (at.topic.as_str().into(), at.partition.0);
-        self.worker.did(Op::Release(Release { consumer, group, topic, part }), Answer::Release);
+    fn release(&mut self, partition: &TopicPartition) {
+        self.owned.remove(partition);
+        let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
+        let (topic, part) = (partition.topic.as_str().into(), partition.partition.0);
+        self.worker
+            .record_completed_call(Op::Release(Release { consumer, group, topic, part }), Answer::Release);
     }
 
     /// Records the result of a poll and commits its offsets. Returns one of the committed partitions, if any.
-    async fn take(
+    async fn record_and_commit(
         &self,
         call: CallId,
         records: &[ConsumedRecord],
         (committer, is_member): (Committer, bool),
     ) -> Option<TopicPartition> {
-        let parts = polled_parts(records);
-        let ends = parts.iter().filter_map(|part| {
+        let parts = group_by_partition(records);
+        let next_offsets = parts.iter().filter_map(|part| {
             let (topic, off) = (Arc::clone(&part.topic), part.recs.last()?.0 + 1);
-            Some(CommitPart { topic, part: part.part, off })
+            Some(PartitionCommit { topic, part: part.part, off })
         });
-        let ends: Vec<CommitPart> = ends.collect();
-        self.worker.recorder.ok(call, Answer::Poll(PollAnswer { parts }));
-        self.worker.count(|worker| {
+        let next_offsets: Vec<PartitionCommit> = next_offsets.collect();
+        self.worker.recorder.ok(call, Answer::Poll(PollResponse { parts }));
+        self.worker.update_progress(|worker| {
             worker.read += records.len() as u64;
-            worker.answers += u64::from(is_member);
+            worker.successes += u64::from(is_member);
         });
-        self.commit(committer, ends).await
+        self.commit(committer, next_offsets).await
     }
 
     /// Commits offsets and waits for the outcome. Returns the first partition, or `None` if there is nothing
     /// to commit.
-    async fn commit(&self, committer: Committer, parts: Vec<CommitPart>) -> Option<TopicPartition> {
+    async fn commit(&self, committer: Committer, parts: Vec<PartitionCommit>) -> Option<TopicPartition> {
         let offsets = parts.iter().map(|end| OffsetCommit {
             at: TopicPartition { topic: end.topic.to_string(), partition: end.part.into() },
             offset: end.off,
             metadata: String::new(),
         });
         let offsets: Vec<OffsetCommit> = offsets.collect();
-        let (is_one, first) = (offsets.len() == 1, offsets.first()?.at.clone());
-        let (consumer, group) = (self.consumer(), Arc::clone(&self.group));
-        let call = self.worker.begin(Op::Commit(Commit { consumer, group, parts }));
+        let (is_single_partition, first) = (offsets.len() == 1, offsets.first()?.at.clone());
+        let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
+        let call = self.worker.begin_call(Op::Commit(Commit { consumer, group, parts }));
         match committer.commit(offsets).await {
             Ok(()) => self.worker.recorder.ok(call, Answer::Commit),
-            Err(ClientError::Failed(error)) if is_one => self.worker.recorder.fail(call, error.code.name()),
+            Err(ClientError::Failed(error)) if is_single_partition => {
+                self.worker.recorder.fail(call, error.code.name())
+            }
             // Some of the offsets may have been committed.
             Err(error) => self.worker.recorder.info(call, error.code().name()),
         }
@@ -216,21 +241,22 @@ impl Member {
     }
 
     /// Fetches a committed offset and records the response.
-    async fn committed(&self, client: &Client, at: &TopicPartition) -> Option<u64> {
-        let (topic, part) = (at.topic.as_str().into(), at.partition.0);
+    async fn fetch_committed(&self, client: &Client, partition: &TopicPartition) -> Option<u64> {
+        let (topic, part) = (partition.topic.as_str().into(), partition.partition.0);
         let call =
-            self.worker.begin(Op::Committed(Committed { group: Arc::clone(&self.group), topic, part }));
+            self.worker.begin_call(Op::Committed(Committed { group: Arc::clone(&self.group), topic, part }));
         let request = pb::FetchOffsetsRequest {
             group_id: self.group.to_string(),
-            partitions: vec![pb::PartitionRef { topic: at.topic.clone(), partition: part }],
+            partitions: vec![pb::PartitionRef { topic: partition.topic.clone(), partition: part }],
             linearizable: true,
         };
-        let asked = client.groups().fetch_offsets(request).await;
-        let found = asked.map(|answer| answer.partitions.into_iter().find(|found| found.error.is_none()));
+        let result = client.groups().fetch_offsets(request).await;
+        let found =
+            result.map(|response| response.partitions.into_iter().find(|found| found.error.is_none()));
         match found {
             Ok(Some(found)) => {
                 let off = found.offset;
-                self.worker.recorder.ok(call, Answer::Committed(CommittedAnswer { off }));
+                self.worker.recorder.ok(call, Answer::Committed(CommittedResponse { off }));
                 return off;
             }
             Ok(None) => self.worker.recorder.fail(call, "NoAnswer"),
@@ -240,39 +266,43 @@ impl Member {
     }
 
     /// Consumes and commits all records up to the current end offsets.
-    async fn read_out(&mut self) -> Result<(), ClientError> {
+    async fn consume_to_end(&mut self) -> Result<(), ClientError> {
         let (client, mut consumer) = self.join()?;
-        let places: Vec<TopicPartition> = self.worker.places.iter().map(Place::at).collect();
-        let ends = client.consumer(ConsumerConfig::default())?.end_offsets(&places).await?;
-        let mut left: BTreeMap<TopicPartition, u64> = ends.into_iter().filter(|(_, end)| *end > 0).collect();
-        while !left.is_empty() {
-            let call = self.poll();
-            let polled = consumer.poll(self.spec.poll).await;
-            self.owns(&consumer);
+        let partitions: Vec<TopicPartition> =
+            self.worker.partitions.iter().map(WorkloadPartition::to_topic_partition).collect();
+        let ends = client.consumer(ConsumerConfig::default())?.end_offsets(&partitions).await?;
+        let mut remaining: BTreeMap<TopicPartition, u64> =
+            ends.into_iter().filter(|(_, end)| *end > 0).collect();
+        while !remaining.is_empty() {
+            let call = self.begin_poll();
+            let polled = consumer.poll(self.spec.poll_timeout).await;
+            self.record_assignment_changes(&consumer);
             match polled {
-                Ok(records) => drop(self.take(call, &records, (consumer.committer(), true)).await),
+                Ok(records) => {
+                    drop(self.record_and_commit(call, &records, (consumer.committer(), true)).await)
+                }
                 Err(error) => self.worker.recorder.fail(call, error.code().name()),
             }
             // Offsets committed earlier count too, because there may be nothing left to read.
-            for (at, end) in left.clone() {
-                if self.committed(&client, &at).await.is_some_and(|offset| offset >= end) {
-                    left.remove(&at);
+            for (partition, end) in remaining.clone() {
+                if self.fetch_committed(&client, &partition).await.is_some_and(|offset| offset >= end) {
+                    remaining.remove(&partition);
                 }
             }
         }
-        self.lets_go();
+        self.release_all();
         consumer.close().await
     }
 }
 
 /// A consumer group or queue could not be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("failed to drain group {group:?}: {why}")]
-pub struct NotDrained {
+#[error("failed to drain group {group:?}: {reason}")]
+pub struct DrainError {
     /// The name of the group or queue.
     pub group: String,
     /// Why it was not drained.
-    pub why: String,
+    pub reason: String,
 }
 
 /// Joins a group after all its members have left, consumes and commits all remaining records, and records the
@@ -281,12 +311,13 @@ pub struct NotDrained {
 /// # Errors
 /// Fails if a client error occurs, or if the group is not drained before the timeout, which means that the
 /// cluster is not making progress.
-pub async fn drain(spec: &DrainSpec, recorder: &Recorder) -> Result<(), NotDrained> {
-    let worker = Worker::last(spec.worker, &spec.client, recorder, &spec.topics);
-    let mut last = Member::new(worker, MemberSpec { group: spec.group.clone(), ..MemberSpec::default() });
-    let (group, topics) = (Arc::clone(&last.group), last.worker.topics());
-    let call = last.worker.begin(Op::Drain(Drain { group, topics }));
-    let why = match tokio::time::timeout(spec.patience, last.read_out()).await {
+pub async fn drain_group(spec: &GroupDrainSpec, recorder: &Recorder) -> Result<(), DrainError> {
+    let worker = Worker::for_drain(spec.worker, &spec.client, recorder, &spec.topics);
+    let mut member =
+        GroupMember::new(worker, MemberSpec { group: spec.group.clone(), ..MemberSpec::default() });
+    let (group, topics) = (Arc::clone(&member.group), member.worker.topics());
+    let call = member.worker.begin_call(Op::Drain(Drain { group, topics }));
+    let reason = match tokio::time::timeout(spec.timeout, member.consume_to_end()).await {
         Ok(Ok(())) => {
             recorder.ok(call, Answer::Drain);
             return Ok(());
@@ -295,11 +326,11 @@ pub async fn drain(spec: &DrainSpec, recorder: &Recorder) -> Result<(), NotDrain
         Err(_) => {
             format!(
                 "the end offsets were not reached after {:?}; the member owns {} partitions",
-                spec.patience,
-                last.owned.len()
+                spec.timeout,
+                member.owned.len()
             )
         }
     };
-    recorder.info(call, &why);
-    Err(NotDrained { group: spec.group.clone(), why })
+    recorder.info(call, &reason);
+    Err(DrainError { group: spec.group.clone(), reason })
 }

@@ -45,23 +45,23 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::bare::Bare;
-use self::choices::Choices;
-use self::member::Member;
+use self::bare::RawWriter;
+use self::choices::WorkerRng;
+use self::member::GroupMember;
 use self::observer::Observer;
 use self::queue_worker::QueueWorker;
 use self::reader::Reader;
-use self::worker::{Place, Worker};
+use self::worker::{Worker, WorkloadPartition};
 use self::writer::Writer;
 use crate::history::Recorder;
 
-pub use self::final_read::{FinalReadSpec, FinalReads, Trouble, final_read};
-pub use self::member::{NotDrained, drain};
-pub use self::progress::{PartitionProgress, Progress, ProgressWatch, Role, WorkerProgress};
-pub use self::queue_end::{empty, open_queue};
+pub use self::final_read::{FinalReadSpec, FinalReadSummary, ReplicaProblem, final_read};
+pub use self::member::{DrainError, drain_group};
+pub use self::progress::{PartitionProgress, Progress, ProgressHandle, WorkerProgress, WorkerRole};
+pub use self::queue_end::{create_queue, drain_queue};
 pub use self::spec::{
-    BareSpec, Clients, DrainSpec, EmptySpec, MemberSpec, ObserverSpec, Placement, QueueSpec, QueueWorkerSpec,
-    ReaderSpec, SpecError, TopicTarget, WorkloadSpec, WriterSpec,
+    ClientConfigFactory, GroupDrainSpec, MemberSpec, ObserverSpec, Partitioning, QueueDrainSpec, QueueSpec,
+    QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, TopicTarget, WorkloadSpec, WriterSpec,
 };
 pub use self::value::{decode as value_in, encode as value_bytes};
 
@@ -70,7 +70,7 @@ pub use self::value::{decode as value_in, encode as value_bytes};
 pub struct Workload {
     spec: WorkloadSpec,
     recorder: Recorder,
-    progress: ProgressWatch,
+    progress: ProgressHandle,
 }
 
 impl Workload {
@@ -80,12 +80,12 @@ impl Workload {
     /// Returns an error that lists every invalid option.
     pub fn new(spec: WorkloadSpec, recorder: Recorder) -> Result<Self, SpecError> {
         spec.validate()?;
-        let progress = ProgressWatch::new(&spec);
+        let progress = ProgressHandle::new(&spec);
         Ok(Self { spec, recorder, progress })
     }
 
     /// Returns a handle to the progress counters, which can be read at any time.
-    pub fn progress(&self) -> ProgressWatch {
+    pub fn progress(&self) -> ProgressHandle {
         self.progress.clone()
     }
 
@@ -97,40 +97,40 @@ impl Workload {
     /// history, which counts as unknown.
     pub async fn run(self, stop: CancellationToken) -> Progress {
         let Self { spec, recorder, progress } = self;
-        let places: Arc<[Place]> = Place::all(&spec.topics).into();
+        let partitions: Arc<[WorkloadPartition]> = WorkloadPartition::all(&spec.topics).into();
         let mut numbers = spec.first_worker..;
-        let mut worker = || {
+        let mut new_worker = || {
             let number = numbers.next().unwrap_or(u32::MAX);
             Worker {
                 number,
                 config: (spec.clients)(number),
                 recorder: recorder.clone(),
                 progress: progress.clone(),
-                choices: Choices::new(spec.seed, number),
-                places: Arc::clone(&places),
+                rng: WorkerRng::new(spec.seed, number),
+                partitions: Arc::clone(&partitions),
             }
         };
         let mut workers = JoinSet::new();
         for writer in &spec.writers {
-            workers.spawn(Writer::new(worker(), writer.clone()).run(stop.clone(), spec.settle));
+            workers.spawn(Writer::new(new_worker(), writer.clone()).run(stop.clone(), spec.shutdown_timeout));
         }
         for reader in &spec.readers {
-            workers.spawn(Reader::new(worker(), *reader).run(stop.clone()));
+            workers.spawn(Reader::new(new_worker(), *reader).run(stop.clone()));
         }
         for observer in &spec.observers {
-            workers.spawn(Observer::new(worker(), *observer).run(stop.clone()));
+            workers.spawn(Observer::new(new_worker(), *observer).run(stop.clone()));
         }
         for member in &spec.members {
-            workers.spawn(Member::new(worker(), member.clone()).run(stop.clone()));
+            workers.spawn(GroupMember::new(new_worker(), member.clone()).run(stop.clone()));
         }
-        for bare in &spec.bare {
-            workers.spawn(Bare::new(worker(), *bare).run(stop.clone()));
+        for raw_writer in &spec.raw_writers {
+            workers.spawn(RawWriter::new(new_worker(), *raw_writer).run(stop.clone()));
         }
-        for hand in &spec.queue_workers {
-            workers.spawn(QueueWorker::new(worker(), hand.clone()).run(stop.clone()));
+        for queue_worker in &spec.queue_workers {
+            workers.spawn(QueueWorker::new(new_worker(), queue_worker.clone()).run(stop.clone()));
         }
-        while let Some(ended) = workers.join_next().await {
-            if let Err(error) = ended
+        while let Some(result) = workers.join_next().await {
+            if let Err(error) = result
                 && let Ok(panic) = error.try_into_panic()
             {
                 // Propagate the panic so that a crashed worker is not mistaken for a completed run.

@@ -6,11 +6,11 @@ use client::{Client, ClientError, Consumer, ConsumerConfig};
 use tokio_util::sync::CancellationToken;
 use wire::pb;
 
-use super::reader::pause;
+use super::reader::sleep_or_stop;
 use super::spec::ObserverSpec;
-use super::worker::{Place, STOPPED, Worker};
+use super::worker::{STOPPED, Worker, WorkloadPartition};
 use crate::history::{
-    Answer, CallId, ListOffsets, ListOffsetsAnswer, Metadata, MetadataAnswer, OffsetKind, Op,
+    Answer, CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind, Op,
     PartitionLeader, TopicView,
 };
 
@@ -25,54 +25,60 @@ impl Observer {
     }
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
-        let made = Client::start(self.worker.config.clone())
+        let clients = Client::start(self.worker.config.clone())
             .and_then(|client| Ok((client.consumer(ConsumerConfig::default())?, client)));
-        let (consumer, client) = match made {
-            Ok(made) => made,
+        let (consumer, client) = match clients {
+            Ok(clients) => clients,
             Err(error) => {
                 return tracing::error!(worker = self.worker.number, %error, "failed to create client");
             }
         };
         while !stop.is_cancelled() {
-            let places = Arc::clone(&self.worker.places);
-            let Some(place) = self.worker.choices.one_of(&places) else { return };
-            match self.worker.choices.below(10) {
-                0..5 => self.bound(&consumer, place, OffsetKind::End, &stop).await,
-                5..7 => self.bound(&consumer, place, OffsetKind::Start, &stop).await,
-                _ => self.metadata(&client, &stop).await,
+            let partitions = Arc::clone(&self.worker.partitions);
+            let Some(partition) = self.worker.rng.choose(&partitions) else { return };
+            match self.worker.rng.below(10) {
+                0..5 => self.query_offset(&consumer, partition, OffsetKind::End, &stop).await,
+                5..7 => self.query_offset(&consumer, partition, OffsetKind::Start, &stop).await,
+                _ => self.query_metadata(&client, &stop).await,
             }
-            pause(self.spec.pace, &stop).await;
+            sleep_or_stop(self.spec.interval, &stop).await;
         }
     }
 
-    async fn bound(&self, consumer: &Consumer, place: &Place, what: OffsetKind, stop: &CancellationToken) {
-        let at = [place.at()];
+    async fn query_offset(
+        &self,
+        consumer: &Consumer,
+        partition: &WorkloadPartition,
+        kind: OffsetKind,
+        stop: &CancellationToken,
+    ) {
+        let requested = [partition.to_topic_partition()];
         // The SDK uses a read index for the end offset, but only asks the leader for the start offset.
-        let linearizable = what == OffsetKind::End;
-        let (topic, part) = (Arc::clone(&place.topic), place.part);
-        let op = Op::ListOffsets(ListOffsets { topic, part, what, linearizable });
-        let call = self.worker.begin(op);
-        let asked = async {
-            let offsets = match what {
-                OffsetKind::End => consumer.end_offsets(&at).await?,
-                OffsetKind::Start => consumer.beginning_offsets(&at).await?,
+        let linearizable = kind == OffsetKind::End;
+        let (topic, part) = (Arc::clone(&partition.topic), partition.part);
+        let op = Op::ListOffsets(ListOffsets { topic, part, kind, linearizable });
+        let call = self.worker.begin_call(op);
+        let request = async {
+            let offsets = match kind {
+                OffsetKind::End => consumer.end_offsets(&requested).await?,
+                OffsetKind::Start => consumer.beginning_offsets(&requested).await?,
             };
             Ok(offsets.into_values().next())
         };
-        let answer = self.until(stop, call, asked).await;
-        if let Some(off) = answer.flatten() {
-            self.ok(call, Answer::ListOffsets(ListOffsetsAnswer { off }));
+        let response = self.await_response(stop, call, request).await;
+        if let Some(off) = response.flatten() {
+            self.record_success(call, Answer::ListOffsets(ListOffsetsResponse { off }));
         }
     }
 
     /// Queries a random broker for its metadata.
-    async fn metadata(&mut self, client: &Client, stop: &CancellationToken) {
+    async fn query_metadata(&mut self, client: &Client, stop: &CancellationToken) {
         let brokers = client.brokers();
-        let broker = self.worker.choices.one_of(&brokers);
+        let broker = self.worker.rng.choose(&brokers);
         let op = Op::Metadata(Metadata { broker: broker.map_or(0, |broker| broker.id) });
-        let call = self.worker.begin(op);
+        let call = self.worker.begin_call(op);
         let topics = self.worker.topics().iter().map(ToString::to_string).collect();
-        let asked = async {
+        let request = async {
             match broker {
                 Some(broker) => {
                     client.pinned(&*broker.address).metadata(pb::GetMetadataRequest { topics }).await
@@ -80,46 +86,52 @@ impl Observer {
                 None => client.admin().metadata(topics).await,
             }
         };
-        if let Some(answer) = self.until(stop, call, asked).await {
-            let topics = answer.topics.into_iter().filter(|topic| topic.error.is_none()).map(view).collect();
-            self.ok(call, Answer::Metadata(MetadataAnswer { topics }));
+        if let Some(response) = self.await_response(stop, call, request).await {
+            let topics = response
+                .topics
+                .into_iter()
+                .filter(|topic| topic.error.is_none())
+                .map(to_topic_view)
+                .collect();
+            self.record_success(call, Answer::Metadata(MetadataResponse { topics }));
         }
     }
 
     /// Awaits `request` and returns its response. If it fails or `stop` is cancelled, records the failure and
     /// returns `None`.
-    async fn until<T>(
+    async fn await_response<T>(
         &self,
         stop: &CancellationToken,
         call: CallId,
-        asked: impl Future<Output = Result<T, ClientError>>,
+        request: impl Future<Output = Result<T, ClientError>>,
     ) -> Option<T> {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             () = stop.cancelled() => {
                 self.worker.recorder.fail(call, STOPPED);
                 return None;
             }
-            answer = asked => answer,
+            response = request => response,
         };
-        answer.inspect_err(|error| self.worker.note_error(call, error)).ok()
+        response.inspect_err(|error| self.worker.record_error(call, error)).ok()
     }
 
-    fn ok(&self, call: CallId, answer: Answer) {
-        self.worker.recorder.ok(call, answer);
-        self.worker.count(|worker| worker.answers += 1);
+    fn record_success(&self, call: CallId, response: Answer) {
+        self.worker.recorder.ok(call, response);
+        self.worker.update_progress(|worker| worker.successes += 1);
     }
 }
 
 /// Converts topic metadata to its history form. Partitions are sorted by number and truncated at the first
 /// missing one.
-fn view(topic: pb::TopicInfo) -> TopicView {
+fn to_topic_view(topic: pb::TopicInfo) -> TopicView {
     let mut partitions = topic.partitions;
     partitions.sort_by_key(|partition| partition.partition);
-    let dense = partitions.iter().zip(0_u32..).take_while(|(partition, index)| partition.partition == *index);
+    let contiguous =
+        partitions.iter().zip(0_u32..).take_while(|(partition, index)| partition.partition == *index);
     let leader = |(partition, _): (&pb::PartitionInfo, u32)| PartitionLeader {
         leader: partition.leader,
         epoch: partition.leader_epoch,
     };
-    TopicView { topic: topic.name.into(), id: topic.topic_id, parts: dense.map(leader).collect() }
+    TopicView { topic: topic.name.into(), id: topic.topic_id, parts: contiguous.map(leader).collect() }
 }

@@ -7,7 +7,7 @@ use super::spec::{TopicTarget, WorkloadSpec};
 
 /// Role of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Role {
+pub enum WorkerRole {
     /// Sends records.
     #[default]
     Writer,
@@ -27,7 +27,7 @@ pub struct WorkerProgress {
     /// The worker number.
     pub worker: u32,
     /// The worker's role.
-    pub role: Role,
+    pub role: WorkerRole,
     /// Records passed to the SDK.
     pub sent: u64,
     /// Records acknowledged at any `acks` level.
@@ -40,7 +40,7 @@ pub struct WorkerProgress {
     pub read: u64,
     /// Successful offset queries, metadata queries and polls. A group member's polls count only while it is
     /// in the group.
-    pub answers: u64,
+    pub successes: u64,
     /// Queries and polls that failed.
     pub errors: u64,
 }
@@ -75,16 +75,16 @@ impl Progress {
     /// other workers without a successful poll or query.
     #[must_use]
     pub fn idle_workers(&self, earlier: &Self) -> Vec<WorkerProgress> {
-        let done = |worker: &WorkerProgress| match worker.role {
-            Role::Writer => worker.acked,
-            Role::Reader => worker.read + worker.answers,
-            Role::Observer | Role::Member | Role::QueueWorker => worker.answers,
+        let completed = |worker: &WorkerProgress| match worker.role {
+            WorkerRole::Writer => worker.acked,
+            WorkerRole::Reader => worker.read + worker.successes,
+            WorkerRole::Observer | WorkerRole::Member | WorkerRole::QueueWorker => worker.successes,
         };
         let before: BTreeMap<u32, u64> =
-            earlier.workers.iter().map(|worker| (worker.worker, done(worker))).collect();
+            earlier.workers.iter().map(|worker| (worker.worker, completed(worker))).collect();
         self.workers
             .iter()
-            .filter(|now| done(now) <= before.get(&now.worker).copied().unwrap_or(0))
+            .filter(|current| completed(current) <= before.get(&current.worker).copied().unwrap_or(0))
             .copied()
             .collect()
     }
@@ -92,9 +92,9 @@ impl Progress {
     /// Returns the partitions that have had no acknowledgement since `earlier`.
     #[must_use]
     pub fn idle_partitions(&self, earlier: &Self) -> Vec<(String, u32)> {
-        let idle = |(at, now): (&(String, u32), &PartitionProgress)| {
-            let before = earlier.partitions.get(at).copied().unwrap_or_default();
-            (now.acked <= before.acked).then(|| at.clone())
+        let idle = |(key, current): (&(String, u32), &PartitionProgress)| {
+            let before = earlier.partitions.get(key).copied().unwrap_or_default();
+            (current.acked <= before.acked).then(|| key.clone())
         };
         self.partitions.iter().filter_map(idle).collect()
     }
@@ -102,20 +102,20 @@ impl Progress {
 
 /// A cheaply cloneable handle to the counters of a running workload.
 #[derive(Debug, Clone, Default)]
-pub struct ProgressWatch {
+pub struct ProgressHandle {
     first_worker: u32,
-    now: Arc<Mutex<Progress>>,
+    current: Arc<Mutex<Progress>>,
 }
 
-impl ProgressWatch {
+impl ProgressHandle {
     pub(super) fn new(spec: &WorkloadSpec) -> Self {
         let roles = [
-            (Role::Writer, spec.writers.len()),
-            (Role::Reader, spec.readers.len()),
-            (Role::Observer, spec.observers.len()),
-            (Role::Member, spec.members.len()),
-            (Role::Writer, spec.bare.len()),
-            (Role::QueueWorker, spec.queue_workers.len()),
+            (WorkerRole::Writer, spec.writers.len()),
+            (WorkerRole::Reader, spec.readers.len()),
+            (WorkerRole::Observer, spec.observers.len()),
+            (WorkerRole::Member, spec.members.len()),
+            (WorkerRole::Writer, spec.raw_writers.len()),
+            (WorkerRole::QueueWorker, spec.queue_workers.len()),
         ];
         let roles = roles.into_iter().flat_map(|(role, count)| std::iter::repeat_n(role, count));
         let workers = (spec.first_worker..).zip(roles).map(|(worker, role)| WorkerProgress {
@@ -129,8 +129,8 @@ impl ProgressWatch {
                 .map(move |partition| ((name.clone(), partition), PartitionProgress::default()))
         };
         let partitions = spec.topics.iter().flat_map(partitions).collect();
-        let now = Progress { workers: workers.collect(), partitions };
-        Self { first_worker: spec.first_worker, now: Arc::new(Mutex::new(now)) }
+        let current = Progress { workers: workers.collect(), partitions };
+        Self { first_worker: spec.first_worker, current: Arc::new(Mutex::new(current)) }
     }
 
     /// Returns a snapshot of the current counters.
@@ -140,22 +140,27 @@ impl ProgressWatch {
     }
 
     /// Updates the counters of one worker.
-    pub(super) fn of(&self, worker: u32, change: impl FnOnce(&mut WorkerProgress)) {
-        let at = worker.saturating_sub(self.first_worker) as usize;
-        if let Some(counters) = self.lock().workers.get_mut(at) {
-            change(counters);
+    pub(super) fn update_worker(&self, worker: u32, update: impl FnOnce(&mut WorkerProgress)) {
+        let index = worker.saturating_sub(self.first_worker) as usize;
+        if let Some(counters) = self.lock().workers.get_mut(index) {
+            update(counters);
         }
     }
 
     /// Updates the counters of one partition.
-    pub(super) fn at(&self, topic: &str, partition: u32, change: impl FnOnce(&mut PartitionProgress)) {
+    pub(super) fn update_partition(
+        &self,
+        topic: &str,
+        partition: u32,
+        update: impl FnOnce(&mut PartitionProgress),
+    ) {
         if let Some(counters) = self.lock().partitions.get_mut(&(topic.to_owned(), partition)) {
-            change(counters);
+            update(counters);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -167,42 +172,43 @@ mod tests {
 
     use super::*;
 
-    fn watch() -> ProgressWatch {
+    fn new_handle() -> ProgressHandle {
         let clients = Arc::new(|_| ClientConfig::default());
-        ProgressWatch::new(&WorkloadSpec {
+        ProgressHandle::new(&WorkloadSpec {
             first_worker: 7,
             ..WorkloadSpec::new(1, clients, vec![TopicTarget::new("t", 2)])
         })
     }
 
     #[test]
-    fn workers_are_numbered_from_the_first_writers_then_readers_then_observers() {
-        let workers = watch().snapshot().workers;
-        let roles: Vec<(u32, Role)> = workers.iter().map(|worker| (worker.worker, worker.role)).collect();
+    fn workers_are_numbered_in_role_order_from_first_worker() {
+        let workers = new_handle().snapshot().workers;
+        let roles: Vec<(u32, WorkerRole)> =
+            workers.iter().map(|worker| (worker.worker, worker.role)).collect();
         let expected = [
-            (7, Role::Writer),
-            (8, Role::Writer),
-            (9, Role::Reader),
-            (10, Role::Reader),
-            (11, Role::Observer),
+            (7, WorkerRole::Writer),
+            (8, WorkerRole::Writer),
+            (9, WorkerRole::Reader),
+            (10, WorkerRole::Reader),
+            (11, WorkerRole::Observer),
         ];
         assert_eq!(roles, expected);
     }
 
     #[test]
-    fn who_did_nothing_since_is_named() {
-        let watch = watch();
-        watch.of(7, |worker| worker.acked = 3);
-        let before = watch.snapshot();
-        watch.of(7, |worker| worker.acked += 1);
-        watch.of(8, |worker| worker.failed += 1);
-        watch.of(9, |worker| worker.answers += 1);
-        watch.of(11, |worker| worker.answers += 1);
-        watch.at("t", 1, |partition| partition.acked += 1);
-        let now = watch.snapshot();
-        let idle: Vec<u32> = now.idle_workers(&before).iter().map(|worker| worker.worker).collect();
+    fn idle_workers_and_partitions_are_reported() {
+        let handle = new_handle();
+        handle.update_worker(7, |worker| worker.acked = 3);
+        let before = handle.snapshot();
+        handle.update_worker(7, |worker| worker.acked += 1);
+        handle.update_worker(8, |worker| worker.failed += 1);
+        handle.update_worker(9, |worker| worker.successes += 1);
+        handle.update_worker(11, |worker| worker.successes += 1);
+        handle.update_partition("t", 1, |partition| partition.acked += 1);
+        let current = handle.snapshot();
+        let idle: Vec<u32> = current.idle_workers(&before).iter().map(|worker| worker.worker).collect();
         assert_eq!(idle, [8, 10]);
-        assert_eq!(now.idle_partitions(&before), [("t".to_owned(), 0)]);
-        assert_eq!(now.total(|worker| worker.acked), 4);
+        assert_eq!(current.idle_partitions(&before), [("t".to_owned(), 0)]);
+        assert_eq!(current.total(|worker| worker.acked), 4);
     }
 }

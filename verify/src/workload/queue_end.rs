@@ -8,31 +8,33 @@ use tokio::time::{Instant, timeout, timeout_at};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::member::NotDrained;
-use super::queue_worker::{begin, end, receive, settle};
-use super::spec::{EmptySpec, QueueSpec, TopicTarget};
+use super::member::DrainError;
+use super::queue_worker::{begin_receive, complete_receive, receive, settle};
+use super::spec::{QueueDrainSpec, QueueSpec, TopicTarget};
 use super::value;
 use super::worker::Worker;
-use crate::history::{Answer, Arrive, Empty, Letter, Letters, LettersAnswer, Op, OpenQueue, Recorder};
+use crate::history::{
+    Answer, Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, Op, OpenQueue, Recorder,
+};
 
 /// Interval between retries and status checks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of records per request while draining.
-const BATCH: u32 = 1_000;
+const BATCH_SIZE: u32 = 1_000;
 /// Long-poll timeout of each receive while draining.
-const WAIT: Duration = Duration::from_millis(200);
+const RECEIVE_WAIT: Duration = Duration::from_millis(200);
 /// Parameters of the final check for abandoned receives: how many are abandoned, their long-poll timeout, and
 /// the delay after which each is cancelled. The broker gets the same delay to notice the cancellations.
-const GONE: usize = 3;
-const GONE_WAIT: Duration = Duration::from_secs(20);
-const GONE_AFTER: Duration = Duration::from_millis(500);
+const ABANDONED_RECEIVES: usize = 3;
+const LONG_POLL_WAIT: Duration = Duration::from_secs(20);
+const ABANDON_DELAY: Duration = Duration::from_millis(500);
 
 /// Creates a queue over `topics`, together with its dead letter topic. Retries transient errors until the
 /// cluster has created both.
 ///
 /// # Errors
 /// Returns the first permanent error.
-pub async fn open_queue(
+pub async fn create_queue(
     client: &Client,
     queue: &QueueSpec,
     topics: &[TopicTarget],
@@ -44,43 +46,47 @@ pub async fn open_queue(
             queue: queue.name.as_str().into(),
             topics: topics.iter().map(|topic| topic.name.as_str().into()).collect(),
             keyed: queue.keyed,
-            letters: queue.letters.as_deref().map(Into::into),
+            dead_letter_topic: queue.dead_letter_topic.as_deref().map(Into::into),
         }),
     );
-    let ended = make(client, queue, topics).await;
-    match &ended {
+    let result = create_queue_and_dlq(client, queue, topics).await;
+    match &result {
         Ok(()) => recorder.ok(call, Answer::OpenQueue),
         Err(error) => recorder.fail(call, error.code().name()),
     }
-    ended
+    result
 }
 
-async fn make(client: &Client, queue: &QueueSpec, topics: &[TopicTarget]) -> Result<(), ClientError> {
+async fn create_queue_and_dlq(
+    client: &Client,
+    queue: &QueueSpec,
+    topics: &[TopicTarget],
+) -> Result<(), ClientError> {
     let (admin, queues) = (client.admin(), client.queues());
-    if let Some(letters) = &queue.letters {
+    if let Some(dead_letter_topic) = &queue.dead_letter_topic {
         let request = pb::CreateTopicRequest {
-            name: letters.clone(),
+            name: dead_letter_topic.clone(),
             partitions: 1,
             replication_factor: queue.replicas,
             wait_ms: 10_000,
             ..pb::CreateTopicRequest::default()
         };
-        until_made(ErrorCode::TopicExists, || admin.create_topic(request.clone())).await?;
+        retry_until_created(ErrorCode::TopicExists, || admin.create_topic(request.clone())).await?;
     }
     let lease = Duration::from_millis(u64::from(queue.lease_ms));
-    let mut new = NewQueue::new(&queue.name).lease(lease).backoff(queue.backoff.clone());
+    let mut new_queue = NewQueue::new(&queue.name).lease(lease).backoff(queue.backoff.clone());
     if queue.keyed {
-        new = new.keyed();
+        new_queue = new_queue.keyed();
     }
-    if let Some(letters) = &queue.letters {
-        new = new.dead_letters(queue.max_attempts, letters);
+    if let Some(dead_letter_topic) = &queue.dead_letter_topic {
+        new_queue = new_queue.dead_letters(queue.max_attempts, dead_letter_topic);
     }
-    new = topics.iter().fold(new, |new, topic| new.topic(&topic.name));
-    until_made(ErrorCode::GroupModeDiffers, || queues.create_queue(new.clone())).await
+    new_queue = topics.iter().fold(new_queue, |new_queue, topic| new_queue.topic(&topic.name));
+    retry_until_created(ErrorCode::GroupModeDiffers, || queues.create_queue(new_queue.clone())).await
 }
 
 /// Retries `call` until it succeeds or fails with `exists`, which means that an earlier attempt succeeded.
-async fn until_made<T, F>(exists: ErrorCode, call: impl Fn() -> F) -> Result<(), ClientError>
+async fn retry_until_created<T, F>(exists: ErrorCode, call: impl Fn() -> F) -> Result<(), ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
@@ -93,7 +99,7 @@ where
             }
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -103,91 +109,91 @@ where
 /// # Errors
 /// Fails if a step does not finish before the timeout, which means that the queue is not delivering its
 /// records, or if the final check for abandoned receives fails.
-pub async fn empty(spec: &EmptySpec, recorder: &Recorder) -> Result<(), NotDrained> {
-    let worker = Worker::last(spec.worker, &spec.client, recorder, &[]);
-    let ended = async {
+pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &Recorder) -> Result<(), DrainError> {
+    let worker = Worker::for_drain(spec.worker, &spec.client, recorder, &[]);
+    let result = async {
         let client = Client::start(spec.client.clone()).map_err(|error| error.to_string())?;
-        let deadline = Instant::now() + spec.patience;
-        arrive(&worker, &client, deadline).await?;
+        let deadline = Instant::now() + spec.timeout;
+        wait_for_delayed_records(&worker, &client, deadline).await?;
         if let Some(queue) = &spec.queue {
-            do_rest(&worker, &client, queue, deadline).await?;
-            letters(&worker, &client, queue, deadline).await?;
-            forgets_who_is_gone(&client, queue).await?;
+            ack_remaining_records(&worker, &client, queue, deadline).await?;
+            record_dead_letters(&worker, &client, queue, deadline).await?;
+            check_abandoned_receives(&client, queue).await?;
         }
         Ok(())
     };
     let group = spec.queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
-    ended.await.map_err(|why| NotDrained { group, why })
+    result.await.map_err(|reason| DrainError { group, reason })
 }
 
 /// Waits until all delayed records have been delivered to their topics.
-async fn arrive(worker: &Worker, client: &Client, deadline: Instant) -> Result<(), String> {
-    let mut waiting = "no broker reported the number of pending delayed records".to_owned();
+async fn wait_for_delayed_records(worker: &Worker, client: &Client, deadline: Instant) -> Result<(), String> {
+    let mut status = "no broker reported the number of pending delayed records".to_owned();
     loop {
         let request = pb::ListScheduledRequest { limit: 1, ..pb::ListScheduledRequest::default() };
         match timeout_at(deadline, client.queues().list_scheduled(request)).await {
-            Ok(Ok(answer)) if answer.waiting == 0 => break,
-            Ok(Ok(answer)) => waiting = format!("{} delayed records are still pending", answer.waiting),
-            Ok(Err(error)) => waiting = error.to_string(),
+            Ok(Ok(response)) if response.waiting == 0 => break,
+            Ok(Ok(response)) => status = format!("{} delayed records are still pending", response.waiting),
+            Ok(Err(error)) => status = error.to_string(),
             // On timeout, keep the previous status, which is more informative.
             Err(_) => {}
         }
         if Instant::now() >= deadline {
-            return Err(waiting);
+            return Err(status);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    worker.did(Op::Arrive(Arrive {}), Answer::Arrive);
+    worker.record_completed_call(Op::Arrive(Arrive {}), Answer::Arrive);
     Ok(())
 }
 
 /// Receives and acknowledges records until the queue has no unsettled records.
-async fn do_rest(
+async fn ack_remaining_records(
     worker: &Worker,
     client: &Client,
     queue: &QueueSpec,
     deadline: Instant,
 ) -> Result<(), String> {
     let name: Arc<str> = queue.name.as_str().into();
-    let empty = worker.begin(Op::Empty(Empty { queue: Arc::clone(&name) }));
+    let drain_call = worker.begin_call(Op::Empty(Empty { queue: Arc::clone(&name) }));
     loop {
-        let call = begin(worker, &name);
-        match receive(client, &name, BATCH, WAIT).await {
+        let call = begin_receive(worker, &name);
+        match receive(client, &name, BATCH_SIZE, RECEIVE_WAIT).await {
             Ok(records) => {
-                end(worker, call, &records);
-                let done = |leased| (leased, pb::settlement::Outcome::Done(true));
-                settle(client, worker, &name, records.into_iter().map(done).collect()).await;
+                complete_receive(worker, call, &records);
+                let ack = |leased| (leased, pb::settlement::Outcome::Done(true));
+                settle(client, worker, &name, records.into_iter().map(ack).collect()).await;
             }
-            Err(error) => worker.note_error(call, &error),
+            Err(error) => worker.record_error(call, &error),
         }
-        let left = match open(client, &name).await {
+        let status = match count_unsettled(client, &name).await {
             Ok(0) => break,
-            Ok(open) => format!("{open} records are still unsettled"),
-            Err(why) => why,
+            Ok(unsettled) => format!("{unsettled} records are still unsettled"),
+            Err(reason) => reason,
         };
         if Instant::now() >= deadline {
-            worker.recorder.info(empty, &left);
-            return Err(left);
+            worker.recorder.info(drain_call, &status);
+            return Err(status);
         }
     }
-    worker.recorder.ok(empty, Answer::Empty);
+    worker.recorder.ok(drain_call, Answer::Empty);
     Ok(())
 }
 
 /// Reads the queue's dead letters into the history, retrying until the deadline.
-async fn letters(
+async fn record_dead_letters(
     worker: &Worker,
     client: &Client,
     queue: &QueueSpec,
     deadline: Instant,
 ) -> Result<(), String> {
-    let Some(topic) = &queue.letters else { return Ok(()) };
+    let Some(topic) = &queue.dead_letter_topic else { return Ok(()) };
     let recorder = &worker.recorder;
     loop {
-        let call = worker.begin(Op::Letters(Letters { queue: queue.name.as_str().into() }));
-        match all_letters(client, topic).await {
-            Ok(letters) => {
-                recorder.ok(call, Answer::Letters(LettersAnswer { letters }));
+        let call = worker.begin_call(Op::Letters(Letters { queue: queue.name.as_str().into() }));
+        match list_all_dead_letters(client, topic).await {
+            Ok(dead_letters) => {
+                recorder.ok(call, Answer::Letters(DeadLettersResponse { letters: dead_letters }));
                 return Ok(());
             }
             Err(error) if Instant::now() >= deadline => {
@@ -196,81 +202,84 @@ async fn letters(
             }
             Err(error) => recorder.fail(call, error.code().name()),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that no records are leased to workers that disconnected during a long poll. The queue is rewound to
 /// redeliver the last record of each partition, and those records must go to a connected worker on their
 /// first attempt. These calls are not recorded in the history.
-async fn forgets_who_is_gone(client: &Client, queue: &QueueSpec) -> Result<(), String> {
-    for _ in 0..GONE {
-        match timeout(GONE_AFTER, receive(client, &queue.name, BATCH, GONE_WAIT)).await {
+async fn check_abandoned_receives(client: &Client, queue: &QueueSpec) -> Result<(), String> {
+    for _ in 0..ABANDONED_RECEIVES {
+        match timeout(ABANDON_DELAY, receive(client, &queue.name, BATCH_SIZE, LONG_POLL_WAIT)).await {
             // The timeout cancelled the long poll, as intended.
             Err(_) => {}
             Ok(Ok(records)) => return Err(format!("received {} records from an empty queue", records.len())),
             Ok(Err(error)) => return Err(format!("long poll on the empty queue failed: {error}")),
         }
     }
-    tokio::time::sleep(GONE_AFTER).await;
+    tokio::time::sleep(ABANDON_DELAY).await;
     let request = pb::SeekQueueRequest {
         name: queue.name.clone(),
         to: Some(pb::seek_queue_request::To::BeforeEnd(1)),
         ..pb::SeekQueueRequest::default()
     };
     client.queues().seek_queue(request).await.map_err(|error| error.to_string())?;
-    let first = receive(client, &queue.name, BATCH, GONE_WAIT).await.map_err(|error| error.to_string())?;
-    match first.iter().find(|leased| leased.attempt() > 1) {
+    let redelivered =
+        receive(client, &queue.name, BATCH_SIZE, LONG_POLL_WAIT).await.map_err(|error| error.to_string())?;
+    match redelivered.iter().find(|leased| leased.attempt() > 1) {
         Some(leased) => Err(format!(
             "a record was leased to a disconnected worker: this is delivery attempt {}",
             leased.attempt()
         )),
-        None if first.is_empty() => Err("the queue delivered no records after seeking backwards".to_owned()),
+        None if redelivered.is_empty() => {
+            Err("the queue delivered no records after seeking backwards".to_owned())
+        }
         None => Ok(()),
     }
 }
 
 /// Returns the number of unsettled records in a queue, as reported by all partition leaders.
-async fn open(client: &Client, queue: &str) -> Result<u64, String> {
+async fn count_unsettled(client: &Client, queue: &str) -> Result<u64, String> {
     let request = pb::DescribeQueueRequest { name: queue.to_owned() };
     let queue = client.queues().describe_queue(request).await.map_err(|error| error.to_string())?;
-    let silent = queue.partitions.iter().find(|partition| partition.error.is_some());
-    match silent {
-        Some(silent) => Err(format!(
+    let unavailable = queue.partitions.iter().find(|partition| partition.error.is_some());
+    match unavailable {
+        Some(unavailable) => Err(format!(
             "the number of unsettled records in {}/{} is unavailable",
-            silent.topic, silent.partition
+            unavailable.topic, unavailable.partition
         )),
         None => Ok(queue.partitions.iter().map(|partition| partition.open).sum()),
     }
 }
 
-async fn all_letters(client: &Client, topic: &str) -> Result<Vec<Letter>, ClientError> {
-    let (mut letters, mut after) = (Vec::new(), String::new());
+async fn list_all_dead_letters(client: &Client, topic: &str) -> Result<Vec<DeadLetter>, ClientError> {
+    let (mut dead_letters, mut after) = (Vec::new(), String::new());
     loop {
         let request = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
-            limit: BATCH,
+            limit: BATCH_SIZE,
             after,
             ..pb::ListDeadLettersRequest::default()
         };
         let page = client.queues().list_dead_letters(request).await?;
-        letters.extend(page.letters.into_iter().map(letter));
+        dead_letters.extend(page.letters.into_iter().map(dead_letter));
         after = page.next;
         if after.is_empty() {
-            return Ok(letters);
+            return Ok(dead_letters);
         }
     }
 }
 
 /// Converts a dead letter to its history form. If its origin cannot be parsed, the topic is empty and the
 /// partition and offset are 0.
-fn letter(letter: pb::DeadLetter) -> Letter {
-    let place = letter.origin.rsplit_once('@').and_then(|(of, offset)| {
-        let (topic, part) = of.rsplit_once('/')?;
+fn dead_letter(dead_letter: pb::DeadLetter) -> DeadLetter {
+    let origin = dead_letter.origin.rsplit_once('@').and_then(|(topic_partition, offset)| {
+        let (topic, part) = topic_partition.rsplit_once('/')?;
         Some((topic, part.parse().ok()?, offset.parse().ok()?))
     });
-    let (topic, part, off) = place.unwrap_or(("", 0, 0));
-    let record = letter.record.and_then(|stored| stored.record).unwrap_or_default();
+    let (topic, part, off) = origin.unwrap_or(("", 0, 0));
+    let record = dead_letter.record.and_then(|stored| stored.record).unwrap_or_default();
     let val = value::decode(record.value.as_deref());
-    Letter { topic: topic.into(), part, off, val, reason: letter.reason.as_str().into() }
+    DeadLetter { topic: topic.into(), part, off, val, reason: dead_letter.reason.as_str().into() }
 }

@@ -9,26 +9,28 @@ use tokio_util::sync::CancellationToken;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::reader::pause;
+use super::reader::sleep_or_stop;
 use super::spec::QueueWorkerSpec;
 use super::value;
 use super::worker::{STOPPED, Worker};
-use crate::history::{Answer, CallId, Op, Receive, ReceiveAnswer, Received, ReceivedPartition, Settle, Word};
+use crate::history::{
+    Answer, CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Settle, SettleAction,
+};
 
 /// Backoff after a failed call, so that a permanent error does not flood the history.
-const ERROR_PAUSE: Duration = Duration::from_millis(200);
+const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 /// If the queue has a dead letter topic, one in this many records is a poison record that fails on every
 /// worker.
-const POISONED: u64 = 31;
+const POISON_ONE_IN: u64 = 31;
 /// If the queue has a dead letter topic, one in this many records is rejected by every worker.
-const REJECTED: u64 = 37;
+const REJECT_ONE_IN: u64 = 37;
 /// For one in this many received batches the worker simulates a crash, and equally often it stalls for about
 /// the lease duration.
 const LATE_ONE_IN: u64 = 25;
 /// One in this many receives is cancelled after a random delay if no response has arrived by then.
-const HANGS_UP_ONE_IN: u64 = 25;
+const CANCEL_ONE_IN: u64 = 25;
 /// Error name recorded for a cancelled receive.
-const HUNG_UP: &str = "hung_up";
+const CANCELLED: &str = "hung_up";
 
 pub(super) struct QueueWorker {
     worker: Worker,
@@ -37,14 +39,14 @@ pub(super) struct QueueWorker {
 }
 
 /// A received record and its lease.
-pub(super) struct Leased {
+pub(super) struct LeasedRecord {
     topic: Arc<str>,
     part: u32,
-    record: Received,
+    record: ReceivedRecord,
     lease: String,
 }
 
-impl Leased {
+impl LeasedRecord {
     /// Returns how many times the record has been delivered.
     pub(super) fn attempt(&self) -> u32 {
         self.record.attempt
@@ -65,81 +67,82 @@ impl QueueWorker {
             }
         };
         while !stop.is_cancelled() {
-            let most = 1 + self.worker.choices.below(u64::from(self.spec.batch));
-            let most = u32::try_from(most).unwrap_or(1);
-            let call = begin(&self.worker, &self.queue);
-            let hangs_up = self.worker.choices.below(HANGS_UP_ONE_IN) == 0;
-            let patience = self.worker.choices.around(self.spec.wait / 2);
+            let max_records = 1 + self.worker.rng.below(u64::from(self.spec.batch));
+            let max_records = u32::try_from(max_records).unwrap_or(1);
+            let call = begin_receive(&self.worker, &self.queue);
+            let should_cancel = self.worker.rng.below(CANCEL_ONE_IN) == 0;
+            let cancel_after = self.worker.rng.jitter(self.spec.wait / 2);
             let received = tokio::select! {
                 biased;
                 () = stop.cancelled() => {
                     self.worker.recorder.info(call, STOPPED);
                     return;
                 }
-                () = tokio::time::sleep(patience), if hangs_up => {
-                    self.worker.recorder.info(call, HUNG_UP);
+                () = tokio::time::sleep(cancel_after), if should_cancel => {
+                    self.worker.recorder.info(call, CANCELLED);
                     continue;
                 }
-                received = receive(&client, &self.queue, most, self.spec.wait) => received,
+                received = receive(&client, &self.queue, max_records, self.spec.wait) => received,
             };
             match received {
                 Ok(records) => {
-                    end(&self.worker, call, &records);
-                    self.work(&client, records, &stop).await;
+                    complete_receive(&self.worker, call, &records);
+                    self.process(&client, records, &stop).await;
                 }
                 Err(error) => {
-                    self.worker.note_error(call, &error);
-                    pause(ERROR_PAUSE, &stop).await;
+                    self.worker.record_error(call, &error);
+                    sleep_or_stop(ERROR_BACKOFF, &stop).await;
                 }
             }
         }
     }
 
-    async fn work(&mut self, client: &Client, records: Vec<Leased>, stop: &CancellationToken) {
+    async fn process(&mut self, client: &Client, records: Vec<LeasedRecord>, stop: &CancellationToken) {
         let lease = Duration::from_millis(u64::from(self.spec.queue.lease_ms));
-        match self.worker.choices.below(LATE_ONE_IN) {
+        match self.worker.rng.below(LATE_ONE_IN) {
             // Simulate a crash: the records are redelivered when their leases expire.
             0 => return,
             // Stall, so that the records may be redelivered to another worker in the meantime.
-            1 => pause(self.worker.choices.around(lease), stop).await,
-            _ => pause(self.worker.choices.around(self.spec.work), stop).await,
+            1 => sleep_or_stop(self.worker.rng.jitter(lease), stop).await,
+            _ => sleep_or_stop(self.worker.rng.jitter(self.spec.processing_time), stop).await,
         }
         // In a keyed queue, a record that is not acknowledged or rejected blocks later records with the same
         // key.
-        let mut held_up = BTreeSet::new();
-        let said: Vec<(Leased, Outcome)> = records
+        let mut blocked_keys = BTreeSet::new();
+        let outcomes: Vec<(LeasedRecord, Outcome)> = records
             .into_iter()
             .filter_map(|leased| {
-                let line = leased.record.key.clone().map(|key| (leased.topic.clone(), leased.part, key));
-                if line.as_ref().is_some_and(|line| held_up.contains(line)) {
+                let ordering_key =
+                    leased.record.key.clone().map(|key| (leased.topic.clone(), leased.part, key));
+                if ordering_key.as_ref().is_some_and(|ordering_key| blocked_keys.contains(ordering_key)) {
                     return None;
                 }
-                let outcome = self.outcome(leased.record.val);
+                let outcome = self.choose_outcome(leased.record.val);
                 if !matches!(outcome, Some(Outcome::Done(_) | Outcome::Rejected(_))) && self.spec.queue.keyed
                 {
-                    held_up.extend(line);
+                    blocked_keys.extend(ordering_key);
                 }
                 Some((leased, outcome?))
             })
             .collect();
-        settle(client, &self.worker, &self.queue, said).await;
+        settle(client, &self.worker, &self.queue, outcomes).await;
     }
 
     /// Chooses how to settle a record. `None` means that the worker never settles it.
-    fn outcome(&mut self, value: u64) -> Option<Outcome> {
-        if self.spec.queue.letters.is_some() {
-            if value.is_multiple_of(POISONED) {
+    fn choose_outcome(&mut self, value: u64) -> Option<Outcome> {
+        if self.spec.queue.dead_letter_topic.is_some() {
+            if value.is_multiple_of(POISON_ONE_IN) {
                 return Some(Outcome::Failed("poisoned".to_owned()));
             }
-            if value.is_multiple_of(REJECTED) {
+            if value.is_multiple_of(REJECT_ONE_IN) {
                 return Some(Outcome::Rejected("of no use".to_owned()));
             }
         }
-        let choices = &mut self.worker.choices;
-        match choices.below(40) {
+        let rng = &mut self.worker.rng;
+        match rng.below(40) {
             0 => None,
             1 => Some(Outcome::ReleaseAfterMs(0)),
-            2 => Some(Outcome::ReleaseAfterMs(choices.below(500))),
+            2 => Some(Outcome::ReleaseAfterMs(rng.below(500))),
             // A record that fails repeatedly is dead-lettered, which is not a violation.
             3 => Some(Outcome::Failed("bad luck".to_owned())),
             _ => Some(Outcome::Done(true)),
@@ -148,17 +151,17 @@ impl QueueWorker {
 }
 
 /// Records the start of a receive.
-pub(super) fn begin(worker: &Worker, queue: &Arc<str>) -> CallId {
-    worker.begin(Op::Receive(Receive { queue: Arc::clone(queue), in_order: true }))
+pub(super) fn begin_receive(worker: &Worker, queue: &Arc<str>) -> CallId {
+    worker.begin_call(Op::Receive(Receive { queue: Arc::clone(queue), in_order: true }))
 }
 
 /// Records the result of a successful receive.
-pub(super) fn end(worker: &Worker, call: CallId, records: &[Leased]) {
+pub(super) fn complete_receive(worker: &Worker, call: CallId, records: &[LeasedRecord]) {
     let mut parts: Vec<ReceivedPartition> = Vec::new();
-    for Leased { topic, part, record, .. } in records {
-        let known = parts.iter_mut().find(|known| known.part == *part && known.topic == *topic);
-        match known {
-            Some(known) => known.recs.push(record.clone()),
+    for LeasedRecord { topic, part, record, .. } in records {
+        let existing = parts.iter_mut().find(|existing| existing.part == *part && existing.topic == *topic);
+        match existing {
+            Some(existing) => existing.recs.push(record.clone()),
             None => parts.push(ReceivedPartition {
                 topic: Arc::clone(topic),
                 part: *part,
@@ -166,10 +169,10 @@ pub(super) fn end(worker: &Worker, call: CallId, records: &[Leased]) {
             }),
         }
     }
-    worker.recorder.ok(call, Answer::Receive(ReceiveAnswer { parts }));
-    worker.count(|progress| {
+    worker.recorder.ok(call, Answer::Receive(ReceiveResponse { parts }));
+    worker.update_progress(|progress| {
         progress.read += records.len() as u64;
-        progress.answers += 1;
+        progress.successes += 1;
     });
 }
 
@@ -177,21 +180,21 @@ pub(super) fn end(worker: &Worker, call: CallId, records: &[Leased]) {
 pub(super) async fn receive(
     client: &Client,
     queue: &str,
-    most: u32,
+    max_records: u32,
     wait: Duration,
-) -> Result<Vec<Leased>, ClientError> {
+) -> Result<Vec<LeasedRecord>, ClientError> {
     let request = pb::ReceiveRequest {
         queue: queue.to_owned(),
-        max_records: most,
+        max_records,
         wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
         in_order: true,
         ..pb::ReceiveRequest::default()
     };
     let records = client.queues().receive(request).await?.records;
-    Ok(records.into_iter().map(Leased::from).collect())
+    Ok(records.into_iter().map(LeasedRecord::from).collect())
 }
 
-impl From<pb::LeasedRecord> for Leased {
+impl From<pb::LeasedRecord> for LeasedRecord {
     fn from(leased: pb::LeasedRecord) -> Self {
         let stored = leased.record.unwrap_or_default();
         let record = stored.record.unwrap_or_default();
@@ -200,85 +203,92 @@ impl From<pb::LeasedRecord> for Leased {
         Self {
             topic: leased.topic.into(),
             part: leased.partition,
-            record: Received { off: stored.offset, val, attempt: leased.attempt, key },
+            record: ReceivedRecord { off: stored.offset, val, attempt: leased.attempt, key },
             lease: leased.lease,
         }
     }
 }
 
 /// Settles records and records the outcomes. Adjacent records with the same outcome are settled as one range.
-pub(super) async fn settle(client: &Client, worker: &Worker, queue: &Arc<str>, said: Vec<(Leased, Outcome)>) {
-    let ranges = ranges(said);
+pub(super) async fn settle(
+    client: &Client,
+    worker: &Worker,
+    queue: &Arc<str>,
+    outcomes: Vec<(LeasedRecord, Outcome)>,
+) {
+    let ranges = group_into_ranges(outcomes);
     if ranges.is_empty() {
         return;
     }
-    let begin = |range: &Range| {
+    let begin_settle = |range: &SettleRange| {
         let (topic, queue) = (Arc::clone(&range.topic), Arc::clone(queue));
-        let Range { part, off, last, .. } = *range;
-        let word = word(&range.outcome);
-        worker.begin(Op::Settle(Settle { queue, topic, part, off, last, word }))
+        let SettleRange { part, off, last, .. } = *range;
+        let action = to_settle_action(&range.outcome);
+        worker.begin_call(Op::Settle(Settle { queue, topic, part, off, last, action }))
     };
-    let calls: Vec<CallId> = ranges.iter().map(begin).collect();
+    let calls: Vec<CallId> = ranges.iter().map(begin_settle).collect();
     let settlements = ranges
         .into_iter()
         .map(|range| pb::Settlement { lease: range.lease(), outcome: Some(range.outcome) })
         .collect();
     let request = pb::SettleRequest { queue: queue.to_string(), settlements };
     match client.queues().settle(request).await {
-        Ok(answer) => {
-            for (at, call) in (0_u32..).zip(calls) {
-                let refused = answer.refused.iter().find(|refused| refused.at == at);
-                match refused.map(|refused| refused.error.clone().unwrap_or_default()) {
+        Ok(response) => {
+            for (index, call) in (0_u32..).zip(calls) {
+                let rejected = response.refused.iter().find(|rejected| rejected.at == index);
+                match rejected.map(|rejected| rejected.error.clone().unwrap_or_default()) {
                     None => worker.recorder.ok(call, Answer::Settle),
                     Some(error) if error.definite => worker.recorder.fail(call, error.name),
                     Some(error) => worker.recorder.info(call, error.name),
                 }
             }
         }
-        Err(error) => calls.into_iter().for_each(|call| worker.note_error(call, &error)),
+        Err(error) => calls.into_iter().for_each(|call| worker.record_error(call, &error)),
     }
 }
 
 /// Records with consecutive offsets that were received together and have the same outcome.
-struct Range {
+struct SettleRange {
     topic: Arc<str>,
     part: u32,
     off: u64,
     last: u64,
     /// The lease of the first record.
-    first: String,
+    first_lease: String,
     outcome: Outcome,
 }
 
-impl Range {
+impl SettleRange {
     /// Returns the lease string for the range, for example `orders/3@4711-4790:1f00000002` for several
     /// records.
     fn lease(&self) -> String {
-        match self.first.rsplit_once(':') {
-            Some((place, number)) if self.last > self.off => format!("{place}-{}:{number}", self.last),
-            _ => self.first.clone(),
+        match self.first_lease.rsplit_once(':') {
+            Some((position, lease_id)) if self.last > self.off => {
+                format!("{position}-{}:{lease_id}", self.last)
+            }
+            _ => self.first_lease.clone(),
         }
     }
 
-    fn goes_on_with(&self, next: &Leased, outcome: &Outcome) -> bool {
-        let number = |lease: &str| lease.rsplit_once(':').map(|(_, number)| number.to_owned());
+    fn can_extend_with(&self, next: &LeasedRecord, outcome: &Outcome) -> bool {
+        let lease_id = |lease: &str| lease.rsplit_once(':').map(|(_, lease_id)| lease_id.to_owned());
         (&self.topic, self.part, self.last + 1) == (&next.topic, next.part, next.record.off)
             && self.outcome == *outcome
-            && number(&self.first) == number(&next.lease)
+            && lease_id(&self.first_lease) == lease_id(&next.lease)
     }
 }
 
-fn ranges(said: Vec<(Leased, Outcome)>) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    for (leased, outcome) in said {
-        match ranges.last_mut().filter(|range| range.goes_on_with(&leased, &outcome)) {
+fn group_into_ranges(outcomes: Vec<(LeasedRecord, Outcome)>) -> Vec<SettleRange> {
+    let mut ranges: Vec<SettleRange> = Vec::new();
+    for (leased, outcome) in outcomes {
+        match ranges.last_mut().filter(|range| range.can_extend_with(&leased, &outcome)) {
             Some(range) => range.last = leased.record.off,
-            None => ranges.push(Range {
+            None => ranges.push(SettleRange {
                 topic: leased.topic,
                 part: leased.part,
                 off: leased.record.off,
                 last: leased.record.off,
-                first: leased.lease,
+                first_lease: leased.lease,
                 outcome,
             }),
         }
@@ -286,11 +296,11 @@ fn ranges(said: Vec<(Leased, Outcome)>) -> Vec<Range> {
     ranges
 }
 
-const fn word(outcome: &Outcome) -> Word {
+const fn to_settle_action(outcome: &Outcome) -> SettleAction {
     match outcome {
-        Outcome::Done(_) => Word::Done,
-        Outcome::Rejected(_) => Word::Reject,
-        Outcome::Failed(_) => Word::Fail,
-        Outcome::ReleaseAfterMs(_) | Outcome::ExtendMs(_) => Word::GiveBack,
+        Outcome::Done(_) => SettleAction::Done,
+        Outcome::Rejected(_) => SettleAction::Reject,
+        Outcome::Failed(_) => SettleAction::Fail,
+        Outcome::ReleaseAfterMs(_) | Outcome::ExtendMs(_) => SettleAction::Release,
     }
 }

@@ -11,17 +11,17 @@ use wire::error_code::ErrorCode;
 
 use super::spec::ReaderSpec;
 use super::value;
-use super::worker::{Place, STOPPED, Worker};
-use crate::history::{Answer, Op, Poll, PollAnswer, PolledPartition, Seek, SeekTo};
+use super::worker::{STOPPED, Worker, WorkloadPartition};
+use crate::history::{Answer, Op, Poll, PollResponse, PolledPartition, Seek, SeekTo};
 
 /// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.
-const ERROR_PAUSE: Duration = Duration::from_millis(200);
+const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum number of records to seek backwards. Bugs are most likely to affect recent records.
 const SEEK_BACK_MAX: u64 = 1_000;
 
 /// The range of offsets that a reader has read from one partition.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct ReadRange {
     /// The lowest offset read. A log may start at any offset.
     first: u64,
     /// One past the highest offset read.
@@ -34,13 +34,13 @@ pub(super) struct Reader {
     worker: Worker,
     spec: ReaderSpec,
     /// Number of consumers created so far.
-    consumers: u32,
-    seen: BTreeMap<Place, Seen>,
+    consumers_created: u32,
+    read_ranges: BTreeMap<WorkloadPartition, ReadRange>,
 }
 
 impl Reader {
     pub(super) fn new(worker: Worker, spec: ReaderSpec) -> Self {
-        Self { worker, spec, consumers: 0, seen: BTreeMap::new() }
+        Self { worker, spec, consumers_created: 0, read_ranges: BTreeMap::new() }
     }
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
@@ -55,10 +55,10 @@ impl Reader {
                 Ok(consumer) => self.read(consumer, &stop).await,
                 Err(error) => {
                     tracing::debug!(worker = self.worker.number, %error, "failed to assign partitions");
-                    self.worker.count(|worker| worker.errors += 1);
+                    self.worker.update_progress(|worker| worker.errors += 1);
                 }
             }
-            pause(ERROR_PAUSE, &stop).await;
+            sleep_or_stop(ERROR_BACKOFF, &stop).await;
         }
     }
 
@@ -69,114 +69,119 @@ impl Reader {
         // that appears in the history.
         let config = ConsumerConfig { offset_reset: OffsetReset::Error, ..ConsumerConfig::default() };
         let mut consumer = client.consumer(config)?;
-        let all = self.worker.places.iter().map(|place| (&*place.topic, place.part));
+        let all = self.worker.partitions.iter().map(|partition| (&*partition.topic, partition.part));
         consumer.assign(all).await?;
-        self.consumers += 1;
-        for place in Arc::clone(&self.worker.places).iter() {
-            self.record_seek(place, SeekTo::Earliest);
+        self.consumers_created += 1;
+        for partition in Arc::clone(&self.worker.partitions).iter() {
+            self.record_seek(partition, SeekTo::Earliest);
         }
         Ok(consumer)
     }
 
     /// Polls until `stop` is cancelled or the consumer must be replaced.
     async fn read(&mut self, mut consumer: Consumer, stop: &CancellationToken) {
-        let mut seek_at = self.next_seek();
+        let mut seek_at = self.next_seek_time();
         loop {
             if seek_at.is_some_and(|at| at <= Instant::now()) {
-                self.seek_somewhere(&mut consumer);
-                seek_at = self.next_seek();
+                self.seek_randomly(&mut consumer);
+                seek_at = self.next_seek_time();
             }
-            let call = self.worker.begin(Op::Poll(Poll { consumer: self.session() }));
+            let call = self.worker.begin_call(Op::Poll(Poll { consumer: self.consumer_id() }));
             let polled = tokio::select! {
                 biased;
                 () = stop.cancelled() => None,
-                polled = consumer.poll(self.spec.poll) => Some(polled),
+                polled = consumer.poll(self.spec.poll_timeout) => Some(polled),
             };
             match polled {
                 None => return self.worker.recorder.fail(call, STOPPED),
                 Some(Ok(records)) => {
-                    let answer = self.take(records);
-                    self.worker.recorder.ok(call, Answer::Poll(answer));
+                    let response = self.track_records(records);
+                    self.worker.recorder.ok(call, Answer::Poll(response));
                 }
                 Some(Err(error)) => {
-                    self.worker.note_error(call, &error);
+                    self.worker.record_error(call, &error);
                     if matches!(error, ClientError::Closed) {
                         return;
                     }
-                    pause(ERROR_PAUSE, stop).await;
-                    self.go_on(&mut consumer, &error);
+                    sleep_or_stop(ERROR_BACKOFF, stop).await;
+                    self.reset_positions(&mut consumer, &error);
                 }
             }
         }
     }
 
-    fn take(&mut self, records: Vec<ConsumedRecord>) -> PollAnswer {
+    fn track_records(&mut self, records: Vec<ConsumedRecord>) -> PollResponse {
         let count = records.len() as u64;
-        let parts = polled_parts(&records);
+        let parts = group_by_partition(&records);
         for record in records {
-            let place = self
-                .worker
-                .places
-                .iter()
-                .find(|place| place.part == record.partition && *place.topic == *record.topic);
-            if let Some(place) = place {
+            let partition =
+                self.worker.partitions.iter().find(|partition| {
+                    partition.part == record.partition && *partition.topic == *record.topic
+                });
+            if let Some(partition) = partition {
                 let (offset, timestamp_ms) = (record.offset, record.timestamp_ms);
-                let fresh = Seen { first: offset, end: offset + 1, timestamp_ms };
-                let seen = self.seen.entry(place.clone()).or_insert(fresh);
-                *seen = Seen { first: seen.first.min(offset), end: seen.end.max(offset + 1), timestamp_ms };
+                let initial = ReadRange { first: offset, end: offset + 1, timestamp_ms };
+                let range = self.read_ranges.entry(partition.clone()).or_insert(initial);
+                *range = ReadRange {
+                    first: range.first.min(offset),
+                    end: range.end.max(offset + 1),
+                    timestamp_ms,
+                };
             }
         }
-        self.worker.count(|worker| {
+        self.worker.update_progress(|worker| {
             worker.read += count;
-            worker.answers += 1;
+            worker.successes += 1;
         });
         for part in &parts {
             let end = part.recs.last().map_or(0, |(offset, _)| offset + 1);
-            self.worker.progress.at(&part.topic, part.part, |partition| {
+            self.worker.progress.update_partition(&part.topic, part.part, |partition| {
                 partition.read += part.recs.len() as u64;
                 partition.end = partition.end.max(end);
             });
         }
-        PollAnswer { parts }
+        PollResponse { parts }
     }
 
     /// Recovers from a poll error. The error does not identify the partition, so every position is set again.
-    fn go_on(&mut self, consumer: &mut Consumer, error: &ClientError) {
-        let gone = error.code() == ErrorCode::OffsetOutOfRange;
+    fn reset_positions(&mut self, consumer: &mut Consumer, error: &ClientError) {
+        let is_out_of_range = error.code() == ErrorCode::OffsetOutOfRange;
         let positions = consumer.positions();
-        for place in Arc::clone(&self.worker.places).iter() {
-            let known = positions
+        for partition in Arc::clone(&self.worker.partitions).iter() {
+            let position = positions
                 .iter()
-                .find(|(at, _)| at.topic == *place.topic && at.partition.0 == place.part)
+                .find(|(assigned, _)| {
+                    assigned.topic == *partition.topic && assigned.partition.0 == partition.part
+                })
                 .and_then(|(_, offset)| *offset);
-            match known {
-                Some(offset) if !gone => self.seek(consumer, place, Position::Offset(offset)),
-                _ => self.seek(consumer, place, Position::Earliest),
+            match position {
+                Some(offset) if !is_out_of_range => self.seek(consumer, partition, Position::Offset(offset)),
+                _ => self.seek(consumer, partition, Position::Earliest),
             }
         }
     }
 
-    fn seek_somewhere(&mut self, consumer: &mut Consumer) {
-        let places = Arc::clone(&self.worker.places);
-        let Some(place) = self.worker.choices.one_of(&places) else { return };
-        let choices = &mut self.worker.choices;
-        let to = match (choices.below(8), self.seen.get(place)) {
+    fn seek_randomly(&mut self, consumer: &mut Consumer) {
+        let partitions = Arc::clone(&self.worker.partitions);
+        let Some(partition) = self.worker.rng.choose(&partitions) else { return };
+        let choices = &mut self.worker.rng;
+        let to = match (choices.below(8), self.read_ranges.get(partition)) {
             (0, _) => Position::Earliest,
             (1, _) => Position::Latest,
-            (2, Some(seen)) => Position::Timestamp(seen.timestamp_ms),
-            (_, Some(seen)) => {
-                let back = choices.below((seen.end - seen.first).min(SEEK_BACK_MAX) + 1);
-                Position::Offset(seen.end - back)
+            (2, Some(range)) => Position::Timestamp(range.timestamp_ms),
+            (_, Some(range)) => {
+                let back = choices.below((range.end - range.first).min(SEEK_BACK_MAX) + 1);
+                Position::Offset(range.end - back)
             }
             (_, None) => Position::Earliest,
         };
-        self.seek(consumer, place, to);
+        self.seek(consumer, partition, to);
     }
 
-    fn seek(&self, consumer: &mut Consumer, place: &Place, to: Position) {
-        if consumer.seek(&place.topic, place.part, to).is_ok() {
+    fn seek(&self, consumer: &mut Consumer, partition: &WorkloadPartition, to: Position) {
+        if consumer.seek(&partition.topic, partition.part, to).is_ok() {
             self.record_seek(
-                place,
+                partition,
                 match to {
                     Position::Earliest => SeekTo::Earliest,
                     Position::Offset(offset) => SeekTo::Offset(offset),
@@ -186,30 +191,30 @@ impl Reader {
         }
     }
 
-    fn record_seek(&self, place: &Place, to: SeekTo) {
-        let (topic, part) = (Arc::clone(&place.topic), place.part);
-        let seek = Seek { consumer: self.session(), topic, part, to };
-        self.worker.did(Op::Seek(seek), Answer::Seek);
+    fn record_seek(&self, partition: &WorkloadPartition, to: SeekTo) {
+        let (topic, part) = (Arc::clone(&partition.topic), partition.part);
+        let seek = Seek { consumer: self.consumer_id(), topic, part, to };
+        self.worker.record_completed_call(Op::Seek(seek), Answer::Seek);
     }
 
-    fn next_seek(&mut self) -> Option<Instant> {
-        let every = self.spec.seek_every;
-        (!every.is_zero()).then(|| Instant::now() + self.worker.choices.around(every))
+    fn next_seek_time(&mut self) -> Option<Instant> {
+        let interval = self.spec.seek_every;
+        (!interval.is_zero()).then(|| Instant::now() + self.worker.rng.jitter(interval))
     }
 
-    fn session(&self) -> u64 {
-        self.worker.session(self.consumers)
+    fn consumer_id(&self) -> u64 {
+        self.worker.session_id(self.consumers_created)
     }
 }
 
 /// Converts consumed records to their history form, grouped by partition.
-pub(super) fn polled_parts(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
+pub(super) fn group_by_partition(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
     let mut parts: Vec<PolledPartition> = Vec::new();
     for record in records {
         let value = value::decode(record.value.as_deref());
-        let known =
+        let is_same_partition =
             |part: &&mut PolledPartition| part.part == record.partition && *part.topic == *record.topic;
-        match parts.iter_mut().rev().find(known) {
+        match parts.iter_mut().rev().find(is_same_partition) {
             Some(part) => part.recs.push((record.offset, value)),
             None => parts.push(PolledPartition {
                 topic: Arc::clone(&record.topic),
@@ -224,10 +229,10 @@ pub(super) fn polled_parts(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
 }
 
 /// Sleeps for `duration`, or until `stop` is cancelled.
-pub(super) async fn pause(time: Duration, stop: &CancellationToken) {
+pub(super) async fn sleep_or_stop(duration: Duration, stop: &CancellationToken) {
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        () = tokio::time::sleep(time) => {}
+        () = tokio::time::sleep(duration) => {}
     }
 }

@@ -8,27 +8,30 @@ use wire::pb;
 use wire::record::{decode_records, split_batches, validate_batch};
 
 use super::value;
-use super::worker::Place;
-use crate::history::{FinalReadAnswer, FinalRecord};
+use super::worker::WorkloadPartition;
+use crate::history::{FinalReadResponse, FinalRecord};
 
 /// Maximum size of one fetch, in bytes.
-const PAGE_BYTES: u32 = 4 << 20;
+const MAX_FETCH_BYTES: u32 = 4 << 20;
 
 /// Returns the high watermark or log start offset of the broker's local replica.
-pub(super) async fn bound(
+pub(super) async fn list_offset(
     broker: &PinnedBroker,
-    place: &Place,
+    partition: &WorkloadPartition,
     at: pb::partition_offset_query::At,
     linearizable: bool,
 ) -> Result<u64, ApiError> {
-    let query =
-        pb::PartitionOffsetQuery { topic: place.topic.to_string(), partition: place.part, at: Some(at) };
+    let query = pb::PartitionOffsetQuery {
+        topic: partition.topic.to_string(),
+        partition: partition.part,
+        at: Some(at),
+    };
     let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable };
-    let answer = broker.list_offsets(request).await.map_err(client::ClientError::into_api)?;
-    let found = answer.partitions.into_iter().next().ok_or_else(|| lacking(broker))?;
-    match found.error {
+    let response = broker.list_offsets(request).await.map_err(client::ClientError::into_api)?;
+    let result = response.partitions.into_iter().next().ok_or_else(|| missing_partition_error(broker))?;
+    match result.error {
         Some(detail) => Err(detail.into()),
-        None => Ok(found.offset),
+        None => Ok(result.offset),
     }
 }
 
@@ -37,26 +40,29 @@ pub(super) async fn bound(
 /// # Errors
 /// Returns the broker's error, `corrupt_batch` if a batch fails its checksum, or `internal` if a fetch below
 /// the high watermark returns no data.
-pub(super) async fn content(broker: &PinnedBroker, place: &Place) -> Result<FinalReadAnswer, ApiError> {
+pub(super) async fn read_all(
+    broker: &PinnedBroker,
+    partition: &WorkloadPartition,
+) -> Result<FinalReadResponse, ApiError> {
     let earliest = pb::partition_offset_query::At::Earliest(true);
-    let start = bound(broker, place, earliest, false).await?;
-    let mut read = FinalReadAnswer { start, hw: start, recs: Vec::new() };
+    let start = list_offset(broker, partition, earliest, false).await?;
+    let mut contents = FinalReadResponse { start, hw: start, recs: Vec::new() };
     let mut from = start;
     loop {
-        let page = page(broker, place, from).await?;
+        let page = fetch_page(broker, partition, from).await?;
         // The first page fixes the end offset, which could otherwise keep advancing.
         if from == start {
-            read.hw = page.high_watermark;
+            contents.hw = page.high_watermark;
         }
-        let next = take(&mut read, from, page.batches)?;
-        if next >= read.hw {
-            return Ok(read);
+        let next = append_page(&mut contents, from, page.batches)?;
+        if next >= contents.hw {
+            return Ok(contents);
         }
         if next == from {
             let message = format!(
                 "{} returned no data at offset {from}, which is below its high watermark {}",
                 broker.address(),
-                read.hw
+                contents.hw
             );
             return Err(ApiError::new(ErrorCode::Internal, message));
         }
@@ -64,24 +70,28 @@ pub(super) async fn content(broker: &PinnedBroker, place: &Place) -> Result<Fina
     }
 }
 
-async fn page(broker: &PinnedBroker, place: &Place, offset: u64) -> Result<pb::PartitionFetched, ApiError> {
+async fn fetch_page(
+    broker: &PinnedBroker,
+    partition: &WorkloadPartition,
+    offset: u64,
+) -> Result<pb::PartitionFetched, ApiError> {
     let request = pb::FetchRequest {
         partitions: vec![pb::PartitionFetch {
-            topic: place.topic.to_string(),
-            partition: place.part,
+            topic: partition.topic.to_string(),
+            partition: partition.part,
             offset,
-            max_bytes: PAGE_BYTES,
+            max_bytes: MAX_FETCH_BYTES,
             leader_epoch: 0,
         }],
         min_bytes: 1,
-        max_bytes: PAGE_BYTES,
+        max_bytes: MAX_FETCH_BYTES,
         max_wait_ms: 0,
         plain: false,
         gaps: true,
         filter: String::new(),
     };
-    let answer = broker.fetch(request).await.map_err(client::ClientError::into_api)?;
-    let fetched = answer.partitions.into_iter().next().ok_or_else(|| lacking(broker))?;
+    let response = broker.fetch(request).await.map_err(client::ClientError::into_api)?;
+    let fetched = response.partitions.into_iter().next().ok_or_else(|| missing_partition_error(broker))?;
     match fetched.error.clone() {
         Some(detail) => Err(detail.into()),
         None => Ok(fetched),
@@ -90,7 +100,7 @@ async fn page(broker: &PinnedBroker, place: &Place, offset: u64) -> Result<pb::P
 
 /// Appends the records of a page that lie between `from` and the high watermark. Returns the offset after the
 /// page's last batch.
-fn take(read: &mut FinalReadAnswer, from: u64, batches: bytes::Bytes) -> Result<u64, ApiError> {
+fn append_page(contents: &mut FinalReadResponse, from: u64, batches: bytes::Bytes) -> Result<u64, ApiError> {
     let mut next = from;
     for batch in split_batches(batches) {
         let (_, batch) = batch.map_err(ApiError::from)?;
@@ -98,9 +108,9 @@ fn take(read: &mut FinalReadAnswer, from: u64, batches: bytes::Bytes) -> Result<
         let epoch = u32::try_from(header.leader_epoch).unwrap_or(0);
         for record in decode_records(&batch, INFLATED_BYTES_MAX).map_err(ApiError::from)? {
             let off = record.offset.0;
-            if (next..read.hw).contains(&off) {
+            if (next..contents.hw).contains(&off) {
                 let val = value::decode(record.value.as_deref());
-                read.recs.push(FinalRecord { off, val, epoch, sum: header.crc });
+                contents.recs.push(FinalRecord { off, val, epoch, sum: header.crc });
             }
         }
         next = next.max(header.next_offset().0);
@@ -108,7 +118,7 @@ fn take(read: &mut FinalReadAnswer, from: u64, batches: bytes::Bytes) -> Result<
     Ok(next)
 }
 
-fn lacking(broker: &PinnedBroker) -> ApiError {
+fn missing_partition_error(broker: &PinnedBroker) -> ApiError {
     ApiError::new(
         ErrorCode::Internal,
         format!("the response from {} does not include the partition", broker.address()),

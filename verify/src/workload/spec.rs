@@ -11,11 +11,11 @@ use super::value;
 
 /// Returns the client configuration for a worker number. Each worker has its own client and therefore its own
 /// connections.
-pub type Clients = Arc<dyn Fn(u32) -> ClientConfig + Send + Sync>;
+pub type ClientConfigFactory = Arc<dyn Fn(u32) -> ClientConfig + Send + Sync>;
 
 /// Exclusive upper bound on worker numbers. A value has 24 bits for the worker, and the highest number is
 /// reserved for the foreign value.
-const WORKERS_END: u32 = (1 << 24) - 1;
+const WORKER_NUMBER_LIMIT: u32 = (1 << 24) - 1;
 
 /// An existing topic that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ impl TopicTarget {
 
 /// How a writer chooses the partition of each record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placement {
+pub enum Partitioning {
     /// The writer cycles through the partitions.
     RoundRobin,
     /// The writer picks a random partition.
@@ -53,11 +53,11 @@ pub struct WriterSpec {
     /// Producer settings such as acks, batching and timeouts. The partitioner must be the default one.
     pub producer: ProducerConfig,
     /// How partitions are chosen.
-    pub placement: Placement,
+    pub partitioning: Partitioning,
     /// Maximum number of records in flight. Range 1..=10_000.
-    pub window: u32,
+    pub max_in_flight: u32,
     /// Interval between sends. Zero sends as fast as `max_in_flight` allows.
-    pub pace: Duration,
+    pub interval: Duration,
     /// Size of each record value in bytes: 16 hex digits plus padding. Range 16..=1 MiB.
     pub value_bytes: u32,
     /// Number of records after which the writer replaces its client, simulating an application restart.
@@ -78,9 +78,9 @@ impl Default for WriterSpec {
                 max_block_ms: 20_000,
                 ..ProducerConfig::default()
             },
-            placement: Placement::RoundRobin,
-            window: 8,
-            pace: Duration::from_millis(10),
+            partitioning: Partitioning::RoundRobin,
+            max_in_flight: 8,
+            interval: Duration::from_millis(10),
             value_bytes: 64,
             restart_after: None,
             delay: Duration::ZERO,
@@ -92,14 +92,14 @@ impl Default for WriterSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReaderSpec {
     /// Maximum time that one poll waits.
-    pub poll: Duration,
+    pub poll_timeout: Duration,
     /// Mean interval between seeks. Zero disables seeks, so the reader reads sequentially from the start.
     pub seek_every: Duration,
 }
 
 impl Default for ReaderSpec {
     fn default() -> Self {
-        Self { poll: Duration::from_millis(500), seek_every: Duration::ZERO }
+        Self { poll_timeout: Duration::from_millis(500), seek_every: Duration::ZERO }
     }
 }
 
@@ -107,12 +107,12 @@ impl Default for ReaderSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObserverSpec {
     /// Interval between queries.
-    pub pace: Duration,
+    pub interval: Duration,
 }
 
 impl Default for ObserverSpec {
     fn default() -> Self {
-        Self { pace: Duration::from_millis(100) }
+        Self { interval: Duration::from_millis(100) }
     }
 }
 
@@ -122,7 +122,7 @@ pub struct MemberSpec {
     /// The group.
     pub group: String,
     /// Maximum time that one poll waits.
-    pub poll: Duration,
+    pub poll_timeout: Duration,
     /// Time without heartbeats after which the group reassigns the member's partitions. Range
     /// 1_000..=1_800_000.
     pub session_timeout_ms: u32,
@@ -135,7 +135,7 @@ impl Default for MemberSpec {
     fn default() -> Self {
         Self {
             group: "verify".to_owned(),
-            poll: Duration::from_millis(200),
+            poll_timeout: Duration::from_millis(200),
             session_timeout_ms: 3_000,
             restart_every: Duration::ZERO,
         }
@@ -148,18 +148,18 @@ impl Default for MemberSpec {
 /// It uses one idempotent producer per partition and occasionally sends two batches out of order, as a
 /// network might. The broker must reject the later batch until the earlier one has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BareSpec {
+pub struct RawWriterSpec {
     /// Interval between batches.
-    pub pace: Duration,
+    pub interval: Duration,
     /// Request timeout in milliseconds, after which the batch's outcome is unknown. At least 1.
     pub timeout_ms: u32,
     /// One in this many sends is a pair of batches sent out of order. At least 1.
-    pub overtake_every: u32,
+    pub reorder_one_in: u32,
 }
 
-impl Default for BareSpec {
+impl Default for RawWriterSpec {
     fn default() -> Self {
-        Self { pace: Duration::from_millis(50), timeout_ms: 300, overtake_every: 4 }
+        Self { interval: Duration::from_millis(50), timeout_ms: 300, reorder_one_in: 4 }
     }
 }
 
@@ -171,7 +171,7 @@ pub struct QueueSpec {
     /// True if records with the same key are delivered in order (FIFO per key).
     pub keyed: bool,
     /// The dead letter topic, or `None` to disable dead-lettering.
-    pub letters: Option<String>,
+    pub dead_letter_topic: Option<String>,
     /// Number of failed attempts after which a record is dead-lettered, if there is a dead letter topic.
     pub max_attempts: u32,
     /// Replication factor of the dead letter topic.
@@ -189,7 +189,7 @@ impl QueueSpec {
         Self {
             name: name.into(),
             keyed: false,
-            letters: None,
+            dead_letter_topic: None,
             max_attempts: 4,
             replicas: 3,
             lease_ms: 2_000,
@@ -207,7 +207,7 @@ pub struct QueueWorkerSpec {
     /// Maximum number of records per receive. Range 1..=10_000.
     pub batch: u32,
     /// Mean time spent processing a batch.
-    pub work: Duration,
+    pub processing_time: Duration,
     /// Maximum time that one receive waits for records.
     pub wait: Duration,
 }
@@ -216,13 +216,18 @@ impl QueueWorkerSpec {
     /// Creates a spec that receives up to 20 records at a time and processes them for about 30 ms.
     #[must_use]
     pub const fn new(queue: QueueSpec) -> Self {
-        Self { queue, batch: 20, work: Duration::from_millis(30), wait: Duration::from_millis(300) }
+        Self {
+            queue,
+            batch: 20,
+            processing_time: Duration::from_millis(30),
+            wait: Duration::from_millis(300),
+        }
     }
 }
 
 /// Options for draining a queue after the workload. See [`drain_queue`](super::drain_queue).
 #[derive(Debug, Clone)]
-pub struct EmptySpec {
+pub struct QueueDrainSpec {
     /// Client configuration.
     pub client: ClientConfig,
     /// Worker number, which must be unique in the history.
@@ -230,12 +235,12 @@ pub struct EmptySpec {
     /// The queue, or `None` to only wait for delayed records.
     pub queue: Option<QueueSpec>,
     /// Overall timeout, including the time for the leases of stopped workers to expire.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Options for draining a consumer group after the workload. See [`drain_group`](super::drain_group).
 #[derive(Debug, Clone)]
-pub struct DrainSpec {
+pub struct GroupDrainSpec {
     /// Client configuration.
     pub client: ClientConfig,
     /// Worker number, which must be unique in the history.
@@ -245,7 +250,7 @@ pub struct DrainSpec {
     /// The topics that the group consumes.
     pub topics: Vec<TopicTarget>,
     /// Overall timeout, including the time for the sessions of crashed members to expire.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Configuration of a workload. Workers are numbered from `first_worker` in this order: writers, readers,
@@ -258,7 +263,7 @@ pub struct WorkloadSpec {
     /// numbers.
     pub first_worker: u32,
     /// Client configuration of each worker.
-    pub clients: Clients,
+    pub clients: ClientConfigFactory,
     /// Topics that are written and read; at least one.
     pub topics: Vec<TopicTarget>,
     /// The writers.
@@ -270,12 +275,12 @@ pub struct WorkloadSpec {
     /// The consumer group members.
     pub members: Vec<MemberSpec>,
     /// The raw writers, which bypass the SDK's producer.
-    pub bare: Vec<BareSpec>,
+    pub raw_writers: Vec<RawWriterSpec>,
     /// The queue workers.
     pub queue_workers: Vec<QueueWorkerSpec>,
     /// How long to wait for in-flight sends after the workload is stopped. Sends still pending after that
     /// have an unknown outcome.
-    pub settle: Duration,
+    pub shutdown_timeout: Duration,
 }
 
 impl fmt::Debug for WorkloadSpec {
@@ -288,16 +293,16 @@ impl fmt::Debug for WorkloadSpec {
             .field("readers", &self.readers)
             .field("observers", &self.observers)
             .field("members", &self.members)
-            .field("raw_writers", &self.bare)
+            .field("raw_writers", &self.raw_writers)
             .field("queue_workers", &self.queue_workers)
-            .field("shutdown_timeout", &self.settle)
+            .field("shutdown_timeout", &self.shutdown_timeout)
             .finish_non_exhaustive()
     }
 }
 
 impl WorkloadSpec {
     /// Creates a workload with two writers, one sequential reader, one seeking reader and one observer.
-    pub fn new(seed: u64, clients: Clients, topics: Vec<TopicTarget>) -> Self {
+    pub fn new(seed: u64, clients: ClientConfigFactory, topics: Vec<TopicTarget>) -> Self {
         Self {
             seed,
             first_worker: 0,
@@ -310,16 +315,16 @@ impl WorkloadSpec {
             ],
             observers: vec![ObserverSpec::default()],
             members: Vec::new(),
-            bare: Vec::new(),
+            raw_writers: Vec::new(),
             queue_workers: Vec::new(),
-            settle: Duration::from_secs(30),
+            shutdown_timeout: Duration::from_secs(30),
         }
     }
 
     /// Number of workers.
     #[must_use]
     pub fn workers(&self) -> u32 {
-        let writers = self.writers.len() + self.bare.len();
+        let writers = self.writers.len() + self.raw_writers.len();
         let groups = self.members.len() + self.queue_workers.len();
         u32::try_from(writers + self.readers.len() + self.observers.len() + groups).unwrap_or(u32::MAX)
     }
@@ -329,32 +334,32 @@ impl WorkloadSpec {
     /// # Errors
     /// Returns one error that lists every problem.
     pub fn validate(&self) -> Result<(), SpecError> {
-        let mut wrong = Vec::new();
-        let mut check = |holds: bool, what: &str| {
-            if !holds {
-                wrong.push(what.to_owned());
+        let mut errors = Vec::new();
+        let mut check = |is_valid: bool, message: &str| {
+            if !is_valid {
+                errors.push(message.to_owned());
             }
         };
         check(!self.topics.is_empty(), "a workload needs at least one topic");
         check(self.topics.iter().all(|topic| topic.partitions > 0), "a topic needs at least one partition");
         check(
-            u64::from(self.first_worker) + u64::from(self.workers()) <= u64::from(WORKERS_END),
+            u64::from(self.first_worker) + u64::from(self.workers()) <= u64::from(WORKER_NUMBER_LIMIT),
             "worker numbers must be less than 2^24 - 1",
         );
         for writer in &self.writers {
             check(
-                (1..=10_000).contains(&writer.window),
+                (1..=10_000).contains(&writer.max_in_flight),
                 "a writer's in-flight limit must be between 1 and 10,000 records",
             );
             check(
                 (value::DIGITS..=1 << 20).contains(&writer.value_bytes),
                 "the value size must be between 16 bytes and 1 MiB",
             );
-            check(writer.placement != Placement::Keyed(0), "keyed partitioning needs at least one key");
+            check(writer.partitioning != Partitioning::Keyed(0), "keyed partitioning needs at least one key");
             let partitions = self.topics.first().map_or(0, |topic| topic.partitions);
-            let pinned = |part| part < partitions;
+            let partition_exists = |part| part < partitions;
             check(
-                !matches!(writer.placement, Placement::Pinned(part) if !pinned(part)),
+                !matches!(writer.partitioning, Partitioning::Pinned(part) if !partition_exists(part)),
                 "a pinned writer must use a partition that exists in the first topic",
             );
             check(
@@ -373,9 +378,9 @@ impl WorkloadSpec {
                 "the session timeout must be between 1,000 and 1,800,000 ms",
             );
         }
-        for bare in &self.bare {
+        for raw_writer in &self.raw_writers {
             check(
-                bare.timeout_ms > 0 && bare.overtake_every > 0,
+                raw_writer.timeout_ms > 0 && raw_writer.reorder_one_in > 0,
                 "a raw writer's timeout and reordering frequency must be at least 1",
             );
         }
@@ -395,8 +400,8 @@ impl WorkloadSpec {
                 check(false, &problems.to_string());
             }
         }
-        wrong.dedup();
-        if wrong.is_empty() { Ok(()) } else { Err(SpecError(wrong.join("; "))) }
+        errors.dedup();
+        if errors.is_empty() { Ok(()) } else { Err(SpecError(errors.join("; "))) }
     }
 }
 

@@ -16,9 +16,9 @@ use crate::history::{History, Op, Outcome};
 
 /// A connector that refuses every connection.
 #[derive(Debug)]
-struct Nobody;
+struct RefusingConnector;
 
-impl Connect for Nobody {
+impl Connect for RefusingConnector {
     fn connect(&self, _address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         futures::future::ready(Err(io::ErrorKind::ConnectionRefused.into())).boxed()
     }
@@ -26,7 +26,7 @@ impl Connect for Nobody {
 
 fn spec(seed: u64) -> WorkloadSpec {
     let clients = Arc::new(|worker| ClientConfig {
-        connect: Arc::new(Nobody),
+        connect: Arc::new(RefusingConnector),
         random_seed: Some(u64::from(worker)),
         clock: Clock::from_fn(|| 0),
         ..ClientConfig::default()
@@ -34,27 +34,27 @@ fn spec(seed: u64) -> WorkloadSpec {
     let mut spec = WorkloadSpec::new(seed, clients, vec![TopicTarget::new("t", 2)]);
     for writer in &mut spec.writers {
         writer.producer.max_block_ms = 3_000;
-        writer.placement = Placement::Random;
+        writer.partitioning = Partitioning::Random;
     }
     spec
 }
 
-async fn run(spec: WorkloadSpec, time: Duration) -> (History, Progress) {
-    let begun = Instant::now();
-    let clock = move || u64::try_from(begun.elapsed().as_nanos()).unwrap();
+async fn run(spec: WorkloadSpec, duration: Duration) -> (History, Progress) {
+    let started = Instant::now();
+    let clock = move || u64::try_from(started.elapsed().as_nanos()).unwrap();
     let recorder = Recorder::memory(Arc::new(clock));
     let stop = CancellationToken::new();
     let workload = Workload::new(spec, recorder.clone()).unwrap();
-    let later = stop.clone();
+    let stop_handle = stop.clone();
     let (progress, ()) = tokio::join!(workload.run(stop), async move {
-        tokio::time::sleep(time).await;
-        later.cancel();
+        tokio::time::sleep(duration).await;
+        stop_handle.cancel();
     });
     (recorder.history().unwrap(), progress)
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_cluster_every_send_certainly_fails_and_the_writers_go_on() {
+async fn sends_fail_definitely_and_writers_keep_running_without_a_cluster() {
     let (history, progress) = run(spec(1), Duration::from_secs(60)).await;
     let sends: Vec<_> = history.calls.iter().filter(|call| matches!(call.op, Op::Send(_))).collect();
     assert!(sends.len() >= 2 * 15, "only {} sends in one minute, with 3 s per send", sends.len());
@@ -69,26 +69,26 @@ async fn without_a_cluster_every_send_certainly_fails_and_the_writers_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_ends_a_workload_that_waits_for_a_cluster_at_once() {
-    let begun = Instant::now();
+async fn workload_stops_promptly_while_waiting_for_a_cluster() {
+    let started = Instant::now();
     run(spec(1), Duration::from_secs(2)).await;
-    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_seed_gives_the_same_history() {
+async fn same_seed_produces_the_same_history() {
     let (first, _) = run(spec(7), Duration::from_secs(20)).await;
-    let (again, _) = run(spec(7), Duration::from_secs(20)).await;
+    let (repeated, _) = run(spec(7), Duration::from_secs(20)).await;
     let (other, _) = run(spec(8), Duration::from_secs(20)).await;
-    assert_eq!(first, again);
+    assert_eq!(first, repeated);
     assert_ne!(first.calls, other.calls);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pinned_writer_sends_to_its_partition_only() {
+async fn pinned_writer_sends_only_to_its_partition() {
     let mut spec = spec(3);
     spec.writers.truncate(1);
-    spec.writers[0].placement = Placement::Pinned(1);
+    spec.writers[0].partitioning = Partitioning::Pinned(1);
     let (history, _) = run(spec, Duration::from_secs(20)).await;
     let parts = history.calls.iter().filter_map(|call| match &call.op {
         Op::Send(send) => Some(send.part),
@@ -99,29 +99,29 @@ async fn a_pinned_writer_sends_to_its_partition_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_final_read_without_a_cluster_ends_with_an_error_within_its_bound() {
+async fn final_read_fails_in_bounded_time_without_a_cluster() {
     let recorder = Recorder::memory(Arc::new(|| 0));
-    let client = ClientConfig { connect: Arc::new(Nobody), ..ClientConfig::default() };
+    let client = ClientConfig { connect: Arc::new(RefusingConnector), ..ClientConfig::default() };
     let spec = FinalReadSpec {
-        catch_up: Duration::from_secs(5),
+        catch_up_timeout: Duration::from_secs(5),
         ..FinalReadSpec::new(client, vec![TopicTarget::new("t", 1)])
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     assert!(final_read(&spec, &recorder).await.is_err());
-    assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
 }
 
 #[test]
-fn a_workload_that_cannot_work_names_every_problem() {
+fn invalid_spec_reports_every_problem() {
     let clients = Arc::new(|_| ClientConfig::new(["nowhere"]));
     let mut spec = WorkloadSpec::new(1, clients, Vec::new());
-    spec.writers[0].window = 0;
-    spec.writers[1].placement = Placement::Keyed(0);
-    spec.writers.push(WriterSpec { placement: Placement::Pinned(0), ..WriterSpec::default() });
+    spec.writers[0].max_in_flight = 0;
+    spec.writers[1].partitioning = Partitioning::Keyed(0);
+    spec.writers.push(WriterSpec { partitioning: Partitioning::Pinned(0), ..WriterSpec::default() });
     let problems = Workload::new(spec, Recorder::memory(Arc::new(|| 0))).unwrap_err().to_string();
-    for part in
+    for fragment in
         ["at least one topic", "in-flight", "one key", "a pinned writer", "`nowhere` is not host:port"]
     {
-        assert!(problems.contains(part), "{part} in {problems}");
+        assert!(problems.contains(fragment), "{fragment} in {problems}");
     }
 }

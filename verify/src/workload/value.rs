@@ -23,10 +23,10 @@ pub fn decode(bytes: Option<&[u8]>) -> u64 {
     let Some((digits, padding)) = bytes.and_then(|bytes| bytes.split_at_checked(DIGITS as usize)) else {
         return FOREIGN;
     };
-    let lower = digits.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_lowercase_hex = digits.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let number = std::str::from_utf8(digits).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
     match number {
-        Some(number) if lower && padding.iter().all(|byte| *byte == PADDING) => number,
+        Some(number) if is_lowercase_hex && padding.iter().all(|byte| *byte == PADDING) => number,
         _ => FOREIGN,
     }
 }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_back_whatever_its_padding() {
+    fn value_round_trips_with_any_padding() {
         for value in [0, 1, 7 << 40 | 3, FOREIGN - 1] {
             for size in [0, 16, 17, 4_096] {
                 assert_eq!(decode(Some(&encode(value, size))), value);
@@ -45,11 +45,11 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_that_changed_makes_it_foreign() {
+    fn corrupted_value_decodes_as_foreign() {
         let good = encode(0xabc, 20);
-        for (at, wrong) in [(3, b'G'), (13, b'A'), (0, b'+'), (19, b'x')] {
+        for (index, wrong) in [(3, b'G'), (13, b'A'), (0, b'+'), (19, b'x')] {
             let mut bytes = good.to_vec();
-            bytes[at] = wrong;
+            bytes[index] = wrong;
             assert_eq!(decode(Some(&bytes)), FOREIGN);
         }
         assert_eq!(decode(Some(&good[..15])), FOREIGN);

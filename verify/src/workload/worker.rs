@@ -4,32 +4,32 @@ use std::sync::Arc;
 
 use client::{ClientConfig, ClientError, TopicPartition};
 
-use super::choices::Choices;
-use super::progress::{ProgressWatch, WorkerProgress};
+use super::choices::WorkerRng;
+use super::progress::{ProgressHandle, WorkerProgress};
 use super::spec::TopicTarget;
 use crate::history::{Answer, CallId, Op, Recorder};
 
 /// A partition that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct WorkloadPartition {
     pub(super) topic: Arc<str>,
     pub(super) part: u32,
     /// Number of partitions of the topic.
-    pub(super) of: u32,
+    pub(super) partition_count: u32,
 }
 
-impl Place {
+impl WorkloadPartition {
     /// Converts the partition to the SDK's type.
-    pub(super) fn at(&self) -> TopicPartition {
+    pub(super) fn to_topic_partition(&self) -> TopicPartition {
         TopicPartition { topic: self.topic.to_string(), partition: self.part.into() }
     }
 
     pub(super) fn all(topics: &[TopicTarget]) -> Vec<Self> {
-        let of_topic = |target: &TopicTarget| {
-            let (topic, of): (Arc<str>, u32) = (target.name.as_str().into(), target.partitions);
-            (0..of).map(move |part| Self { topic: Arc::clone(&topic), part, of })
+        let topic_partitions = |target: &TopicTarget| {
+            let (topic, partition_count): (Arc<str>, u32) = (target.name.as_str().into(), target.partitions);
+            (0..partition_count).map(move |part| Self { topic: Arc::clone(&topic), part, partition_count })
         };
-        topics.iter().flat_map(of_topic).collect()
+        topics.iter().flat_map(topic_partitions).collect()
     }
 }
 
@@ -39,14 +39,14 @@ pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) config: ClientConfig,
     pub(super) recorder: Recorder,
-    pub(super) progress: ProgressWatch,
-    pub(super) choices: Choices,
-    pub(super) places: Arc<[Place]>,
+    pub(super) progress: ProgressHandle,
+    pub(super) rng: WorkerRng,
+    pub(super) partitions: Arc<[WorkloadPartition]>,
 }
 
 impl Worker {
     /// Creates a worker that drains a group or queue after the workload has stopped.
-    pub(super) fn last(
+    pub(super) fn for_drain(
         number: u32,
         config: &ClientConfig,
         recorder: &Recorder,
@@ -56,47 +56,48 @@ impl Worker {
             number,
             config: config.clone(),
             recorder: recorder.clone(),
-            progress: ProgressWatch::default(),
-            choices: Choices::new(0, number),
-            places: Place::all(topics).into(),
+            progress: ProgressHandle::default(),
+            rng: WorkerRng::new(0, number),
+            partitions: WorkloadPartition::all(topics).into(),
         }
     }
 
     /// Records the start of a call.
-    pub(super) fn begin(&self, op: Op) -> CallId {
+    pub(super) fn begin_call(&self, op: Op) -> CallId {
         self.recorder.invoke(self.number, op)
     }
 
     /// Records a call that succeeds immediately.
-    pub(super) fn did(&self, op: Op, answer: Answer) {
-        let call = self.begin(op);
-        self.recorder.ok(call, answer);
+    pub(super) fn record_completed_call(&self, op: Op, response: Answer) {
+        let call = self.begin_call(op);
+        self.recorder.ok(call, response);
     }
 
     /// Updates this worker's progress counters.
-    pub(super) fn count(&self, change: impl FnOnce(&mut WorkerProgress)) {
-        self.progress.of(self.number, change);
+    pub(super) fn update_progress(&self, update: impl FnOnce(&mut WorkerProgress)) {
+        self.progress.update_worker(self.number, update);
     }
 
     /// The topics of the workload.
     pub(super) fn topics(&self) -> Vec<Arc<str>> {
-        let mut topics: Vec<_> = self.places.iter().map(|place| Arc::clone(&place.topic)).collect();
+        let mut topics: Vec<_> =
+            self.partitions.iter().map(|partition| Arc::clone(&partition.topic)).collect();
         topics.dedup();
         topics
     }
 
     /// Returns the ID of this worker's `n`-th producer or consumer, which is unique within the run.
-    pub(super) fn session(&self, n: u32) -> u64 {
+    pub(super) fn session_id(&self, n: u32) -> u64 {
         u64::from(self.number) << 32 | u64::from(n)
     }
 
     /// Records a call that returned an error.
-    pub(super) fn note_error(&self, call: CallId, error: &ClientError) {
+    pub(super) fn record_error(&self, call: CallId, error: &ClientError) {
         match error {
             ClientError::Unknown(_) => self.recorder.info(call, error.code().name()),
             _ => self.recorder.fail(call, error.code().name()),
         }
-        self.count(|worker| worker.errors += 1);
+        self.update_progress(|worker| worker.errors += 1);
     }
 }
 

@@ -11,26 +11,26 @@ use tokio_util::sync::CancellationToken;
 use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 
-use super::spec::{Placement, WriterSpec};
+use super::spec::{Partitioning, WriterSpec};
 use super::value;
-use super::worker::{Place, STOPPED, Worker};
-use crate::history::{AckLevel, Answer, CallId, Delay, Op, Send, SendAnswer, value as value_of};
+use super::worker::{STOPPED, Worker, WorkloadPartition};
+use crate::history::{AckLevel, Answer, CallId, Delay, Op, Send, SendResponse, value as value_of};
 
 /// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+const CREATE_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Time allowed for a producer to flush its in-flight records during a graceful close.
-const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An in-flight record.
 #[derive(Debug)]
-struct Sent {
+struct InFlightSend {
     call: CallId,
-    place: Place,
+    partition: WorkloadPartition,
 }
 
 /// A sent record and its outcome.
-struct Landed {
-    sent: Sent,
+struct CompletedSend {
+    sent: InFlightSend,
     outcome: Result<RecordMetadata, DeliveryError>,
 }
 
@@ -38,58 +38,58 @@ pub(super) struct Writer {
     worker: Worker,
     spec: WriterSpec,
     /// Number of producers created so far.
-    producers: u32,
+    producers_created: u32,
     /// Number of values created so far.
-    values: u64,
+    values_sent: u64,
     /// Number of records passed to the current producer.
     seq: u64,
-    open: FuturesUnordered<BoxFuture<'static, Landed>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, CompletedSend>>,
     /// The calls in `in_flight`, tracked so that those that never complete can be recorded as unknown.
-    under_way: std::collections::BTreeSet<CallId>,
+    pending_calls: std::collections::BTreeSet<CallId>,
 }
 
 impl Writer {
     pub(super) fn new(worker: Worker, spec: WriterSpec) -> Self {
-        let (open, under_way) = Default::default();
-        Self { worker, spec, producers: 0, values: 0, seq: 0, open, under_way }
+        let (in_flight, pending_calls) = Default::default();
+        Self { worker, spec, producers_created: 0, values_sent: 0, seq: 0, in_flight, pending_calls }
     }
 
-    pub(super) async fn run(mut self, stop: CancellationToken, settle: Duration) {
+    pub(super) async fn run(mut self, stop: CancellationToken, shutdown_timeout: Duration) {
         let mut producer = None;
-        let mut next = Instant::now();
+        let mut next_send = Instant::now();
         loop {
-            let room = self.open.len() < self.spec.window as usize;
+            let has_capacity = self.in_flight.len() < self.spec.max_in_flight as usize;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                Some(landed) = self.open.next(), if !self.open.is_empty() => self.note(landed),
-                () = tokio::time::sleep_until(next), if room => {
-                    let Some(at_work) = self.producer(&mut producer) else {
-                        next = Instant::now() + REFUSED_PAUSE;
+                Some(completed) = self.in_flight.next(), if !self.in_flight.is_empty() => self.record_outcome(completed),
+                () = tokio::time::sleep_until(next_send), if has_capacity => {
+                    let Some(active) = self.ensure_producer(&mut producer) else {
+                        next_send = Instant::now() + CREATE_RETRY_BACKOFF;
                         continue;
                     };
-                    let goes_on = self.send(&at_work, &stop).await;
+                    let is_usable = self.send(&active, &stop).await;
                     // Do not burst to catch up on sends that were missed while the cluster was unavailable.
-                    next = (next + self.spec.pace).max(Instant::now());
-                    if !goes_on || self.is_restart_due() {
-                        drop(at_work);
-                        self.retire(producer.take(), &stop).await;
+                    next_send = (next_send + self.spec.interval).max(Instant::now());
+                    if !is_usable || self.is_restart_due() {
+                        drop(active);
+                        self.shut_down_producer(producer.take(), &stop).await;
                     }
                 }
             }
         }
-        self.settle(Instant::now() + settle).await;
+        self.wait_for_in_flight(Instant::now() + shutdown_timeout).await;
     }
 
     /// Returns the current producer, creating one with a new client if there is none.
-    fn producer(&mut self, current: &mut Option<Producer>) -> Option<Producer> {
+    fn ensure_producer(&mut self, current: &mut Option<Producer>) -> Option<Producer> {
         if current.is_none() {
-            let made = Client::start(self.worker.config.clone())
+            let created = Client::start(self.worker.config.clone())
                 .and_then(|client| client.producer(self.spec.producer.clone()));
-            match made {
+            match created {
                 Ok(producer) => {
                     *current = Some(producer);
-                    self.producers += 1;
+                    self.producers_created += 1;
                     self.seq = 0;
                 }
                 Err(error) => {
@@ -102,13 +102,13 @@ impl Writer {
 
     /// Sends one record. Returns false if the producer must be replaced.
     async fn send(&mut self, producer: &Producer, stop: &CancellationToken) -> bool {
-        let number = self.worker.number;
-        let value = value_of(number, self.values);
-        let (place, mut record) = self.record(value);
+        let worker_id = self.worker.number;
+        let value = value_of(worker_id, self.values_sent);
+        let (partition, mut record) = self.next_record(value);
         let send = Send {
-            topic: place.topic.clone(),
-            part: place.part,
-            producer: self.worker.session(self.producers),
+            topic: partition.topic.clone(),
+            part: partition.part,
+            producer: self.worker.session_id(self.producers_created),
             idem: self.spec.producer.is_idempotent(),
             acks: AckLevel::from(self.spec.producer.acks),
             seq: self.seq,
@@ -117,14 +117,14 @@ impl Writer {
         let op = if self.spec.delay.is_zero() {
             Op::Send(send)
         } else {
-            let delay = self.worker.choices.around(self.spec.delay * 2 / 3);
+            let delay = self.worker.rng.jitter(self.spec.delay * 2 / 3);
             record = record.delay(delay);
             Op::Delay(Delay { send, delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX) })
         };
-        let call = self.worker.begin(op);
-        self.values += 1;
+        let call = self.worker.begin_call(op);
+        self.values_sent += 1;
         self.seq += 1;
-        self.worker.count(|worker| worker.sent += 1);
+        self.worker.update_progress(|worker| worker.sent += 1);
         let outcome = {
             let send = producer.send(record);
             tokio::pin!(send);
@@ -133,104 +133,109 @@ impl Writer {
                     biased;
                     outcome = &mut send => break Some(outcome),
                     () = stop.cancelled() => break None,
-                    Some(landed) = self.open.next(), if !self.open.is_empty() => self.note(landed),
+                    Some(completed) = self.in_flight.next(), if !self.in_flight.is_empty() => self.record_outcome(completed),
                 }
             }
         };
         match outcome {
             Some(Ok(delivery)) => {
-                self.watch(Sent { call, place }, delivery);
+                self.track_delivery(InFlightSend { call, partition }, delivery);
                 true
             }
             Some(Err(error)) => {
-                let finished = matches!(error, SendError::Closed);
-                self.note_failed(call, error.into_api().code);
-                !finished
+                let is_closed = matches!(error, SendError::Closed);
+                self.record_failure(call, error.into_api().code);
+                !is_closed
             }
             // The SDK guarantees that a record is not accepted if its `send` future is dropped.
             None => {
                 self.worker.recorder.fail(call, STOPPED);
-                self.worker.count(|worker| worker.failed += 1);
+                self.worker.update_progress(|worker| worker.failed += 1);
                 true
             }
         }
     }
 
     /// Builds the next record and returns it with its partition.
-    fn record(&mut self, value: u64) -> (Place, ProducerRecord) {
-        let places = std::sync::Arc::clone(&self.worker.places);
-        let turn = usize::try_from(self.values).unwrap_or(0) % places.len().max(1);
-        let mut place = places[turn].clone();
-        let record = ProducerRecord::new(place.topic.clone(), value::encode(value, self.spec.value_bytes));
-        let record = match self.spec.placement {
-            Placement::RoundRobin => record.partition(place.part),
-            Placement::Random => {
-                place = self.worker.choices.one_of(&places).unwrap_or(&place).clone();
-                ProducerRecord { topic: place.topic.clone(), ..record }.partition(place.part)
+    fn next_record(&mut self, value: u64) -> (WorkloadPartition, ProducerRecord) {
+        let partitions = std::sync::Arc::clone(&self.worker.partitions);
+        let round_robin_index = usize::try_from(self.values_sent).unwrap_or(0) % partitions.len().max(1);
+        let mut partition = partitions[round_robin_index].clone();
+        let record =
+            ProducerRecord::new(partition.topic.clone(), value::encode(value, self.spec.value_bytes));
+        let record = match self.spec.partitioning {
+            Partitioning::RoundRobin => record.partition(partition.part),
+            Partitioning::Random => {
+                partition = self.worker.rng.choose(&partitions).unwrap_or(&partition).clone();
+                ProducerRecord { topic: partition.topic.clone(), ..record }.partition(partition.part)
             }
-            Placement::Keyed(keys) => {
-                let key = format!("key-{}", self.worker.choices.below(u64::from(keys)));
-                place.part = partition_for_key(key.as_bytes(), place.of).0;
+            Partitioning::Keyed(keys) => {
+                let key = format!("key-{}", self.worker.rng.below(u64::from(keys)));
+                partition.part = partition_for_key(key.as_bytes(), partition.partition_count).0;
                 record.key(key)
             }
-            Placement::Pinned(part) => {
+            Partitioning::Pinned(part) => {
                 // The partitions of the first topic are at the start of the list, in order.
-                place = usize::try_from(part).ok().and_then(|at| places.get(at)).unwrap_or(&place).clone();
-                ProducerRecord { topic: place.topic.clone(), ..record }.partition(place.part)
+                partition = usize::try_from(part)
+                    .ok()
+                    .and_then(|index| partitions.get(index))
+                    .unwrap_or(&partition)
+                    .clone();
+                ProducerRecord { topic: partition.topic.clone(), ..record }.partition(partition.part)
             }
         };
-        (place, record)
+        (partition, record)
     }
 
-    fn watch(&mut self, sent: Sent, delivery: Delivery) {
-        self.under_way.insert(sent.call);
-        self.open.push(Box::pin(async move { Landed { sent, outcome: delivery.await } }));
+    fn track_delivery(&mut self, sent: InFlightSend, delivery: Delivery) {
+        self.pending_calls.insert(sent.call);
+        self.in_flight.push(Box::pin(async move { CompletedSend { sent, outcome: delivery.await } }));
     }
 
-    fn note(&mut self, landed: Landed) {
-        let Landed { sent: Sent { call, place }, outcome } = landed;
-        self.under_way.remove(&call);
+    fn record_outcome(&mut self, completed: CompletedSend) {
+        let CompletedSend { sent: InFlightSend { call, partition }, outcome } = completed;
+        self.pending_calls.remove(&call);
         match outcome {
-            Ok(receipt) => self.note_receipt(call, &place, &receipt),
-            Err(DeliveryError::Failed(error)) => self.note_failed(call, error.code),
-            Err(DeliveryError::Unknown(error)) => self.note_unknown(call, error.code.name()),
+            Ok(receipt) => self.record_ack(call, &partition, &receipt),
+            Err(DeliveryError::Failed(error)) => self.record_failure(call, error.code),
+            Err(DeliveryError::Unknown(error)) => self.record_unknown(call, error.code.name()),
         }
     }
 
-    fn note_receipt(&self, call: CallId, place: &Place, receipt: &RecordMetadata) {
+    fn record_ack(&self, call: CallId, partition: &WorkloadPartition, receipt: &RecordMetadata) {
         if !self.spec.delay.is_zero() {
             self.worker.recorder.ok(call, Answer::Delay);
-            return self.worker.count(|worker| worker.acked += 1);
+            return self.worker.update_progress(|worker| worker.acked += 1);
         }
         let committed = self.spec.producer.acks == client::Acks::All;
         if committed && receipt.offset.is_none() {
-            return self.note_unknown(call, "receipt_without_offset");
+            return self.record_unknown(call, "receipt_without_offset");
         }
-        if (&*receipt.topic, receipt.partition) != (&*place.topic, place.part) {
-            return self.note_unknown(call, "receipt_of_another_partition");
+        if (&*receipt.topic, receipt.partition) != (&*partition.topic, partition.part) {
+            return self.record_unknown(call, "receipt_of_another_partition");
         }
-        let answer = SendAnswer {
+        let response = SendResponse {
             off: receipt.offset.into_iter().collect(),
             epoch: receipt.leader_epoch,
             index: receipt.raft_index,
             dup: receipt.duplicate,
         };
-        self.worker.recorder.ok(call, Answer::Send(answer));
-        self.worker.count(|worker| worker.acked += 1);
-        self.worker.progress.at(&place.topic, place.part, |partition| {
+        self.worker.recorder.ok(call, Answer::Send(response));
+        self.worker.update_progress(|worker| worker.acked += 1);
+        self.worker.progress.update_partition(&partition.topic, partition.part, |partition| {
             partition.acked += u64::from(committed);
             partition.end = partition.end.max(receipt.offset.map_or(0, |offset| offset + 1));
         });
     }
 
-    fn note_failed(&self, call: CallId, code: ErrorCode) {
+    fn record_failure(&self, call: CallId, code: ErrorCode) {
         self.worker.recorder.fail(call, code.name());
-        self.worker.count(|worker| worker.failed += 1);
+        self.worker.update_progress(|worker| worker.failed += 1);
     }
 
-    fn note_unknown(&self, call: CallId, why: &str) {
-        self.worker.recorder.info(call, why);
-        self.worker.count(|worker| worker.unknown += 1);
+    fn record_unknown(&self, call: CallId, reason: &str) {
+        self.worker.recorder.info(call, reason);
+        self.worker.update_progress(|worker| worker.unknown += 1);
     }
 
     fn is_restart_due(&self) -> bool {
@@ -239,12 +244,12 @@ impl Writer {
 
     /// Shuts down a producer, either gracefully or as if it had crashed. In-flight records still receive
     /// their outcomes through their delivery futures.
-    async fn retire(&mut self, producer: Option<Producer>, stop: &CancellationToken) {
+    async fn shut_down_producer(&mut self, producer: Option<Producer>, stop: &CancellationToken) {
         let Some(producer) = producer else { return };
-        if self.worker.choices.below(2) == 0 {
+        if self.worker.rng.below(2) == 0 {
             let close = async {
                 // The result is ignored because each record's delivery future reports its own outcome.
-                let _ignored = tokio::time::timeout(CLOSE_WITHIN, producer.close()).await;
+                let _ignored = tokio::time::timeout(CLOSE_TIMEOUT, producer.close()).await;
             };
             tokio::pin!(close);
             loop {
@@ -252,22 +257,22 @@ impl Writer {
                     biased;
                     () = &mut close => break,
                     () = stop.cancelled() => break,
-                    Some(landed) = self.open.next(), if !self.open.is_empty() => self.note(landed),
+                    Some(completed) = self.in_flight.next(), if !self.in_flight.is_empty() => self.record_outcome(completed),
                 }
             }
         }
     }
 
     /// Waits for in-flight records. Those still pending at the deadline are recorded as unknown.
-    async fn settle(&mut self, deadline: Instant) {
-        while !self.open.is_empty() {
-            match tokio::time::timeout_at(deadline, self.open.next()).await {
-                Ok(Some(landed)) => self.note(landed),
+    async fn wait_for_in_flight(&mut self, deadline: Instant) {
+        while !self.in_flight.is_empty() {
+            match tokio::time::timeout_at(deadline, self.in_flight.next()).await {
+                Ok(Some(completed)) => self.record_outcome(completed),
                 Ok(None) | Err(_) => break,
             }
         }
-        for call in std::mem::take(&mut self.under_way) {
-            self.note_unknown(call, STOPPED);
+        for call in std::mem::take(&mut self.pending_calls) {
+            self.record_unknown(call, STOPPED);
         }
     }
 }

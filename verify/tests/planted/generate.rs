@@ -46,7 +46,7 @@ impl Rng {
 pub(super) const REPLICAS: u32 = 3;
 
 /// Converts an offset to an index into the model's log, which starts at offset 0.
-fn place(offset: u64) -> usize {
+fn log_index(offset: u64) -> usize {
     usize::try_from(offset).unwrap()
 }
 
@@ -55,7 +55,7 @@ struct Member {
     worker: u32,
     consumer: u64,
     /// The next offset of each partition that the member owns.
-    at: BTreeMap<usize, u64>,
+    positions: BTreeMap<usize, u64>,
 }
 
 /// A consumer group that consumes all partitions.
@@ -66,22 +66,22 @@ struct Group {
     committed: BTreeMap<usize, u64>,
 }
 
-struct Stored {
+struct StoredRecord {
     value: u64,
     epoch: u32,
-    sum: u32,
+    checksum: u32,
 }
 
-impl Stored {
+impl StoredRecord {
     fn new(value: u64, epoch: u32) -> Self {
-        let sum = u32::try_from(value.wrapping_mul(0x9e37_79b9) >> 32 & 0x7fff_ffff).unwrap() | 1;
-        Self { value, epoch, sum }
+        let checksum = u32::try_from(value.wrapping_mul(0x9e37_79b9) >> 32 & 0x7fff_ffff).unwrap() | 1;
+        Self { value, epoch, checksum }
     }
 }
 
 #[derive(Default)]
 struct Partition {
-    log: Vec<Stored>,
+    log: Vec<StoredRecord>,
     start: u64,
     /// The leader of each epoch, starting at epoch 1.
     leaders: Vec<u32>,
@@ -94,20 +94,20 @@ impl Partition {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum WriteState {
     Waiting,
     Applied(u64),
-    Never,
+    Dropped,
 }
 
-struct Pending {
+struct PendingSend {
     call: CallId,
     writer: usize,
-    at: usize,
+    partition_index: usize,
     vals: Vec<u64>,
-    fate: Fate,
+    state: WriteState,
     /// True if the caller has received an outcome.
-    told: bool,
+    responded: bool,
 }
 
 struct Writer {
@@ -123,61 +123,62 @@ struct Reader {
     worker: u32,
     consumer: u64,
     /// The next offset and the high watermark of each partition.
-    at: BTreeMap<usize, (u64, u64)>,
+    positions: BTreeMap<usize, (u64, u64)>,
     polling: Option<CallId>,
 }
 
 /// An offset query that is awaiting its response.
-struct Asked {
+struct PendingQuery {
     call: CallId,
     worker: u32,
-    at: usize,
-    what: OffsetKind,
+    partition_index: usize,
+    kind: OffsetKind,
     linearizable: bool,
-    floor: u64,
+    end_at_invoke: u64,
 }
 
-pub(super) struct World {
+pub(super) struct ClusterModel {
     rng: Rng,
     now: Arc<AtomicU64>,
     recorders: Vec<Recorder>,
-    names: Vec<(Arc<str>, u32)>,
+    topic_partitions: Vec<(Arc<str>, u32)>,
     partitions: Vec<Partition>,
     writers: Vec<Writer>,
     readers: Vec<Reader>,
-    pending: Vec<Pending>,
-    asked: VecDeque<Asked>,
+    pending: Vec<PendingSend>,
+    queries: VecDeque<PendingQuery>,
     next_producer: u64,
     retention: bool,
     grows: bool,
     /// The number of partitions in each broker's last metadata response.
-    known: BTreeMap<u32, usize>,
+    known_partitions: BTreeMap<u32, usize>,
 }
 
 /// Generates a history of about `steps` steps, with its expectations.
 pub(super) fn history(seed: u64, steps: u64) -> (History, Expectations) {
-    let mut world = World::new(seed);
-    let (mut group, mut queues, mut schedule) = (world.group(), world.queues(), Schedule::default());
+    let mut model = ClusterModel::new(seed);
+    let (mut group, mut queues, mut schedule) =
+        (model.new_group(), model.create_queues(), Schedule::default());
     for _ in 0..steps {
-        match world.rng.below(100) {
+        match model.rng.below(100) {
             0..10 => {
-                world.nap();
-                world.group_step(&mut group);
+                model.advance_clock();
+                model.group_step(&mut group);
             }
             10..20 => {
-                world.nap();
-                let queue = world.rng.index(queues.len());
-                world.queue_step(&mut queues[queue]);
+                model.advance_clock();
+                let queue = model.rng.index(queues.len());
+                model.queue_step(&mut queues[queue]);
             }
-            20 => world.delay(&mut schedule),
-            21..24 => world.schedule_step(&mut schedule),
-            _ => world.step(),
+            20 => model.send_delayed(&mut schedule),
+            21..24 => model.schedule_step(&mut schedule),
+            _ => model.step(),
         }
     }
-    world.finish(group, queues, schedule)
+    model.finish(group, queues, schedule)
 }
 
-impl World {
+impl ClusterModel {
     fn new(seed: u64) -> Self {
         let mut rng = Rng(seed);
         let now = Arc::new(AtomicU64::new(0));
@@ -187,43 +188,45 @@ impl World {
                 Recorder::memory(Arc::new(move || now.load(Ordering::Relaxed)))
             })
             .collect();
-        let mut names = Vec::new();
+        let mut topic_partitions = Vec::new();
         for topic in 0..=rng.below(2) {
             let topic: Arc<str> = format!("t{topic}").into();
-            names.extend((0..=u32::try_from(rng.below(3)).unwrap()).map(|part| (Arc::clone(&topic), part)));
+            topic_partitions
+                .extend((0..=u32::try_from(rng.below(3)).unwrap()).map(|part| (Arc::clone(&topic), part)));
         }
         let partitions =
-            names.iter().map(|_| Partition { leaders: vec![1], ..Partition::default() }).collect();
+            topic_partitions.iter().map(|_| Partition { leaders: vec![1], ..Partition::default() }).collect();
         let retention = rng.chance(50);
         let grows = rng.chance(30);
-        let mut world = Self {
+        let mut model = Self {
             rng,
             now,
             recorders,
-            names,
+            topic_partitions,
             partitions,
             writers: Vec::new(),
             readers: Vec::new(),
             pending: Vec::new(),
-            asked: VecDeque::new(),
+            queries: VecDeque::new(),
             next_producer: 1,
             retention,
             grows,
-            known: BTreeMap::new(),
+            known_partitions: BTreeMap::new(),
         };
-        for worker in 1..=1 + u32::try_from(world.rng.below(4)).unwrap() {
-            let writer = world.writer(worker, 0);
-            world.writers.push(writer);
+        for worker in 1..=1 + u32::try_from(model.rng.below(4)).unwrap() {
+            let writer = model.new_writer(worker, 0);
+            model.writers.push(writer);
         }
-        for worker in 11..=11 + u32::try_from(world.rng.below(3)).unwrap() {
-            world.next_producer += 1;
-            let reader = Reader { worker, consumer: world.next_producer, at: BTreeMap::new(), polling: None };
-            world.readers.push(reader);
+        for worker in 11..=11 + u32::try_from(model.rng.below(3)).unwrap() {
+            model.next_producer += 1;
+            let reader =
+                Reader { worker, consumer: model.next_producer, positions: BTreeMap::new(), polling: None };
+            model.readers.push(reader);
         }
-        world
+        model
     }
 
-    fn writer(&mut self, worker: u32, values: u64) -> Writer {
+    fn new_writer(&mut self, worker: u32, values: u64) -> Writer {
         self.next_producer += 1;
         let acks = match self.rng.below(10) {
             0 => AckLevel::None,
@@ -240,46 +243,53 @@ impl World {
 
     /// Advances the clock by a random amount. Half of the steps take no time, to model limited clock
     /// resolution.
-    fn nap(&mut self) {
-        let nap = if self.rng.chance(50) { 0 } else { self.rng.below(2_000_000) };
-        self.now.fetch_add(nap, Ordering::Relaxed);
+    fn advance_clock(&mut self) {
+        let elapsed_ns = if self.rng.chance(50) { 0 } else { self.rng.below(2_000_000) };
+        self.now.fetch_add(elapsed_ns, Ordering::Relaxed);
     }
 
     fn step(&mut self) {
-        self.nap();
+        self.advance_clock();
         match self.rng.below(100) {
             0..25 => self.send(),
             25..50 => self.apply(),
-            50..70 => self.tell(),
+            50..70 => self.complete_send(),
             70..85 => self.poll(),
             85..88 => self.seek(),
-            88..91 => self.ask(),
+            88..91 => self.begin_offset_query(),
             91..94 => self.answer(),
-            94..95 => self.retire(),
-            95..96 => self.elect(),
+            94..95 => self.apply_retention(),
+            95..96 => self.elect_leader(),
             96..98 => self.metadata(),
             98 => self.fault(),
-            _ => self.restart(),
+            _ => self.restart_client(),
         }
     }
 
     fn send(&mut self) {
         let writer = self.rng.index(self.writers.len());
-        let at = self.rng.index(self.partitions.len());
+        let partition_index = self.rng.index(self.partitions.len());
         if self.pending.len() > 64 {
             return;
         }
         let count = if self.rng.chance(80) { 1 } else { 1 + self.rng.below(3) };
-        let (topic, part) = self.names[at].clone();
-        let from = &mut self.writers[writer];
-        let vals: Vec<u64> = (0..count).map(|n| value(from.worker, from.values + n)).collect();
-        from.values += count;
-        let seq = from.seq;
-        from.seq += 1 + seq % 2;
-        let (producer, idem, acks, worker) = (from.producer, from.idem, from.acks, from.worker);
+        let (topic, part) = self.topic_partitions[partition_index].clone();
+        let sender = &mut self.writers[writer];
+        let vals: Vec<u64> = (0..count).map(|n| value(sender.worker, sender.values + n)).collect();
+        sender.values += count;
+        let seq = sender.seq;
+        sender.seq += 1 + seq % 2;
+        let (producer, idem, acks, worker) = (sender.producer, sender.idem, sender.acks, sender.worker);
         let op = Op::Send(Send { topic, part, producer, idem, acks, seq, vals: vals.clone() });
         let call = self.recorder(worker).invoke(worker, op);
-        self.pending.push(Pending { call, writer, at, vals, fate: Fate::Waiting, told: false });
+        self.pending.push(PendingSend {
+            call,
+            writer,
+            partition_index,
+            vals,
+            state: WriteState::Waiting,
+            responded: false,
+        });
     }
 
     /// Either writes a pending send to the log or drops it permanently.
@@ -288,56 +298,57 @@ impl World {
             return;
         }
         let index = self.rng.index(self.pending.len());
-        let (writer, at, told) = {
+        let (writer, partition_index, responded) = {
             let pending = &self.pending[index];
-            (pending.writer, pending.at, pending.told)
+            (pending.writer, pending.partition_index, pending.responded)
         };
-        if self.pending[index].fate != Fate::Waiting {
+        if self.pending[index].state != WriteState::Waiting {
             return;
         }
         // Records of an idempotent producer wait for earlier ones, unless the producer has stopped waiting
         // for those.
-        let overtakes = self.writers[writer].idem
+        let would_reorder = self.writers[writer].idem
             && self.pending[..index].iter().any(|other| {
-                (other.writer, other.at, other.fate, other.told) == (writer, at, Fate::Waiting, false)
+                (other.writer, other.partition_index, other.state, other.responded)
+                    == (writer, partition_index, WriteState::Waiting, false)
             });
-        if overtakes {
+        if would_reorder {
             return;
         }
         if self.rng.chance(10) {
-            self.pending[index].fate = Fate::Never;
+            self.pending[index].state = WriteState::Dropped;
         } else {
             let offset = self.append(index);
             // Model a spurious retry that writes a duplicate.
             if !self.writers[writer].idem && self.rng.chance(5) {
                 self.append(index);
             }
-            self.pending[index].fate = Fate::Applied(offset);
+            self.pending[index].state = WriteState::Applied(offset);
         }
-        if told {
+        if responded {
             self.pending.remove(index);
         }
     }
 
     fn append(&mut self, index: usize) -> u64 {
         let pending = &self.pending[index];
-        let partition = &mut self.partitions[pending.at];
+        let partition = &mut self.partitions[pending.partition_index];
         let offset = partition.end();
         let epoch = u32::try_from(partition.leaders.len()).unwrap();
-        let stored = pending.vals.iter().map(|value| Stored::new(*value, epoch));
+        let stored = pending.vals.iter().map(|value| StoredRecord::new(*value, epoch));
         partition.log.extend(stored);
         offset
     }
 
     /// Completes a pending send with a response or a timeout.
-    fn tell(&mut self) {
+    fn complete_send(&mut self) {
         if self.pending.is_empty() {
             return;
         }
         let index = self.rng.index(self.pending.len());
-        let lost_answer = self.rng.chance(15);
+        let response_lost = self.rng.chance(15);
         let pending = &self.pending[index];
-        if pending.told {
+        if pending.responded {
             return;
         }
         let writer = &self.writers[pending.writer];
@@ -345,19 +356,19 @@ impl World {
         let count = pending.vals.len() as u64;
         let receipt = |offset: Option<u64>| {
             let off = offset.map_or_else(Vec::new, |offset| (offset..offset + count).collect());
-            Answer::Send(SendAnswer { off, epoch: 1, index: 0, dup: false })
+            Answer::Send(SendResponse { off, epoch: 1, index: 0, dup: false })
         };
-        match (pending.fate, writer.acks) {
+        match (pending.state, writer.acks) {
             (_, AckLevel::None) => recorder.ok(pending.call, receipt(None)),
-            _ if lost_answer => recorder.info(pending.call, "RequestTimedOut"),
-            (Fate::Applied(offset), AckLevel::All) => recorder.ok(pending.call, receipt(Some(offset))),
-            (Fate::Waiting, AckLevel::All) => return,
+            _ if response_lost => recorder.info(pending.call, "RequestTimedOut"),
+            (WriteState::Applied(offset), AckLevel::All) => recorder.ok(pending.call, receipt(Some(offset))),
+            (WriteState::Waiting, AckLevel::All) => return,
             // The record is on the leader's disk but may still be lost.
             (_, AckLevel::Leader) => recorder.ok(pending.call, receipt(None)),
-            (Fate::Never, AckLevel::All) => recorder.fail(pending.call, "NotEnoughReplicas"),
+            (WriteState::Dropped, AckLevel::All) => recorder.fail(pending.call, "NotEnoughReplicas"),
         }
-        if pending.fate == Fate::Waiting {
-            self.pending[index].told = true;
+        if pending.state == WriteState::Waiting {
+            self.pending[index].responded = true;
         } else {
             self.pending.remove(index);
         }
@@ -379,107 +390,117 @@ impl World {
         }
         let unknown = self.rng.chance(3);
         let mut parts = Vec::new();
-        for at in 0..self.partitions.len() {
+        for partition_index in 0..self.partitions.len() {
             if self.rng.chance(50) {
-                parts.push(self.take(index, at));
+                parts.push(self.fetch_partition(index, partition_index));
             }
         }
         if unknown {
             recorder.info(call, "cancelled");
         } else {
-            recorder.ok(call, Answer::Poll(PollAnswer { parts }));
+            recorder.ok(call, Answer::Poll(PollResponse { parts }));
         }
     }
 
     /// Returns a consumer's next records from one partition. The results may lag, but never move backwards.
-    fn take(&mut self, reader: usize, at: usize) -> PolledPartition {
-        let partition = &self.partitions[at];
-        let (next, watermark) =
-            self.readers[reader].at.get(&at).copied().unwrap_or((partition.start, partition.start));
+    fn fetch_partition(&mut self, reader: usize, partition_index: usize) -> PolledPartition {
+        let partition = &self.partitions[partition_index];
+        let (next, watermark) = self.readers[reader]
+            .positions
+            .get(&partition_index)
+            .copied()
+            .unwrap_or((partition.start, partition.start));
         let next = next.max(partition.start);
         let low = watermark.max(next).min(partition.end());
         let hw = low + self.rng.below(partition.end() - low + 1);
         let until = hw.min(next + self.rng.below(20)).max(next);
-        let recs = (next..until).map(|offset| (offset, partition.log[place(offset)].value)).collect();
-        let told = self.rng.chance(80);
-        let (topic, part) = self.names[at].clone();
-        let start = told.then_some(partition.start);
-        self.readers[reader].at.insert(at, (until, hw));
-        PolledPartition { topic, part, recs, hw: told.then_some(hw), start }
+        let recs = (next..until).map(|offset| (offset, partition.log[log_index(offset)].value)).collect();
+        let has_offsets = self.rng.chance(80);
+        let (topic, part) = self.topic_partitions[partition_index].clone();
+        let start = has_offsets.then_some(partition.start);
+        self.readers[reader].positions.insert(partition_index, (until, hw));
+        PolledPartition { topic, part, recs, hw: has_offsets.then_some(hw), start }
     }
 
     fn seek(&mut self) {
         let index = self.rng.index(self.readers.len());
-        let at = self.rng.index(self.partitions.len());
+        let partition_index = self.rng.index(self.partitions.len());
         if self.readers[index].polling.is_some() {
             return;
         }
-        let (start, end) = (self.partitions[at].start, self.partitions[at].end());
-        let somewhere = start + self.rng.below(end - start + 1);
+        let (start, end) = (self.partitions[partition_index].start, self.partitions[partition_index].end());
+        let random_offset = start + self.rng.below(end - start + 1);
         let (to, next) = match self.rng.below(3) {
             0 => (SeekTo::Earliest, start),
             1 => (SeekTo::Latest, end),
-            _ => (SeekTo::Offset(somewhere), somewhere),
+            _ => (SeekTo::Offset(random_offset), random_offset),
         };
         let reader = &mut self.readers[index];
-        let watermark = reader.at.get(&at).map_or(0, |(_, watermark)| *watermark);
-        reader.at.insert(at, (next, watermark));
+        let watermark = reader.positions.get(&partition_index).map_or(0, |(_, watermark)| *watermark);
+        reader.positions.insert(partition_index, (next, watermark));
         let (worker, consumer) = (reader.worker, reader.consumer);
-        let (topic, part) = self.names[at].clone();
+        let (topic, part) = self.topic_partitions[partition_index].clone();
         let recorder = self.recorder(worker);
         let call = recorder.invoke(worker, Op::Seek(Seek { consumer, topic, part, to }));
         recorder.ok(call, Answer::Seek);
     }
 
-    fn ask(&mut self) {
+    fn begin_offset_query(&mut self) {
         let worker = 21 + u32::try_from(self.rng.below(3)).unwrap();
-        let at = self.rng.index(self.partitions.len());
-        let what = if self.rng.chance(70) { OffsetKind::End } else { OffsetKind::Start };
+        let partition_index = self.rng.index(self.partitions.len());
+        let kind = if self.rng.chance(70) { OffsetKind::End } else { OffsetKind::Start };
         let linearizable = self.rng.chance(70);
-        let (topic, part) = self.names[at].clone();
-        let op = Op::ListOffsets(ListOffsets { topic, part, what, linearizable });
+        let (topic, part) = self.topic_partitions[partition_index].clone();
+        let op = Op::ListOffsets(ListOffsets { topic, part, kind, linearizable });
         let call = self.recorder(worker).invoke(worker, op);
-        let floor = self.partitions[at].end();
-        self.asked.push_back(Asked { call, worker, at, what, linearizable, floor });
+        let end_at_invoke = self.partitions[partition_index].end();
+        self.queries.push_back(PendingQuery {
+            call,
+            worker,
+            partition_index,
+            kind,
+            linearizable,
+            end_at_invoke,
+        });
     }
 
     fn answer(&mut self) {
-        let Some(asked) = self.asked.pop_front() else { return };
-        let partition = &self.partitions[asked.at];
-        let span = partition.end() - asked.floor;
-        let off = match (asked.what, asked.linearizable) {
+        let Some(query) = self.queries.pop_front() else { return };
+        let partition = &self.partitions[query.partition_index];
+        let span = partition.end() - query.end_at_invoke;
+        let off = match (query.kind, query.linearizable) {
             (OffsetKind::Start, _) => partition.start,
-            (OffsetKind::End, true) => asked.floor + self.rng.below(span + 1),
+            (OffsetKind::End, true) => query.end_at_invoke + self.rng.below(span + 1),
             (OffsetKind::End, false) => self.rng.below(partition.end() + 1),
         };
         // Two calls of one worker may complete in any order. The model completes them in order, and never
         // returns a lower offset for the later one.
         let off =
-            if asked.linearizable && asked.what == OffsetKind::End { off.max(partition.end()) } else { off };
-        let lost_answer = self.rng.chance(10);
-        let recorder = self.recorder(asked.worker);
-        if lost_answer {
-            recorder.info(asked.call, "RequestTimedOut");
+            if query.linearizable && query.kind == OffsetKind::End { off.max(partition.end()) } else { off };
+        let response_lost = self.rng.chance(10);
+        let recorder = self.recorder(query.worker);
+        if response_lost {
+            recorder.info(query.call, "RequestTimedOut");
         } else {
-            recorder.ok(asked.call, Answer::ListOffsets(ListOffsetsAnswer { off }));
+            recorder.ok(query.call, Answer::ListOffsets(ListOffsetsResponse { off }));
         }
     }
 
-    fn retire(&mut self) {
-        let at = self.rng.index(self.partitions.len());
+    fn apply_retention(&mut self) {
+        let partition_index = self.rng.index(self.partitions.len());
         if self.retention {
-            let kept = self.partitions[at].end() - self.partitions[at].start;
-            self.partitions[at].start += self.rng.below(kept / 2 + 1);
+            let retained = self.partitions[partition_index].end() - self.partitions[partition_index].start;
+            self.partitions[partition_index].start += self.rng.below(retained / 2 + 1);
         }
     }
 
-    fn elect(&mut self) {
-        let at = self.rng.index(self.partitions.len());
+    fn elect_leader(&mut self) {
+        let partition_index = self.rng.index(self.partitions.len());
         let leader = 1 + u32::try_from(self.rng.below(3)).unwrap();
-        self.partitions[at].leaders.push(leader);
+        self.partitions[partition_index].leaders.push(leader);
         if self.grows && self.partitions.len() < 10 && self.rng.chance(20) {
-            let (topic, part) = self.names[self.names.len() - 1].clone();
-            self.names.push((topic, part + 1));
+            let (topic, part) = self.topic_partitions[self.topic_partitions.len() - 1].clone();
+            self.topic_partitions.push((topic, part + 1));
             self.partitions.push(Partition { leaders: vec![2], ..Partition::default() });
         }
     }
@@ -487,16 +508,20 @@ impl World {
     /// A broker returns its metadata, which may be stale.
     fn metadata(&mut self) {
         let broker = u32::try_from(self.rng.below(4)).unwrap();
-        let mut known = self.known.get(&broker).copied().unwrap_or(0);
-        known = known.max(if self.rng.chance(50) || !self.grows { self.names.len() } else { known.max(1) });
+        let mut known = self.known_partitions.get(&broker).copied().unwrap_or(0);
+        known = known.max(if self.rng.chance(50) || !self.grows {
+            self.topic_partitions.len()
+        } else {
+            known.max(1)
+        });
         if !self.grows || broker == 0 {
-            known = self.names.len();
+            known = self.topic_partitions.len();
         }
-        self.known.insert(broker, known);
+        self.known_partitions.insert(broker, known);
         let mut topics: Vec<TopicView> = Vec::new();
-        for at in 0..known {
-            let topic = Arc::clone(&self.names[at].0);
-            let leaders = &self.partitions[at].leaders;
+        for partition_index in 0..known {
+            let topic = Arc::clone(&self.topic_partitions[partition_index].0);
+            let leaders = &self.partitions[partition_index].leaders;
             let epoch = 1 + self.rng.index(leaders.len());
             let leader = self.rng.chance(90).then(|| leaders[epoch - 1]);
             let view = PartitionLeader { leader, epoch: u32::try_from(epoch).unwrap() };
@@ -511,7 +536,7 @@ impl World {
         }
         let recorder = self.recorder(31);
         let call = recorder.invoke(31, Op::Metadata(Metadata { broker }));
-        recorder.ok(call, Answer::Metadata(MetadataAnswer { topics }));
+        recorder.ok(call, Answer::Metadata(MetadataResponse { topics }));
     }
 
     fn fault(&mut self) {
@@ -522,21 +547,22 @@ impl World {
     }
 
     /// Replaces a client with a new one.
-    fn restart(&mut self) {
+    fn restart_client(&mut self) {
         if self.rng.chance(50) {
             let index = self.rng.index(self.writers.len());
             // A writer is replaced only if it has no pending sends, whose records could still be written.
-            let left: Vec<usize> =
-                (0..self.pending.len()).filter(|at| self.pending[*at].writer == index).collect();
-            if left.is_empty() {
+            let in_flight: Vec<usize> = (0..self.pending.len())
+                .filter(|pending_index| self.pending[*pending_index].writer == index)
+                .collect();
+            if in_flight.is_empty() {
                 let (worker, values) = (self.writers[index].worker, self.writers[index].values);
-                self.writers[index] = self.writer(worker, values);
+                self.writers[index] = self.new_writer(worker, values);
             }
         } else {
             let index = self.rng.index(self.readers.len());
             self.next_producer += 1;
             let (consumer, worker) = (self.next_producer, self.readers[index].worker);
-            self.readers[index] = Reader { worker, consumer, at: BTreeMap::new(), polling: None };
+            self.readers[index] = Reader { worker, consumer, positions: BTreeMap::new(), polling: None };
         }
     }
 
@@ -549,40 +575,40 @@ impl World {
     ) -> (History, Expectations) {
         for _ in 0..200 {
             self.now.fetch_add(1_000, Ordering::Relaxed);
-            if self.rng.chance(50) { self.apply() } else { self.tell() }
+            if self.rng.chance(50) { self.apply() } else { self.complete_send() }
         }
-        self.arrive(&mut schedule);
+        self.deliver_all_delayed(&mut schedule);
         self.drain_group(&mut group);
         for mut queue in queues {
-            self.empty_queue(&mut queue);
+            self.drain_queue(&mut queue);
         }
         self.now.fetch_add(1_000_000_000, Ordering::Relaxed);
-        for at in 0..self.partitions.len() {
+        for partition_index in 0..self.partitions.len() {
             for replica in 1..=REPLICAS {
-                let again = self.rng.chance(10);
+                let fails_first = self.rng.chance(10);
                 let worker = 40 + replica;
-                let (topic, part) = self.names[at].clone();
+                let (topic, part) = self.topic_partitions[partition_index].clone();
                 let recorder = self.recorder(worker).clone();
                 let op = Op::FinalRead(FinalRead { topic, part, replica });
-                if again {
+                if fails_first {
                     let call = recorder.invoke(worker, op.clone());
                     recorder.fail(call, "NotReady");
                 }
                 let call = recorder.invoke(worker, op);
                 self.now.fetch_add(1_000, Ordering::Relaxed);
-                let partition = &self.partitions[at];
+                let partition = &self.partitions[partition_index];
                 // Replicas apply retention at different times.
                 let start = partition.start - if self.rng.chance(30) { partition.start / 2 } else { 0 };
                 let recs = (start..)
-                    .zip(&partition.log[place(start)..])
+                    .zip(&partition.log[log_index(start)..])
                     .map(|(off, stored)| {
                         let known = !self.rng.chance(5);
-                        let (epoch, sum) = if known { (stored.epoch, stored.sum) } else { (0, 0) };
-                        FinalRecord { off, val: stored.value, epoch, sum }
+                        let (epoch, checksum) = if known { (stored.epoch, stored.checksum) } else { (0, 0) };
+                        FinalRecord { off, val: stored.value, epoch, sum: checksum }
                     })
                     .collect();
-                let answer = FinalReadAnswer { start, hw: partition.end(), recs };
-                recorder.ok(call, Answer::FinalRead(answer));
+                let response = FinalReadResponse { start, hw: partition.end(), recs };
+                recorder.ok(call, Answer::FinalRead(response));
             }
         }
         let events = (0_u32..)

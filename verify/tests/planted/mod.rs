@@ -9,7 +9,7 @@ use verify::check::{Anomaly, Expectations};
 use verify::history::History;
 
 use self::generate::Rng;
-use self::mutate::{MUTATORS, Plant};
+use self::mutate::{MUTATORS, MutationTarget};
 
 /// Generates a valid history of about `steps` steps, with its expectations. The history is determined by
 /// `seed`.
@@ -18,16 +18,16 @@ pub(crate) fn clean(seed: u64, steps: u64) -> (History, Expectations) {
 }
 
 /// Returns the description of every mutator and the anomaly that the checker must report for it.
-pub(crate) fn ways() -> Vec<(&'static str, Anomaly)> {
+pub(crate) fn mutators() -> Vec<(&'static str, Anomaly)> {
     MUTATORS.iter().map(|(name, anomaly, _)| (*name, *anomaly)).collect()
 }
 
 /// Generates the same history as [`clean`] and applies the mutator at the given index of [`mutators`].
 /// Returns `None` if the history is not suitable for that mutator.
-pub(crate) fn broken(way: usize, seed: u64, steps: u64) -> Option<(History, Expectations)> {
+pub(crate) fn broken(mutator: usize, seed: u64, steps: u64) -> Option<(History, Expectations)> {
     let (mut history, expectations) = clean(seed, steps);
     let mut rng = Rng(seed);
-    let (_, _, plant) = MUTATORS[way];
-    plant(&mut Plant { history: &mut history, expectations, rng: &mut rng })
+    let (_, _, mutate_history) = MUTATORS[mutator];
+    mutate_history(&mut MutationTarget { history: &mut history, expectations, rng: &mut rng })
         .then_some((history, expectations))
 }

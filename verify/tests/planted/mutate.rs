@@ -9,105 +9,133 @@ use std::collections::BTreeMap;
 use verify::check::Anomaly;
 use verify::history::*;
 
-use self::plant::At;
+use self::plant::TopicPartition;
 
-pub(super) use self::plant::Plant;
+pub(super) use self::plant::MutationTarget;
 
 /// Injects an anomaly into the history. Returns false if the history is not suitable.
-type Mutator = fn(&mut Plant<'_>) -> bool;
+type Mutator = fn(&mut MutationTarget<'_>) -> bool;
 
 /// Each mutator with its description and the anomaly that the checker must report.
 pub(super) const MUTATORS: &[(&str, Anomaly, Mutator)] = &[
-    ("a poll returns the wrong value", Anomaly::InconsistentOffset, other_value_polled),
-    ("an acknowledgement has another record's offset", Anomaly::InconsistentOffset, other_offset_acked),
-    ("two records are swapped on one replica", Anomaly::ReplicaDivergence, swapped_on_replica),
-    ("one replica has a different leader epoch", Anomaly::ReplicaDivergence, other_epoch),
-    ("one replica has a different checksum", Anomaly::ReplicaDivergence, other_checksum),
-    ("an acknowledged record is missing on all replicas", Anomaly::LostWrite, acked_gone_everywhere),
-    ("an acknowledged record is missing on one replica", Anomaly::LostWrite, acked_gone_once),
-    ("an acknowledged record is overwritten", Anomaly::LostWrite, acked_overwritten),
-    ("all replicas are truncated", Anomaly::LostWrite, tail_cut_everywhere),
-    ("a consumed but unacknowledged record is missing", Anomaly::LostWrite, seen_gone),
-    ("one replica lags", Anomaly::Unseen, tail_cut_once),
-    ("one replica is left unread", Anomaly::Unseen, replica_unread),
-    ("an idempotent producer's record is duplicated", Anomaly::Duplicate, written_again),
-    ("a failed send is stored", Anomaly::FailedRead, failed_but_there),
-    ("a failed send is returned only by a poll", Anomaly::FailedRead, failed_but_polled),
-    ("a poll returns a value that was never sent", Anomaly::Phantom, never_sent),
-    ("a record was not written by this workload", Anomaly::Phantom, foreign),
-    ("a poll returns a value from another partition", Anomaly::Phantom, misplaced),
-    ("a value is polled before it was sent", Anomaly::Phantom, from_the_future),
-    ("a poll returns a record twice", Anomaly::NonmonotonicPoll, polled_twice),
-    ("a poll repeats a record from the previous poll", Anomaly::NonmonotonicPoll, poll_goes_back),
-    ("a replica returns records out of order", Anomaly::NonmonotonicPoll, final_out_of_order),
-    ("a poll skips a record", Anomaly::PollSkip, poll_skips),
-    ("a poll skips the first record after a seek", Anomaly::PollSkip, seek_skips),
-    ("a later send is stored before an earlier one", Anomaly::NonmonotonicSend, sends_swapped),
-    ("an idempotent producer's records are swapped", Anomaly::ProducerOrder, producer_swapped),
-    ("a linearizable end offset excludes an acknowledged record", Anomaly::RealtimeStale, end_misses_ack),
-    ("a linearizable end offset excludes a polled record", Anomaly::RealtimeStale, end_misses_poll),
-    ("a consumer's high watermark decreases", Anomaly::WatermarkRegress, watermark_goes_back),
-    ("a log start offset decreases", Anomaly::WatermarkRegress, log_start_goes_back),
-    ("an acknowledgement has no offsets", Anomaly::MissingOffset, receipt_emptied),
-    ("all replicas have an offset gap", Anomaly::OffsetHole, hole),
-    ("a topic's ID changes", Anomaly::TopicChanged, new_topic_id),
-    ("two topics have the same ID", Anomaly::TopicChanged, shared_topic_id),
-    ("a topic loses a partition", Anomaly::TopicChanged, topic_shrinks),
-    ("a partition has two leaders in one epoch", Anomaly::TwoLeaders, two_leaders),
-    ("two members are assigned a partition in the same epoch", Anomaly::TwoOwners, groups::one_epoch),
+    ("a poll returns the wrong value", Anomaly::InconsistentOffset, poll_wrong_value),
+    ("an acknowledgement has another record's offset", Anomaly::InconsistentOffset, ack_wrong_offset),
+    ("two records are swapped on one replica", Anomaly::ReplicaDivergence, swap_records_on_one_replica),
+    ("one replica has a different leader epoch", Anomaly::ReplicaDivergence, change_epoch_on_one_replica),
+    ("one replica has a different checksum", Anomaly::ReplicaDivergence, change_checksum_on_one_replica),
+    ("an acknowledged record is missing on all replicas", Anomaly::LostWrite, remove_acked_from_all_replicas),
+    ("an acknowledged record is missing on one replica", Anomaly::LostWrite, remove_acked_from_one_replica),
+    ("an acknowledged record is overwritten", Anomaly::LostWrite, overwrite_acked_record),
+    ("all replicas are truncated", Anomaly::LostWrite, truncate_all_replicas),
+    ("a consumed but unacknowledged record is missing", Anomaly::LostWrite, remove_polled_unacked_record),
+    ("one replica lags", Anomaly::Unseen, truncate_one_replica),
+    ("one replica is left unread", Anomaly::Unseen, fail_final_read),
+    ("an idempotent producer's record is duplicated", Anomaly::Duplicate, duplicate_idempotent_record),
+    ("a failed send is stored", Anomaly::FailedRead, mark_stored_send_as_failed),
+    ("a failed send is returned only by a poll", Anomaly::FailedRead, poll_failed_send),
+    ("a poll returns a value that was never sent", Anomaly::Phantom, poll_unsent_value),
+    ("a record was not written by this workload", Anomaly::Phantom, store_foreign_record),
+    ("a poll returns a value from another partition", Anomaly::Phantom, poll_value_from_other_partition),
+    ("a value is polled before it was sent", Anomaly::Phantom, poll_value_before_send),
+    ("a poll returns a record twice", Anomaly::NonmonotonicPoll, poll_record_twice),
+    ("a poll repeats a record from the previous poll", Anomaly::NonmonotonicPoll, repeat_record_in_next_poll),
+    ("a replica returns records out of order", Anomaly::NonmonotonicPoll, reorder_final_read),
+    ("a poll skips a record", Anomaly::PollSkip, skip_record_in_poll),
+    ("a poll skips the first record after a seek", Anomaly::PollSkip, skip_record_after_seek),
+    ("a later send is stored before an earlier one", Anomaly::NonmonotonicSend, swap_sequential_sends),
+    ("an idempotent producer's records are swapped", Anomaly::ProducerOrder, swap_records_of_one_producer),
+    (
+        "a linearizable end offset excludes an acknowledged record",
+        Anomaly::RealtimeStale,
+        lower_end_offset_below_ack,
+    ),
+    (
+        "a linearizable end offset excludes a polled record",
+        Anomaly::RealtimeStale,
+        lower_end_offset_below_poll,
+    ),
+    ("a consumer's high watermark decreases", Anomaly::WatermarkRegress, lower_high_watermark),
+    ("a log start offset decreases", Anomaly::WatermarkRegress, lower_log_start),
+    ("an acknowledgement has no offsets", Anomaly::MissingOffset, remove_ack_offsets),
+    ("all replicas have an offset gap", Anomaly::OffsetHole, create_offset_gap),
+    ("a topic's ID changes", Anomaly::TopicChanged, change_topic_id),
+    ("two topics have the same ID", Anomaly::TopicChanged, reuse_topic_id),
+    ("a topic loses a partition", Anomaly::TopicChanged, remove_partition),
+    ("a partition has two leaders in one epoch", Anomaly::TwoLeaders, add_second_leader),
+    (
+        "two members are assigned a partition in the same epoch",
+        Anomaly::TwoOwners,
+        groups::assign_twice_in_one_epoch,
+    ),
     ("a member reads a partition that it released", Anomaly::TwoOwners, groups::read_after_release),
-    ("a member reads a partition after it was reassigned", Anomaly::TwoOwners, groups::late_reader),
+    (
+        "a member reads a partition after it was reassigned",
+        Anomaly::TwoOwners,
+        groups::read_after_reassignment,
+    ),
     ("a former owner commits an offset", Anomaly::StaleCommit, groups::stale_commit),
-    ("a member starts before the committed offset", Anomaly::CommitRegress, groups::begins_too_early),
-    ("a commit lowers the committed offset", Anomaly::CommitRegress, groups::commits_less),
-    ("a committed offset is lost", Anomaly::CommitRegress, groups::forgets_offset),
-    ("a group skips a record", Anomaly::Unprocessed, groups::passes_over),
-    ("a group stops before its last record", Anomaly::Unprocessed, groups::ends_too_early),
-    ("a settled record is redelivered", Anomaly::DoneAgain, queues::comes_after_its_end),
-    ("the next record of a key is delivered too early", Anomaly::KeyOvertaken, queues::key_overtaken),
-    ("a record is never settled", Anomaly::Dropped, queues::dropped),
-    ("a dead letter is duplicated", Anomaly::LetterRepeated, queues::letter_twice),
-    ("a delayed record is delivered early", Anomaly::TooEarly, queues::appears_early),
-    ("a delayed record is lost", Anomaly::NeverAppeared, queues::never_appears),
+    (
+        "a member starts before the committed offset",
+        Anomaly::CommitRegress,
+        groups::start_before_committed_offset,
+    ),
+    ("a commit lowers the committed offset", Anomaly::CommitRegress, groups::lower_committed_offset),
+    ("a committed offset is lost", Anomaly::CommitRegress, groups::lose_committed_offset),
+    ("a group skips a record", Anomaly::Unprocessed, groups::skip_record),
+    ("a group stops before its last record", Anomaly::Unprocessed, groups::stop_before_last_record),
+    ("a settled record is redelivered", Anomaly::DoneAgain, queues::redeliver_settled_record),
+    (
+        "the next record of a key is delivered too early",
+        Anomaly::KeyOvertaken,
+        queues::deliver_key_out_of_order,
+    ),
+    ("a record is never settled", Anomaly::Dropped, queues::drop_record),
+    ("a dead letter is duplicated", Anomaly::LetterRepeated, queues::duplicate_dead_letter),
+    ("a delayed record is delivered early", Anomaly::TooEarly, queues::deliver_delayed_record_early),
+    ("a delayed record is lost", Anomaly::NeverAppeared, queues::lose_delayed_record),
 ];
 
-fn other_value_polled(plant: &mut Plant<'_>) -> bool {
-    let mut places = plant.polled();
-    places.retain(|(call, part, record)| {
-        let polled = plant.poll(*call, *part);
-        let at = (polled.topic.clone(), polled.part);
+fn poll_wrong_value(target: &mut MutationTarget<'_>) -> bool {
+    let mut candidates = target.polled_records();
+    candidates.retain(|(call, part, record)| {
+        let polled = target.polled_partition_mut(*call, *part);
+        let partition = (polled.topic.clone(), polled.part);
         let offset = polled.recs[*record].0;
-        offset >= plant.kept_from(&at)
+        offset >= target.max_replica_log_start(&partition)
     });
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let polled = plant.poll(call, part);
-    let (topic, number, own) = (polled.topic.clone(), polled.part, polled.recs[record].1);
-    let acked = plant.acked();
-    let Some((.., value)) =
-        acked.iter().find(|(_, at, _, value)| *at == (topic.clone(), number) && *value != own)
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let polled = target.polled_partition_mut(call, part);
+    let (topic, partition_id, original) = (polled.topic.clone(), polled.part, polled.recs[record].1);
+    let acked = target.acked_sends();
+    let Some((.., value)) = acked
+        .iter()
+        .find(|(_, partition, _, value)| *partition == (topic.clone(), partition_id) && *value != original)
     else {
         return false;
     };
-    plant.poll(call, part).recs[record].1 = *value;
+    target.polled_partition_mut(call, part).recs[record].1 = *value;
     true
 }
 
-fn other_offset_acked(plant: &mut Plant<'_>) -> bool {
+fn ack_wrong_offset(target: &mut MutationTarget<'_>) -> bool {
     let acked: Vec<_> =
-        plant.acked().into_iter().filter(|(index, ..)| plant.send(*index).vals.len() == 1).collect();
-    let Some((call, at, offset, _)) = plant.pick(&acked) else { return false };
-    let others: Vec<u64> =
-        acked.iter().filter(|(_, other, o, _)| *other == at && *o != offset).map(|(_, _, o, _)| *o).collect();
-    let Some(other) = plant.pick(&others) else { return false };
-    let Outcome::Ok(Answer::Send(receipt)) = &mut plant.history.calls[call].outcome else { return false };
+        target.acked_sends().into_iter().filter(|(index, ..)| target.send(*index).vals.len() == 1).collect();
+    let Some((call, partition, offset, _)) = target.pick(&acked) else { return false };
+    let others: Vec<u64> = acked
+        .iter()
+        .filter(|(_, other, other_offset, _)| *other == partition && *other_offset != offset)
+        .map(|(_, _, other_offset, _)| *other_offset)
+        .collect();
+    let Some(other) = target.pick(&others) else { return false };
+    let Outcome::Ok(Answer::Send(receipt)) = &mut target.history.calls[call].outcome else { return false };
     receipt.off = vec![other];
     true
 }
 
-fn swapped_on_replica(plant: &mut Plant<'_>) -> bool {
-    let Some(reads) = plant.logs(2) else { return false };
-    let Some(index) = plant.pick(&reads) else { return false };
-    let recs = &mut plant.read(index).recs;
+fn swap_records_on_one_replica(target: &mut MutationTarget<'_>) -> bool {
+    let Some(reads) = target.pick_final_reads(2) else { return false };
+    let Some(index) = target.pick(&reads) else { return false };
+    let recs = &mut target.final_read_mut(index).recs;
     let last = recs.len() - 1;
     let (a, b) = (recs[last - 1].val, recs[last].val);
     (recs[last - 1].val, recs[last].val) = (b, a);
@@ -117,216 +145,222 @@ fn swapped_on_replica(plant: &mut Plant<'_>) -> bool {
 }
 
 /// Modifies one replica's copy of a record whose epoch and checksum are known on all replicas.
-fn change_known(plant: &mut Plant<'_>, change: fn(&mut FinalRecord)) -> bool {
-    let Some(reads) = plant.logs(1) else { return false };
+fn modify_record_on_one_replica(target: &mut MutationTarget<'_>, change: fn(&mut FinalRecord)) -> bool {
+    let Some(reads) = target.pick_final_reads(1) else { return false };
     for back in 1..=5 {
         let known = reads.iter().all(|index| {
-            let recs = &plant.read(*index).recs;
+            let recs = &target.final_read_mut(*index).recs;
             recs.len() >= back && recs[recs.len() - back].epoch > 0
         });
         if known {
-            let Some(index) = plant.pick(&reads) else { return false };
-            let recs = &mut plant.read(index).recs;
-            let at = recs.len() - back;
-            change(&mut recs[at]);
+            let Some(index) = target.pick(&reads) else { return false };
+            let recs = &mut target.final_read_mut(index).recs;
+            let position = recs.len() - back;
+            change(&mut recs[position]);
             return true;
         }
     }
     false
 }
 
-fn other_epoch(plant: &mut Plant<'_>) -> bool {
-    change_known(plant, |record| record.epoch += 1)
+fn change_epoch_on_one_replica(target: &mut MutationTarget<'_>) -> bool {
+    modify_record_on_one_replica(target, |record| record.epoch += 1)
 }
 
-fn other_checksum(plant: &mut Plant<'_>) -> bool {
-    change_known(plant, |record| record.sum ^= 1 << 31)
+fn change_checksum_on_one_replica(target: &mut MutationTarget<'_>) -> bool {
+    modify_record_on_one_replica(target, |record| record.sum ^= 1 << 31)
 }
 
-fn acked_gone_everywhere(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, offset, _)) = plant.pick(&acked) else { return false };
-    for index in plant.finals().remove(&at).unwrap_or_default() {
-        plant.read(index).recs.retain(|record| record.off != offset);
+fn remove_acked_from_all_replicas(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, offset, _)) = target.pick(&acked) else { return false };
+    for index in target.final_reads().remove(&partition).unwrap_or_default() {
+        target.final_read_mut(index).recs.retain(|record| record.off != offset);
     }
     true
 }
 
-fn acked_gone_once(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, offset, _)) = plant.pick(&acked) else { return false };
-    let reads = plant.finals().remove(&at).unwrap_or_default();
-    let Some(index) = plant.pick(&reads) else { return false };
-    plant.read(index).recs.retain(|record| record.off != offset);
+fn remove_acked_from_one_replica(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, offset, _)) = target.pick(&acked) else { return false };
+    let reads = target.final_reads().remove(&partition).unwrap_or_default();
+    let Some(index) = target.pick(&reads) else { return false };
+    target.final_read_mut(index).recs.retain(|record| record.off != offset);
     true
 }
 
-fn acked_overwritten(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, offset, value)) = plant.pick(&acked) else { return false };
-    let others: Vec<u64> =
-        acked.iter().filter(|(_, other, _, v)| *other == at && *v != value).map(|(.., v)| *v).collect();
-    let Some(other) = plant.pick(&others) else { return false };
-    for index in plant.finals().remove(&at).unwrap_or_default() {
-        for record in plant.read(index).recs.iter_mut().filter(|record| record.off == offset) {
+fn overwrite_acked_record(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, offset, value)) = target.pick(&acked) else { return false };
+    let others: Vec<u64> = acked
+        .iter()
+        .filter(|(_, other, _, other_value)| *other == partition && *other_value != value)
+        .map(|(.., other_value)| *other_value)
+        .collect();
+    let Some(other) = target.pick(&others) else { return false };
+    for index in target.final_reads().remove(&partition).unwrap_or_default() {
+        for record in target.final_read_mut(index).recs.iter_mut().filter(|record| record.off == offset) {
             record.val = other;
         }
     }
     true
 }
 
-fn cut(plant: &mut Plant<'_>, index: usize, offset: u64) {
-    let answer = plant.read(index);
-    answer.recs.retain(|record| record.off < offset);
-    answer.hw = offset;
+fn truncate_replica(target: &mut MutationTarget<'_>, index: usize, offset: u64) {
+    let response = target.final_read_mut(index);
+    response.recs.retain(|record| record.off < offset);
+    response.hw = offset;
 }
 
-fn tail_cut_everywhere(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, offset, _)) = plant.pick(&acked) else { return false };
-    for index in plant.finals().remove(&at).unwrap_or_default() {
-        cut(plant, index, offset);
+fn truncate_all_replicas(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, offset, _)) = target.pick(&acked) else { return false };
+    for index in target.final_reads().remove(&partition).unwrap_or_default() {
+        truncate_replica(target, index, offset);
     }
     true
 }
 
-fn tail_cut_once(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, offset, _)) = plant.pick(&acked) else { return false };
-    let reads = plant.finals().remove(&at).unwrap_or_default();
-    let Some(index) = plant.pick(&reads) else { return false };
-    cut(plant, index, offset);
+fn truncate_one_replica(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, offset, _)) = target.pick(&acked) else { return false };
+    let reads = target.final_reads().remove(&partition).unwrap_or_default();
+    let Some(index) = target.pick(&reads) else { return false };
+    truncate_replica(target, index, offset);
     true
 }
 
-fn seen_gone(plant: &mut Plant<'_>) -> bool {
-    let acked: Vec<(At, u64)> = plant.acked().into_iter().map(|(_, at, offset, _)| (at, offset)).collect();
-    let mut places = Vec::new();
-    for (call, part, record) in plant.polled() {
-        let polled = plant.poll(call, part);
-        let at = (polled.topic.clone(), polled.part);
+fn remove_polled_unacked_record(target: &mut MutationTarget<'_>) -> bool {
+    let acked: Vec<(TopicPartition, u64)> =
+        target.acked_sends().into_iter().map(|(_, partition, offset, _)| (partition, offset)).collect();
+    let mut candidates = Vec::new();
+    for (call, part, record) in target.polled_records() {
+        let polled = target.polled_partition_mut(call, part);
+        let partition = (polled.topic.clone(), polled.part);
         let offset = polled.recs[record].0;
-        if offset >= plant.kept_from(&at) && !acked.contains(&(at.clone(), offset)) {
-            places.push((at, offset));
+        if offset >= target.max_replica_log_start(&partition) && !acked.contains(&(partition.clone(), offset))
+        {
+            candidates.push((partition, offset));
         }
     }
-    let Some((at, offset)) = plant.pick(&places) else { return false };
-    for index in plant.finals().remove(&at).unwrap_or_default() {
-        plant.read(index).recs.retain(|record| record.off != offset);
+    let Some((partition, offset)) = target.pick(&candidates) else { return false };
+    for index in target.final_reads().remove(&partition).unwrap_or_default() {
+        target.final_read_mut(index).recs.retain(|record| record.off != offset);
     }
     true
 }
 
-fn replica_unread(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((_, at, ..)) = plant.pick(&acked) else { return false };
-    let reads = plant.finals().remove(&at).unwrap_or_default();
-    let Some(index) = plant.pick(&reads) else { return false };
-    plant.history.calls[index].outcome = Outcome::Fail("NotReady".into());
+fn fail_final_read(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((_, partition, ..)) = target.pick(&acked) else { return false };
+    let reads = target.final_reads().remove(&partition).unwrap_or_default();
+    let Some(index) = target.pick(&reads) else { return false };
+    target.history.calls[index].outcome = Outcome::Fail("NotReady".into());
     true
 }
 
-fn written_again(plant: &mut Plant<'_>) -> bool {
-    let acked: Vec<_> = plant.acked().into_iter().filter(|(index, ..)| plant.send(*index).idem).collect();
-    let Some((_, at, _, value)) = plant.pick(&acked) else { return false };
-    for index in plant.finals().remove(&at).unwrap_or_default() {
-        let answer = plant.read(index);
-        answer.recs.push(FinalRecord { off: answer.hw, val: value, epoch: 1, sum: 1 });
-        answer.hw += 1;
+fn duplicate_idempotent_record(target: &mut MutationTarget<'_>) -> bool {
+    let acked: Vec<_> =
+        target.acked_sends().into_iter().filter(|(index, ..)| target.send(*index).idem).collect();
+    let Some((_, partition, _, value)) = target.pick(&acked) else { return false };
+    for index in target.final_reads().remove(&partition).unwrap_or_default() {
+        let response = target.final_read_mut(index);
+        response.recs.push(FinalRecord { off: response.hw, val: value, epoch: 1, sum: 1 });
+        response.hw += 1;
     }
     true
 }
 
-fn failed_but_there(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((index, ..)) = plant.pick(&acked) else { return false };
-    plant.history.calls[index].outcome = Outcome::Fail("NotEnoughReplicas".into());
+fn mark_stored_send_as_failed(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((index, ..)) = target.pick(&acked) else { return false };
+    target.history.calls[index].outcome = Outcome::Fail("NotEnoughReplicas".into());
     true
 }
 
-fn failed_but_polled(plant: &mut Plant<'_>) -> bool {
-    let places = plant.polled();
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let polled = plant.poll(call, part);
-    let (topic, number) = (polled.topic.clone(), polled.part);
-    let failed = plant.history.calls.iter().find_map(|call| match (&call.op, &call.outcome) {
-        (Op::Send(send), Outcome::Fail(_)) if send.topic == topic && send.part == number => {
+fn poll_failed_send(target: &mut MutationTarget<'_>) -> bool {
+    let candidates = target.polled_records();
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let polled = target.polled_partition_mut(call, part);
+    let (topic, partition_id) = (polled.topic.clone(), polled.part);
+    let failed = target.history.calls.iter().find_map(|call| match (&call.op, &call.outcome) {
+        (Op::Send(send), Outcome::Fail(_)) if send.topic == topic && send.part == partition_id => {
             Some(send.vals[0])
         }
         _ => None,
     });
     let Some(value) = failed else { return false };
-    plant.poll(call, part).recs[record].1 = value;
+    target.polled_partition_mut(call, part).recs[record].1 = value;
     true
 }
 
-fn replace_polled(plant: &mut Plant<'_>, value: u64) -> bool {
-    let places = plant.polled();
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    plant.poll(call, part).recs[record].1 = value;
+fn replace_polled_value(target: &mut MutationTarget<'_>, value: u64) -> bool {
+    let candidates = target.polled_records();
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    target.polled_partition_mut(call, part).recs[record].1 = value;
     true
 }
 
-fn never_sent(plant: &mut Plant<'_>) -> bool {
-    replace_polled(plant, value(77, 5))
+fn poll_unsent_value(target: &mut MutationTarget<'_>) -> bool {
+    replace_polled_value(target, value(77, 5))
 }
 
-fn foreign(plant: &mut Plant<'_>) -> bool {
-    let Some(reads) = plant.logs(1) else { return false };
+fn store_foreign_record(target: &mut MutationTarget<'_>) -> bool {
+    let Some(reads) = target.pick_final_reads(1) else { return false };
     for index in reads {
-        plant.read(index).recs.last_mut().unwrap().val = FOREIGN;
+        target.final_read_mut(index).recs.last_mut().unwrap().val = FOREIGN;
     }
     true
 }
 
-fn misplaced(plant: &mut Plant<'_>) -> bool {
-    let places = plant.polled();
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let polled = plant.poll(call, part);
-    let at = (polled.topic.clone(), polled.part);
-    let acked = plant.acked();
-    let Some((.., value)) = acked.iter().find(|(_, other, ..)| *other != at) else { return false };
-    plant.poll(call, part).recs[record].1 = *value;
+fn poll_value_from_other_partition(target: &mut MutationTarget<'_>) -> bool {
+    let candidates = target.polled_records();
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let polled = target.polled_partition_mut(call, part);
+    let partition = (polled.topic.clone(), polled.part);
+    let acked = target.acked_sends();
+    let Some((.., value)) = acked.iter().find(|(_, other, ..)| *other != partition) else { return false };
+    target.polled_partition_mut(call, part).recs[record].1 = *value;
     true
 }
 
-fn from_the_future(plant: &mut Plant<'_>) -> bool {
-    let places = plant.polled();
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let value = plant.poll(call, part).recs[record].1;
-    let end = plant.history.end;
-    let sender = plant
+fn poll_value_before_send(target: &mut MutationTarget<'_>) -> bool {
+    let candidates = target.polled_records();
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let value = target.polled_partition_mut(call, part).recs[record].1;
+    let end = target.history.end;
+    let sender = target
         .history
         .calls
         .iter_mut()
         .find(|call| matches!(&call.op, Op::Send(send) if send.vals.contains(&value)));
     let Some(sender) = sender else { return false };
-    sender.invoked = Moment { t: end + 1, line: u32::MAX, ..sender.invoked };
+    sender.invoked = EventTime { t: end + 1, line: u32::MAX, ..sender.invoked };
     true
 }
 
-fn polled_twice(plant: &mut Plant<'_>) -> bool {
-    let places = plant.polled();
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let recs = &mut plant.poll(call, part).recs;
+fn poll_record_twice(target: &mut MutationTarget<'_>) -> bool {
+    let candidates = target.polled_records();
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let recs = &mut target.polled_partition_mut(call, part).recs;
     recs.insert(record, recs[record]);
     true
 }
 
 /// Returns pairs of consecutive polls of one partition by one consumer, with no seek or indeterminate poll
 /// between them.
-fn neighbours(plant: &Plant<'_>) -> Vec<((usize, usize), (usize, usize))> {
-    let mut last: BTreeMap<(u64, At), (usize, usize)> = BTreeMap::new();
+fn consecutive_polls(target: &MutationTarget<'_>) -> Vec<((usize, usize), (usize, usize))> {
+    let mut last: BTreeMap<(u64, TopicPartition), (usize, usize)> = BTreeMap::new();
     let mut found = Vec::new();
-    for (index, call) in plant.history.calls.iter().enumerate() {
+    for (index, call) in target.history.calls.iter().enumerate() {
         match (&call.op, &call.outcome) {
             (Op::Seek(seek), _) => {
                 last.remove(&(seek.consumer, (seek.topic.clone(), seek.part)));
             }
             (Op::Poll(poll), Outcome::Info(_)) => last.retain(|(consumer, _), _| *consumer != poll.consumer),
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(answer))) => {
+            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
                 for (part, polled) in
-                    answer.parts.iter().enumerate().filter(|(_, part)| !part.recs.is_empty())
+                    response.parts.iter().enumerate().filter(|(_, part)| !part.recs.is_empty())
                 {
                     let key = (poll.consumer, (polled.topic.clone(), polled.part));
                     if let Some(before) = last.insert(key, (index, part)) {
@@ -340,18 +374,18 @@ fn neighbours(plant: &Plant<'_>) -> Vec<((usize, usize), (usize, usize))> {
     found
 }
 
-fn poll_goes_back(plant: &mut Plant<'_>) -> bool {
-    let pairs = neighbours(plant);
-    let Some(((a, part_a), (b, part_b))) = plant.pick(&pairs) else { return false };
-    let again = plant.poll(a, part_a).recs.last().copied().unwrap();
-    plant.poll(b, part_b).recs.insert(0, again);
+fn repeat_record_in_next_poll(target: &mut MutationTarget<'_>) -> bool {
+    let pairs = consecutive_polls(target);
+    let Some(((a, part_a), (b, part_b))) = target.pick(&pairs) else { return false };
+    let repeated = target.polled_partition_mut(a, part_a).recs.last().copied().unwrap();
+    target.polled_partition_mut(b, part_b).recs.insert(0, repeated);
     true
 }
 
-fn final_out_of_order(plant: &mut Plant<'_>) -> bool {
-    let Some(reads) = plant.logs(2) else { return false };
-    let Some(index) = plant.pick(&reads) else { return false };
-    let recs = &mut plant.read(index).recs;
+fn reorder_final_read(target: &mut MutationTarget<'_>) -> bool {
+    let Some(reads) = target.pick_final_reads(2) else { return false };
+    let Some(index) = target.pick(&reads) else { return false };
+    let recs = &mut target.final_read_mut(index).recs;
     let last = recs.len() - 1;
     recs.swap(last - 1, last);
     true
@@ -359,218 +393,226 @@ fn final_out_of_order(plant: &mut Plant<'_>) -> bool {
 
 /// Returns true if the checker must report the polled record when it is skipped, because retention cannot
 /// explain its absence.
-fn is_owed(plant: &mut Plant<'_>, call: usize, part: usize, record: usize) -> bool {
-    let polled = plant.poll(call, part);
+fn is_skip_detectable(target: &mut MutationTarget<'_>, call: usize, part: usize, record: usize) -> bool {
+    let polled = target.polled_partition_mut(call, part);
     let (offset, _) = polled.recs[record];
-    let at = (polled.topic.clone(), polled.part);
-    let start = plant.told_start(&at);
-    offset >= start.max(plant.kept_from(&at))
+    let partition = (polled.topic.clone(), polled.part);
+    let start = target.max_listed_log_start(&partition);
+    offset >= start.max(target.max_replica_log_start(&partition))
 }
 
-fn poll_skips(plant: &mut Plant<'_>) -> bool {
-    let mut places = plant.polled();
-    places.retain(|(call, part, record)| *record > 0 && *record + 1 < plant.poll(*call, *part).recs.len());
-    places.retain(|(call, part, record)| is_owed(plant, *call, *part, *record));
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    plant.poll(call, part).recs.remove(record);
+fn skip_record_in_poll(target: &mut MutationTarget<'_>) -> bool {
+    let mut candidates = target.polled_records();
+    candidates.retain(|(call, part, record)| {
+        *record > 0 && *record + 1 < target.polled_partition_mut(*call, *part).recs.len()
+    });
+    candidates.retain(|(call, part, record)| is_skip_detectable(target, *call, *part, *record));
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    target.polled_partition_mut(call, part).recs.remove(record);
     true
 }
 
-fn seek_skips(plant: &mut Plant<'_>) -> bool {
-    let mut places = plant.polled();
-    places.retain(|(call, part, record)| *record == 0 && plant.poll(*call, *part).recs.len() > 1);
-    places.retain(|(call, part, record)| is_owed(plant, *call, *part, *record));
-    let Some((call, part, record)) = plant.pick(&places) else { return false };
-    let polled = plant.poll(call, part);
-    let (topic, number) = (polled.topic.clone(), polled.part);
+fn skip_record_after_seek(target: &mut MutationTarget<'_>) -> bool {
+    let mut candidates = target.polled_records();
+    candidates.retain(|(call, part, record)| {
+        *record == 0 && target.polled_partition_mut(*call, *part).recs.len() > 1
+    });
+    candidates.retain(|(call, part, record)| is_skip_detectable(target, *call, *part, *record));
+    let Some((call, part, record)) = target.pick(&candidates) else { return false };
+    let polled = target.polled_partition_mut(call, part);
+    let (topic, partition_id) = (polled.topic.clone(), polled.part);
     let (offset, _) = polled.recs.remove(record);
-    let poll = &plant.history.calls[call];
+    let poll = &target.history.calls[call];
     let Op::Poll(Poll { consumer }) = poll.op else { return false };
     // Insert a seek to the record immediately before the poll that skips it.
-    let seek = Seek { consumer, topic, part: number, to: SeekTo::Offset(offset) };
+    let seek = Seek { consumer, topic, part: partition_id, to: SeekTo::Offset(offset) };
     let outcome = Outcome::Ok(Answer::Seek);
     let seek = Call { op: Op::Seek(seek), outcome, ..poll.clone() };
-    plant.history.calls.insert(call, seek);
+    target.history.calls.insert(call, seek);
     true
 }
 
-fn sends_swapped(plant: &mut Plant<'_>) -> bool {
+fn swap_sequential_sends(target: &mut MutationTarget<'_>) -> bool {
     // A value of a non-idempotent producer may be stored twice, which would hide the swap.
     let idem = |call: &Call| matches!(&call.op, Op::Send(send) if send.idem);
-    let pair = plant.pair(|one, other| {
-        idem(one) && idem(other) && one.completed.is_some_and(|at| at.before(other.invoked))
+    let pair = target.pick_send_pair(|first, second| {
+        idem(first) && idem(second) && first.completed.is_some_and(|time| time.happens_before(second.invoked))
     });
-    let Some((one, other)) = pair else { return false };
-    plant.swap(one, other);
+    let Some((first, second)) = pair else { return false };
+    target.swap(first, second);
     true
 }
 
-fn producer_swapped(plant: &mut Plant<'_>) -> bool {
-    let pair = plant.pair(|one, other| {
-        let (Op::Send(one), Op::Send(other)) = (&one.op, &other.op) else { return false };
-        one.idem && one.producer == other.producer && one.seq < other.seq
+fn swap_records_of_one_producer(target: &mut MutationTarget<'_>) -> bool {
+    let pair = target.pick_send_pair(|first, second| {
+        let (Op::Send(first), Op::Send(second)) = (&first.op, &second.op) else { return false };
+        first.idem && first.producer == second.producer && first.seq < second.seq
     });
-    let Some((one, other)) = pair else { return false };
-    plant.swap(one, other);
+    let Some((first, second)) = pair else { return false };
+    target.swap(first, second);
     true
 }
 
 /// Returns the successful linearizable end offset queries.
-fn ends(plant: &Plant<'_>) -> Vec<(usize, At)> {
+fn end_offset_queries(target: &MutationTarget<'_>) -> Vec<(usize, TopicPartition)> {
     let is_end = |(index, call): (usize, &Call)| match (&call.op, &call.outcome) {
-        (Op::ListOffsets(ask), Outcome::Ok(_)) if ask.what == OffsetKind::End && ask.linearizable => {
-            Some((index, (ask.topic.clone(), ask.part)))
+        (Op::ListOffsets(query), Outcome::Ok(_)) if query.kind == OffsetKind::End && query.linearizable => {
+            Some((index, (query.topic.clone(), query.part)))
         }
         _ => None,
     };
-    plant.history.calls.iter().enumerate().filter_map(is_end).collect()
+    target.history.calls.iter().enumerate().filter_map(is_end).collect()
 }
 
-fn answer_end(plant: &mut Plant<'_>, index: usize, off: u64) {
-    plant.history.calls[index].outcome = Outcome::Ok(Answer::ListOffsets(ListOffsetsAnswer { off }));
+fn set_end_offset(target: &mut MutationTarget<'_>, index: usize, off: u64) {
+    target.history.calls[index].outcome = Outcome::Ok(Answer::ListOffsets(ListOffsetsResponse { off }));
 }
 
-fn end_misses_ack(plant: &mut Plant<'_>) -> bool {
-    let mut places = Vec::new();
-    let acked = plant.acked();
-    for (index, at) in ends(plant) {
-        let asked = plant.history.calls[index].invoked;
-        let known = acked.iter().filter(|(call, to, ..)| {
-            *to == at && plant.history.calls[*call].completed.is_some_and(|at| at.before(asked))
+fn lower_end_offset_below_ack(target: &mut MutationTarget<'_>) -> bool {
+    let mut candidates = Vec::new();
+    let acked = target.acked_sends();
+    for (index, partition) in end_offset_queries(target) {
+        let invoked = target.history.calls[index].invoked;
+        let acked_before = acked.iter().filter(|(call, sent_to, ..)| {
+            *sent_to == partition
+                && target.history.calls[*call].completed.is_some_and(|time| time.happens_before(invoked))
         });
-        places.extend(known.map(|(_, _, offset, _)| (index, *offset)));
+        candidates.extend(acked_before.map(|(_, _, offset, _)| (index, *offset)));
     }
-    let Some((index, offset)) = plant.pick(&places) else { return false };
-    answer_end(plant, index, offset);
+    let Some((index, offset)) = target.pick(&candidates) else { return false };
+    set_end_offset(target, index, offset);
     true
 }
 
-fn end_misses_poll(plant: &mut Plant<'_>) -> bool {
-    let mut places = Vec::new();
-    let polled = plant.polled();
-    for (index, at) in ends(plant) {
-        let asked = plant.history.calls[index].invoked;
+fn lower_end_offset_below_poll(target: &mut MutationTarget<'_>) -> bool {
+    let mut candidates = Vec::new();
+    let polled = target.polled_records();
+    for (index, partition) in end_offset_queries(target) {
+        let invoked = target.history.calls[index].invoked;
         for (call, part, record) in &polled {
-            let before = plant.history.calls[*call].completed.is_some_and(|at| at.before(asked));
-            let polled = plant.poll(*call, *part);
-            if before && (polled.topic.clone(), polled.part) == at {
-                places.push((index, polled.recs[*record].0));
+            let before =
+                target.history.calls[*call].completed.is_some_and(|time| time.happens_before(invoked));
+            let polled = target.polled_partition_mut(*call, *part);
+            if before && (polled.topic.clone(), polled.part) == partition {
+                candidates.push((index, polled.recs[*record].0));
             }
         }
     }
-    let Some((index, offset)) = plant.pick(&places) else { return false };
-    answer_end(plant, index, offset);
+    let Some((index, offset)) = target.pick(&candidates) else { return false };
+    set_end_offset(target, index, offset);
     true
 }
 
-fn watermark_goes_back(plant: &mut Plant<'_>) -> bool {
-    let mut pairs = neighbours(plant);
-    pairs.retain(|(one, other)| {
-        plant.poll(one.0, one.1).hw.is_some_and(|hw| hw > 0) && plant.poll(other.0, other.1).hw.is_some()
+fn lower_high_watermark(target: &mut MutationTarget<'_>) -> bool {
+    let mut pairs = consecutive_polls(target);
+    pairs.retain(|(first, second)| {
+        target.polled_partition_mut(first.0, first.1).hw.is_some_and(|hw| hw > 0)
+            && target.polled_partition_mut(second.0, second.1).hw.is_some()
     });
-    let Some((one, other)) = plant.pick(&pairs) else { return false };
-    let before = plant.poll(one.0, one.1).hw.unwrap();
-    plant.poll(other.0, other.1).hw = Some(before - 1);
+    let Some((first, second)) = target.pick(&pairs) else { return false };
+    let before = target.polled_partition_mut(first.0, first.1).hw.unwrap();
+    target.polled_partition_mut(second.0, second.1).hw = Some(before - 1);
     true
 }
 
-fn log_start_goes_back(plant: &mut Plant<'_>) -> bool {
+fn lower_log_start(target: &mut MutationTarget<'_>) -> bool {
     // Not every history has retention, so raise the log start offset in the earlier poll instead of lowering
     // it in the later one.
-    let mut pairs = neighbours(plant);
-    pairs.retain(|(one, other)| {
-        plant.poll(one.0, one.1).start.is_some() && plant.poll(other.0, other.1).start.is_some()
+    let mut pairs = consecutive_polls(target);
+    pairs.retain(|(first, second)| {
+        target.polled_partition_mut(first.0, first.1).start.is_some()
+            && target.polled_partition_mut(second.0, second.1).start.is_some()
     });
-    let Some((one, other)) = plant.pick(&pairs) else { return false };
-    let later = plant.poll(other.0, other.1).start.unwrap();
-    plant.poll(one.0, one.1).start = Some(later + 1);
+    let Some((first, second)) = target.pick(&pairs) else { return false };
+    let later = target.polled_partition_mut(second.0, second.1).start.unwrap();
+    target.polled_partition_mut(first.0, first.1).start = Some(later + 1);
     true
 }
 
-fn receipt_emptied(plant: &mut Plant<'_>) -> bool {
-    let acked = plant.acked();
-    let Some((index, ..)) = plant.pick(&acked) else { return false };
-    plant.history.calls[index].outcome = Outcome::Ok(Answer::Send(SendAnswer::default()));
+fn remove_ack_offsets(target: &mut MutationTarget<'_>) -> bool {
+    let acked = target.acked_sends();
+    let Some((index, ..)) = target.pick(&acked) else { return false };
+    target.history.calls[index].outcome = Outcome::Ok(Answer::Send(SendResponse::default()));
     true
 }
 
-fn hole(plant: &mut Plant<'_>) -> bool {
-    let Some(reads) = plant.logs(1) else { return false };
+fn create_offset_gap(target: &mut MutationTarget<'_>) -> bool {
+    let Some(reads) = target.pick_final_reads(1) else { return false };
     for index in reads {
-        plant.read(index).recs.pop();
+        target.final_read_mut(index).recs.pop();
     }
     true
 }
 
 /// Returns every topic in a metadata response, as (call index, topic index).
-fn views(plant: &Plant<'_>) -> Vec<(usize, usize)> {
+fn views(target: &MutationTarget<'_>) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
-    for (index, call) in plant.history.calls.iter().enumerate() {
-        if let Outcome::Ok(Answer::Metadata(answer)) = &call.outcome {
-            found.extend((0..answer.topics.len()).map(|view| (index, view)));
+    for (index, call) in target.history.calls.iter().enumerate() {
+        if let Outcome::Ok(Answer::Metadata(response)) = &call.outcome {
+            found.extend((0..response.topics.len()).map(|view| (index, view)));
         }
     }
     found
 }
 
 /// Appends a modified copy of a topic's metadata response to the end of the history.
-fn told_again(plant: &mut Plant<'_>, change: impl Fn(&mut TopicView) -> bool) -> bool {
-    let views = views(plant);
-    let fitting: Vec<_> = views
+fn append_changed_metadata(target: &mut MutationTarget<'_>, change: impl Fn(&mut TopicView) -> bool) -> bool {
+    let views = views(target);
+    let candidates: Vec<_> = views
         .into_iter()
-        .filter(|(index, view)| match &plant.history.calls[*index].outcome {
-            Outcome::Ok(Answer::Metadata(answer)) => change(&mut answer.topics[*view].clone()),
+        .filter(|(index, view)| match &target.history.calls[*index].outcome {
+            Outcome::Ok(Answer::Metadata(response)) => change(&mut response.topics[*view].clone()),
             _ => false,
         })
         .collect();
-    let Some((index, view)) = plant.pick(&fitting) else { return false };
-    let mut call = plant.history.calls[index].clone();
-    let end = plant.history.end;
+    let Some((index, view)) = target.pick(&candidates) else { return false };
+    let mut call = target.history.calls[index].clone();
+    let end = target.history.end;
     for moment in [Some(&mut call.invoked), call.completed.as_mut()].into_iter().flatten() {
         (moment.t, moment.line) = (end + 1, u32::MAX);
     }
-    if let Outcome::Ok(Answer::Metadata(answer)) = &mut call.outcome {
-        change(&mut answer.topics[view]);
+    if let Outcome::Ok(Answer::Metadata(response)) = &mut call.outcome {
+        change(&mut response.topics[view]);
     }
-    plant.history.calls.push(call);
+    target.history.calls.push(call);
     true
 }
 
-fn new_topic_id(plant: &mut Plant<'_>) -> bool {
-    told_again(plant, |view| {
+fn change_topic_id(target: &mut MutationTarget<'_>) -> bool {
+    append_changed_metadata(target, |view| {
         view.id = "recreated".into();
         true
     })
 }
 
-fn shared_topic_id(plant: &mut Plant<'_>) -> bool {
-    told_again(plant, |view| {
+fn reuse_topic_id(target: &mut MutationTarget<'_>) -> bool {
+    append_changed_metadata(target, |view| {
         view.topic = "another".into();
         true
     })
 }
 
-fn topic_shrinks(plant: &mut Plant<'_>) -> bool {
+fn remove_partition(target: &mut MutationTarget<'_>) -> bool {
     // If topics can grow, any broker may have stale metadata, so counts are compared only per broker.
     // Attribute all requests to one broker.
-    let grows = plant.expectations.grows;
+    let grows = target.expectations.grows;
     if grows
-        && views(plant)
+        && views(target)
             .iter()
-            .any(|(index, _)| matches!(plant.history.calls[*index].op, Op::Metadata(Metadata { broker: 0 })))
+            .any(|(index, _)| matches!(target.history.calls[*index].op, Op::Metadata(Metadata { broker: 0 })))
     {
-        for call in &mut plant.history.calls {
-            if let Op::Metadata(ask) = &mut call.op {
-                ask.broker = 9;
+        for call in &mut target.history.calls {
+            if let Op::Metadata(query) = &mut call.op {
+                query.broker = 9;
             }
         }
     }
-    told_again(plant, |view| view.parts.pop().is_some())
+    append_changed_metadata(target, |view| view.parts.pop().is_some())
 }
 
-fn two_leaders(plant: &mut Plant<'_>) -> bool {
-    told_again(plant, |view| {
-        let led = view.parts.iter_mut().find_map(|part| part.leader.as_mut());
-        led.map(|leader| *leader += 1).is_some()
+fn add_second_leader(target: &mut MutationTarget<'_>) -> bool {
+    append_changed_metadata(target, |view| {
+        let leader_slot = view.parts.iter_mut().find_map(|part| part.leader.as_mut());
+        leader_slot.map(|leader| *leader += 1).is_some()
     })
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use verify::history::{CallId, Event, EventKind, History, Moment, Outcome, VERSION};
+use verify::history::{CallId, Event, EventKind, EventTime, History, Outcome, VERSION};
 
 /// Writes each of the history's files to `dir`, as their recorders would have. Calls are renumbered so that a
 /// mutated history still has consecutive IDs.
@@ -17,29 +17,34 @@ pub(crate) fn write(history: &History, dir: &Path) -> std::io::Result<()> {
 
 fn events(history: &History, file: u16) -> Vec<Event> {
     // Each event with its time, and a tie-breaker for events with the same time.
-    let mut placed: Vec<(Moment, u64, u32, EventKind)> = Vec::new();
+    let mut timed_events: Vec<(EventTime, u64, u32, EventKind)> = Vec::new();
     let mut calls: Vec<_> = history.calls.iter().filter(|call| call.invoked.file == file).collect();
     calls.sort_by_key(|call| call.invoked);
-    for (turn, call) in (1_u64..).zip(calls) {
-        let id = CallId(turn);
-        placed.push((call.invoked, turn, call.worker, EventKind::Invoke { id, op: call.op.clone() }));
+    for (call_number, call) in (1_u64..).zip(calls) {
+        let id = CallId(call_number);
+        timed_events.push((
+            call.invoked,
+            call_number,
+            call.worker,
+            EventKind::Invoke { id, op: call.op.clone() },
+        ));
         let Some(completed) = call.completed else { continue };
         let kind = match call.outcome.clone() {
-            Outcome::Ok(answer) => EventKind::Ok { id, answer },
+            Outcome::Ok(response) => EventKind::Ok { id, response },
             Outcome::Fail(err) => EventKind::Fail { id, err },
             Outcome::Info(err) => EventKind::Info { id, err },
         };
-        placed.push((completed.max(call.invoked), turn, call.worker, kind));
+        timed_events.push((completed.max(call.invoked), call_number, call.worker, kind));
     }
     let faults = history.faults.iter().filter(|fault| fault.at.file == file);
-    placed.extend(faults.map(|fault| (fault.at, 0, 0, EventKind::Fault(fault.fault.clone()))));
+    timed_events.extend(faults.map(|fault| (fault.at, 0, 0, EventKind::Fault(fault.fault.clone()))));
     // The sort is stable, so an outcome never precedes its invocation, even in a mutated history.
-    placed.sort_by_key(|(at, turn, ..)| (*at, *turn));
+    timed_events.sort_by_key(|(at, call_number, ..)| (*at, *call_number));
     let begin = EventKind::Begin { version: VERSION };
     let expect = history.expectations.filter(|_| file == 0).map(EventKind::Expect);
     let mut events: Vec<Event> =
         std::iter::once(begin).chain(expect).map(|kind| Event { t: 0, w: 0, kind }).collect();
-    events.extend(placed.into_iter().map(|(at, _, w, kind)| Event { t: at.t, w, kind }));
+    events.extend(timed_events.into_iter().map(|(at, _, w, kind)| Event { t: at.t, w, kind }));
     let (t, lines) = (events.last().map_or(0, |last| last.t).max(history.end), events.len() as u64);
     events.push(Event { t, w: 0, kind: EventKind::End { events: lines } });
     events

@@ -2,85 +2,86 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::facts::{Facts, Trouble};
-use crate::words::{clock_text, counted, word};
+use crate::facts::{ClientRejection, Facts};
+use crate::words::{format_time_of_day, pluralize, shell_quote};
 use crate::{Cause, Code};
 
 /// Minimum number of rejections to report. A single one may be a mistake that has since been fixed.
-const TIMES_MIN: u64 = 3;
+const MIN_REJECTIONS: u64 = 3;
 /// Rejections are no longer reported once the latest one is older than this, in milliseconds.
-const OVER_AFTER_MS: i64 = 120_000;
+const REJECTION_EXPIRY_MS: i64 = 120_000;
 
 /// Returns the causes for the rejections of all clients.
-pub(super) fn all(facts: &Facts) -> Vec<Cause> {
-    causes(facts, |_| true)
+pub(super) fn all_causes(facts: &Facts) -> Vec<Cause> {
+    matching_causes(facts, |_| true)
 }
 
 /// Returns the causes for rejections that concern the named topics or groups.
-pub(super) fn about(facts: &Facts, kind: &str, names: &BTreeSet<&str>) -> Vec<Cause> {
-    causes(facts, |trouble| trouble.kind == kind && names.contains(trouble.about.as_str()))
+pub(super) fn for_resources(facts: &Facts, kind: &str, names: &BTreeSet<&str>) -> Vec<Cause> {
+    matching_causes(facts, |rejection| rejection.kind == kind && names.contains(rejection.about.as_str()))
 }
 
 /// Returns the causes for the rejections of the given client ids, on any resource.
-pub(super) fn of(facts: &Facts, clients: &BTreeSet<&str>) -> Vec<Cause> {
-    causes(facts, |trouble| clients.contains(trouble.client.as_str()))
+pub(super) fn for_clients(facts: &Facts, clients: &BTreeSet<&str>) -> Vec<Cause> {
+    matching_causes(facts, |rejection| clients.contains(rejection.client.as_str()))
 }
 
 /// Returns one cause per distinct rejection, merging the reports of different brokers.
-fn causes(facts: &Facts, is_meant: impl Fn(&Trouble) -> bool) -> Vec<Cause> {
-    let mut all: BTreeMap<[&str; 6], Trouble> = BTreeMap::new();
-    for trouble in facts.troubles.iter().filter(|trouble| is_meant(trouble)) {
-        let Trouble { error, kind, about, client, user, host, .. } = trouble;
-        let known = all.entry([error, kind, about, client, user, host]);
-        let sum = known.or_insert_with(|| Trouble { times: 0, ..trouble.clone() });
-        sum.times += trouble.times;
-        sum.since_ms = sum.since_ms.min(trouble.since_ms);
-        sum.last_ms = sum.last_ms.max(trouble.last_ms);
+fn matching_causes(facts: &Facts, is_selected: impl Fn(&ClientRejection) -> bool) -> Vec<Cause> {
+    let mut merged: BTreeMap<[&str; 6], ClientRejection> = BTreeMap::new();
+    for rejection in facts.troubles.iter().filter(|rejection| is_selected(rejection)) {
+        let ClientRejection { error, kind, about, client, user, host, .. } = rejection;
+        let entry = merged.entry([error, kind, about, client, user, host]);
+        let sum = entry.or_insert_with(|| ClientRejection { times: 0, ..rejection.clone() });
+        sum.times += rejection.times;
+        sum.since_ms = sum.since_ms.min(rejection.since_ms);
+        sum.last_ms = sum.last_ms.max(rejection.last_ms);
     }
-    all.values().filter_map(|trouble| cause(facts, trouble)).collect()
+    merged.values().filter_map(|rejection| rejection_cause(facts, rejection)).collect()
 }
 
-fn cause(facts: &Facts, trouble: &Trouble) -> Option<Cause> {
-    if trouble.times < TIMES_MIN || facts.time_ms - trouble.last_ms > OVER_AFTER_MS {
+fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> {
+    if rejection.times < MIN_REJECTIONS || facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS {
         return None;
     }
-    let who = who(trouble);
-    let times = format!("{} since {}", counted(trouble.times, "time"), clock_text(trouble.since_ms));
-    let (code, text, next) = match trouble.error.as_str() {
+    let client = describe_client(rejection);
+    let times =
+        format!("{} since {}", pluralize(rejection.times, "time"), format_time_of_day(rejection.since_ms));
+    let (code, text, next) = match rejection.error.as_str() {
         "denied" | "login_required" => (
             Code::MissingRight,
-            format!("{who} was denied access {times}, including retries: {}", trouble.text),
+            format!("{client} was denied access {times}, including retries: {}", rejection.text),
             "altair-cli acl list".to_owned(),
         ),
         "quota_exceeded" => (
             Code::Quota,
-            format!("{who} was throttled {times}: {}", trouble.text),
+            format!("{client} was throttled {times}: {}", rejection.text),
             "altair-cli quota list".to_owned(),
         ),
         "record_too_large" => {
-            let topic = &trouble.about;
-            let text = format!("{who} sent oversized records to {topic} {times}: {}", trouble.text);
-            (Code::RecordsTooLarge, text, format!("altair-cli topic describe {}", word(topic)))
+            let topic = &rejection.about;
+            let text = format!("{client} sent oversized records to {topic} {times}: {}", rejection.text);
+            (Code::RecordsTooLarge, text, format!("altair-cli topic describe {}", shell_quote(topic)))
         }
         "lease_lost" => {
-            let queue = &trouble.about;
+            let queue = &rejection.about;
             let text = format!(
-                "{who} responded after the lease had expired {times}: the affected records are \
+                "{client} responded after the lease had expired {times}: the affected records are \
                      redelivered"
             );
-            (Code::LeaseTooShort, text, format!("altair-cli group describe {}", word(queue)))
+            (Code::LeaseTooShort, text, format!("altair-cli group describe {}", shell_quote(queue)))
         }
         _ => return None,
     };
-    Some(Cause::new(code, text).since(Some(trouble.since_ms)).next(next))
+    Some(Cause::new(code, text).with_since(Some(rejection.since_ms)).with_next_command(next))
 }
 
-fn who(trouble: &Trouble) -> String {
-    let named = |what: &str, name: &str| (!name.is_empty()).then(|| format!("{what}{name}"));
-    let who = named("user ", &trouble.user).or_else(|| named("client ", &trouble.client));
-    match (who, trouble.host.as_str()) {
-        (Some(who), "") => who,
-        (Some(who), host) => format!("{who} ({host})"),
+fn describe_client(rejection: &ClientRejection) -> String {
+    let labeled = |label: &str, name: &str| (!name.is_empty()).then(|| format!("{label}{name}"));
+    let identity = labeled("user ", &rejection.user).or_else(|| labeled("client ", &rejection.client));
+    match (identity, rejection.host.as_str()) {
+        (Some(identity), "") => identity,
+        (Some(identity), host) => format!("{identity} ({host})"),
         (None, "") => "an unknown client".to_owned(),
         (None, host) => format!("a client at {host}"),
     }

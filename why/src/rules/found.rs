@@ -4,7 +4,7 @@ use crate::Cause;
 
 /// The findings of the rules about one subject.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RuleFindings {
     /// A summary of the situation, in complete sentences.
     pub(crate) lines: Vec<String>,
     /// The causes, not yet ranked.
@@ -13,8 +13,8 @@ pub(crate) struct Found {
     pub(crate) ruled_out: Vec<String>,
 }
 
-impl Found {
-    pub(super) fn with(mut self, other: Self) -> Self {
+impl RuleFindings {
+    pub(super) fn merge(mut self, other: Self) -> Self {
         self.lines.extend(other.lines);
         self.causes.extend(other.causes);
         self.ruled_out.extend(other.ruled_out);

@@ -2,167 +2,191 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::found::Found;
-use super::lag::{Blame, Late, minute, share};
+use super::found::RuleFindings;
+use super::lag::{LagCause, LaggingPartition, last_minute_rate, share_percent};
 use super::{clients, outage, transactions};
-use crate::facts::{Facts, Group, Move, Reading, topic_of};
-use crate::words::{count_text, counted, duration_text, rate_text, word};
-use crate::{Cause, Certainty, Code, Weight};
+use crate::facts::{ConsumerProgress, Facts, Group, MembershipChange, topic_of};
+use crate::words::{format_count, format_duration_ms, format_rate, pluralize, shell_quote};
+use crate::{Cause, Certainty, Code, Impact};
 
 /// Only membership changes within this window are considered, in milliseconds.
-const MOVES_MS: i64 = 600_000;
+const MEMBERSHIP_WINDOW_MS: i64 = 600_000;
 /// Rebalances are ruled out as a cause if the window has fewer membership changes than this.
-const MOVES_MAX: usize = 4;
+const STABLE_MEMBERSHIP_LIMIT: usize = 4;
 /// How long a loss of records remains a cause. An older one is only mentioned.
 const LOSS_RECENT_MS: i64 = 3_600_000;
 
 /// Diagnoses a group. A partition is lagging once its oldest unconsumed record is at least `lag_threshold_ms`
 /// old.
-pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
-    let Some(group) = facts.groups.get(name) else { return Found::default() };
-    let mut found = Found { lines: vec![state(group)], ..Found::default() };
-    found = found.with(removed(facts, name, group));
+pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> RuleFindings {
+    let Some(group) = facts.groups.get(name) else { return RuleFindings::default() };
+    let mut findings = RuleFindings { lines: vec![lag_summary(group)], ..RuleFindings::default() };
+    findings = findings.merge(records_lost_to_retention(facts, name, group));
     let partitions: BTreeSet<&str> = group.partitions.keys().map(String::as_str).collect();
-    let is_unknown = group.partitions.values().any(|reading| reading.error.is_some());
-    found.causes.extend(outage::for_reader(facts, &partitions, is_unknown));
-    let late: Vec<(&String, &Reading)> =
-        group.partitions.iter().filter(|(_, reading)| reading.lag > 0 && reading.lag_ms >= late_ms).collect();
+    let is_unknown = group.partitions.values().any(|progress| progress.error.is_some());
+    findings.causes.extend(outage::consumer_cause(facts, &partitions, is_unknown));
+    let lagging: Vec<(&String, &ConsumerProgress)> = group
+        .partitions
+        .iter()
+        .filter(|(_, progress)| progress.lag > 0 && progress.lag_ms >= lag_threshold_ms)
+        .collect();
     let clients: BTreeSet<&str> = group.members.iter().map(|(client, _)| client.as_str()).collect();
-    let refused = refusals(facts, name, group, &clients);
-    if late.is_empty() {
+    let rejections = rejection_causes(facts, name, group, &clients);
+    if lagging.is_empty() {
         // A client that is not even allowed to join has no lag yet, so report missing permissions anyway.
-        found.causes.extend(refused.into_iter().filter(|cause| cause.code == Code::MissingRight.name()));
-        return found;
+        findings
+            .causes
+            .extend(rejections.into_iter().filter(|cause| cause.code == Code::MissingRight.name()));
+        return findings;
     }
-    found.causes.extend(refused);
+    findings.causes.extend(rejections);
     if group.paused {
         let text = format!("{name} is paused: its members receive no records");
-        found
-            .causes
-            .push(Cause::new(Code::Paused, text).next(format!("altair-cli group resume {}", word(name))));
-        return found;
+        findings.causes.push(
+            Cause::new(Code::Paused, text)
+                .with_next_command(format!("altair-cli group resume {}", shell_quote(name))),
+        );
+        return findings;
     }
     if facts.undecided.is_some() {
         // Without a metadata quorum members can neither join nor commit, so the lag says nothing about them.
-        return found;
+        return findings;
     }
-    let (blocked, mut late): (Vec<_>, Vec<_>) =
-        late.into_iter().partition(|(at, reading)| transactions::explains_lag(facts, at, reading));
-    late.retain(|(at, _)| !outage::is_unavailable(facts, at));
-    found.causes.extend(transactions::causes(
+    let (blocked, mut lagging): (Vec<_>, Vec<_>) = lagging
+        .into_iter()
+        .partition(|(partition, progress)| transactions::explains_lag(facts, partition, progress));
+    lagging.retain(|(partition, _)| !outage::is_unavailable(facts, partition));
+    findings.causes.extend(transactions::causes(
         facts,
-        blocked.iter().map(|(at, _)| at.as_str()),
+        blocked.iter().map(|(partition, _)| partition.as_str()),
         0,
-        Weight::Stops,
+        Impact::Stops,
     ));
-    let upcoming = late.iter().filter(|(at, reading)| transactions::ahead_of(facts, at, reading).is_some());
-    let upcoming = upcoming.map(|(at, _)| at.as_str());
-    found.causes.extend(transactions::causes(facts, upcoming, late_ms, Weight::Threatens));
-    found.causes.extend(flapping(facts, group));
-    found.causes.extend(blamed(facts, name, group, &late));
-    found.ruled_out.extend(steady(facts, group));
-    found
+    let upcoming = lagging.iter().filter(|(partition, progress)| {
+        transactions::upcoming_transaction(facts, partition, progress).is_some()
+    });
+    let upcoming = upcoming.map(|(partition, _)| partition.as_str());
+    findings.causes.extend(transactions::causes(facts, upcoming, lag_threshold_ms, Impact::Threatens));
+    findings.causes.extend(flapping_member(facts, group));
+    findings.causes.extend(lag_causes(facts, name, group, &lagging));
+    findings.ruled_out.extend(rule_out_rebalances(facts, group));
+    findings
 }
 
 /// Summarizes the group's lag and its trend in one sentence.
-fn state(group: &Group) -> String {
-    let lag: u64 = group.partitions.values().map(|reading| reading.lag).sum();
-    let oldest = group.partitions.values().map(|reading| reading.lag_ms).max().unwrap_or(0);
-    let unknown = group.partitions.values().filter(|reading| reading.error.is_some()).count();
+fn lag_summary(group: &Group) -> String {
+    let lag: u64 = group.partitions.values().map(|progress| progress.lag).sum();
+    let oldest = group.partitions.values().map(|progress| progress.lag_ms).max().unwrap_or(0);
+    let unknown = group.partitions.values().filter(|progress| progress.error.is_some()).count();
     if unknown > 0 {
-        let known = if lag > 0 {
-            format!("; the total is at least {}", counted(lag, "record"))
+        let lower_bound = if lag > 0 {
+            format!("; the total is at least {}", pluralize(lag, "record"))
         } else {
             String::new()
         };
-        return format!("Lag is unknown for {unknown} of {} partitions{known}.", group.partitions.len());
+        return format!(
+            "Lag is unknown for {unknown} of {} partitions{lower_bound}.",
+            group.partitions.len()
+        );
     }
     if lag == 0 {
         return "The group has no lag.".to_owned();
     }
-    let (written, read) = (minute(&group.written).unwrap_or(0), minute(&group.read).unwrap_or(0));
+    let (written, read) =
+        (last_minute_rate(&group.written).unwrap_or(0), last_minute_rate(&group.read).unwrap_or(0));
     // A burst that has already ended is not a trend.
-    let comes = group.written.iter().rev().take(2).any(|count| *count > 0);
+    let is_still_producing = group.written.iter().rev().take(2).any(|count| *count > 0);
     let trend = match read.checked_sub(written) {
-        None if !comes => String::new(),
+        None if !is_still_producing => String::new(),
         None => format!(
             "; the lag is growing by {}, so the group will not catch up at this rate",
-            rate_text(written - read)
+            format_rate(written - read)
         ),
         Some(0) => String::new(),
         Some(gain) => format!(
             "; expected to catch up in {}",
-            duration_text(lag.saturating_mul(60).div_ceil(gain).saturating_mul(1_000))
+            format_duration_ms(lag.saturating_mul(60).div_ceil(gain).saturating_mul(1_000))
         ),
     };
-    let oldest = duration_text(oldest / 1_000 * 1_000);
-    format!("Lag is {}, and the oldest is {oldest} old{trend}.", counted(lag, "record"))
+    let oldest = format_duration_ms(oldest / 1_000 * 1_000);
+    format!("Lag is {}, and the oldest is {oldest} old{trend}.", pluralize(lag, "record"))
 }
 
-fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
-    let hit: Vec<(&String, u64)> = group
+fn records_lost_to_retention(facts: &Facts, name: &str, group: &Group) -> RuleFindings {
+    let affected: Vec<(&String, u64)> = group
         .partitions
         .iter()
-        .map(|(at, reading)| (at, reading.removed))
+        .map(|(partition, progress)| (partition, progress.removed))
         .filter(|(_, removed)| *removed > 0)
         .collect();
-    let Some((worst, _)) = hit.iter().max_by_key(|(_, removed)| *removed) else { return Found::default() };
-    let all: u64 = hit.iter().map(|(_, removed)| removed).sum();
+    let Some((worst, _)) = affected.iter().max_by_key(|(_, removed)| *removed) else {
+        return RuleFindings::default();
+    };
+    let total: u64 = affected.iter().map(|(_, removed)| removed).sum();
     let topic = topic_of(worst);
-    let text = format!("{} of {topic} expired before {name} could consume them", counted(all, "record"));
-    let is_old =
-        |reading: &Reading| reading.removed_ms.is_some_and(|ms| facts.time_ms - ms >= LOSS_RECENT_MS);
-    if group.partitions.values().all(|reading| reading.removed == 0 || is_old(reading)) {
-        return Found { lines: vec![format!("{text}, more than an hour ago.")], ..Found::default() };
+    let text = format!("{} of {topic} expired before {name} could consume them", pluralize(total, "record"));
+    let is_old = |progress: &ConsumerProgress| {
+        progress.removed_ms.is_some_and(|ms| facts.time_ms - ms >= LOSS_RECENT_MS)
+    };
+    if group.partitions.values().all(|progress| progress.removed == 0 || is_old(progress)) {
+        return RuleFindings {
+            lines: vec![format!("{text}, more than an hour ago.")],
+            ..RuleFindings::default()
+        };
     }
     let effects =
         vec!["the records are lost, and the group resumes at the earliest available offset".to_owned()];
-    let next = format!("altair-cli topic describe {}", word(topic));
+    let next = format!("altair-cli topic describe {}", shell_quote(topic));
     // A group that has committed past every gap is working again, but the retention may still be too short.
     let has_resumed =
-        group.partitions.values().all(|reading| reading.removed == 0 || reading.removed_ms.is_some());
-    let weight = if has_resumed { Weight::Threatens } else { Weight::Stops };
-    Found {
-        causes: vec![Cause::new(Code::RecordsRemoved, text).weighs(weight).effects(effects).next(next)],
-        ..Found::default()
+        group.partitions.values().all(|progress| progress.removed == 0 || progress.removed_ms.is_some());
+    let impact = if has_resumed { Impact::Threatens } else { Impact::Stops };
+    RuleFindings {
+        causes: vec![
+            Cause::new(Code::RecordsRemoved, text)
+                .with_impact(impact)
+                .effects(effects)
+                .with_next_command(next),
+        ],
+        ..RuleFindings::default()
     }
 }
 
 /// Returns the causes for rejected requests that concern the group or its members.
-fn refusals(facts: &Facts, name: &str, group: &Group, clients: &BTreeSet<&str>) -> Vec<Cause> {
-    let mut causes = clients::about(facts, "group", &BTreeSet::from([name]));
-    let topics: BTreeSet<&str> = group.partitions.keys().map(|at| topic_of(at)).collect();
-    let of_members = clients::of(facts, clients);
+fn rejection_causes(facts: &Facts, name: &str, group: &Group, clients: &BTreeSet<&str>) -> Vec<Cause> {
+    let mut causes = clients::for_resources(facts, "group", &BTreeSet::from([name]));
+    let topics: BTreeSet<&str> = group.partitions.keys().map(|partition| topic_of(partition)).collect();
+    let member_causes = clients::for_clients(facts, clients);
     // A member may also be rejected on other resources. Only quotas and rejections on the group's topics are
     // relevant.
-    let about_topics = clients::about(facts, "topic", &topics);
+    let topic_causes = clients::for_resources(facts, "topic", &topics);
     causes.extend(
-        of_members
+        member_causes
             .into_iter()
-            .filter(|cause| about_topics.contains(cause) || cause.code == Code::Quota.name()),
+            .filter(|cause| topic_causes.contains(cause) || cause.code == Code::Quota.name()),
     );
     causes.dedup();
     causes.retain(|cause| cause.code != Code::RecordsTooLarge.name());
     causes
 }
 
-fn recent<'a>(facts: &Facts, group: &'a Group) -> Vec<&'a Move> {
-    group.moves.iter().filter(|one| facts.time_ms - one.time_ms <= MOVES_MS).collect()
+fn recent_membership_changes<'a>(facts: &Facts, group: &'a Group) -> Vec<&'a MembershipChange> {
+    group.moves.iter().filter(|change| facts.time_ms - change.time_ms <= MEMBERSHIP_WINDOW_MS).collect()
 }
 
 /// Members can share a client id, and each gets a new member id when it returns. A client id therefore flaps only if it rejoined
 /// more often than one restart of each of its members explains.
-fn flapping(facts: &Facts, group: &Group) -> Option<Cause> {
-    let mut by_client: BTreeMap<&str, Vec<&Move>> = BTreeMap::new();
-    for one in recent(facts, group) {
-        by_client.entry(one.client.as_str()).or_default().push(one);
+fn flapping_member(facts: &Facts, group: &Group) -> Option<Cause> {
+    let mut by_client: BTreeMap<&str, Vec<&MembershipChange>> = BTreeMap::new();
+    for change in recent_membership_changes(facts, group) {
+        by_client.entry(change.client.as_str()).or_default().push(change);
     }
-    let candidates = by_client.into_iter().filter_map(|(client, moves)| {
+    let candidates = by_client.into_iter().filter_map(|(client, changes)| {
         let mut members = group.members.iter().filter(|(member, _)| member == client).count().max(1);
         let (mut absent, mut rejoins) = (0_usize, 0_usize);
-        for one in &moves {
+        for change in &changes {
             // Saved facts have only the text to distinguish a departure from an arrival.
-            if one.text.ends_with(" left") {
+            if change.text.ends_with(" left") {
                 absent += 1;
                 members = members.max(absent);
             } else if absent > 0 {
@@ -170,54 +194,68 @@ fn flapping(facts: &Facts, group: &Group) -> Option<Cause> {
                 rejoins += 1;
             }
         }
-        (rejoins > members).then_some((rejoins, members, client, moves))
+        (rejoins > members).then_some((rejoins, members, client, changes))
     });
-    let (_, members, client, moves) = candidates.max_by_key(|(rejoins, ..)| *rejoins)?;
+    let (_, members, client, changes) = candidates.max_by_key(|(rejoins, ..)| *rejoins)?;
     let text =
-        format!("{client} recently joined or left {} times; latest: {}", moves.len(), moves.last()?.text);
+        format!("{client} recently joined or left {} times; latest: {}", changes.len(), changes.last()?.text);
     let certainty = if members == 1 { Certainty::Proven } else { Certainty::Likely };
-    Some(Cause::new(Code::FlappingMember, text).but(certainty).since(moves.first().map(|one| one.time_ms)))
+    Some(
+        Cause::new(Code::FlappingMember, text)
+            .with_certainty(certainty)
+            .with_since(changes.first().map(|change| change.time_ms)),
+    )
 }
 
-fn steady(facts: &Facts, group: &Group) -> Option<String> {
-    let moves = recent(facts, group).len();
-    (moves < MOVES_MAX).then(|| format!("rebalances ({moves} in the last 10 minutes)"))
+fn rule_out_rebalances(facts: &Facts, group: &Group) -> Option<String> {
+    let changes = recent_membership_changes(facts, group).len();
+    (changes < STABLE_MEMBERSHIP_LIMIT).then(|| format!("rebalances ({changes} in the last 10 minutes)"))
 }
 
 /// Attributes the lag of each lagging partition to one cause, and merges the partitions that share a cause.
-fn blamed(facts: &Facts, name: &str, group: &Group, late: &[(&String, &Reading)]) -> Vec<Cause> {
-    let all: u64 = late.iter().map(|(_, reading)| reading.lag).sum();
-    let mut by_code: BTreeMap<Code, (u64, u64, Blame)> = BTreeMap::new();
-    for (at, reading) in late {
-        let blame = Late { facts, name: at, reading, group }.cause();
-        match by_code.get_mut(&blame.code) {
-            None => _ = by_code.insert(blame.code, (reading.lag, reading.lag, blame)),
-            Some((sum, most, told)) => {
-                *sum += reading.lag;
-                if reading.lag > *most {
-                    (*most, *told) = (reading.lag, blame);
+fn lag_causes(
+    facts: &Facts,
+    name: &str,
+    group: &Group,
+    lagging: &[(&String, &ConsumerProgress)],
+) -> Vec<Cause> {
+    let total: u64 = lagging.iter().map(|(_, progress)| progress.lag).sum();
+    let mut by_code: BTreeMap<Code, (u64, u64, LagCause)> = BTreeMap::new();
+    for (partition, progress) in lagging {
+        let attribution = LaggingPartition { facts, name: partition, progress, group }.cause();
+        match by_code.get_mut(&attribution.code) {
+            None => _ = by_code.insert(attribution.code, (progress.lag, progress.lag, attribution)),
+            Some((sum, max_lag, worst)) => {
+                *sum += progress.lag;
+                if progress.lag > *max_lag {
+                    (*max_lag, *worst) = (progress.lag, attribution);
                 }
             }
         }
     }
-    let causes = by_code.into_values().map(|(lag, most, blame)| {
-        let more = if lag > most {
-            format!(" ({} unconsumed records in total)", count_text(lag))
+    let causes = by_code.into_values().map(|(lag, max_lag, attribution)| {
+        let total_suffix = if lag > max_lag {
+            format!(" ({} unconsumed records in total)", format_count(lag))
         } else {
             String::new()
         };
-        let next = match blame.code {
+        let next = match attribution.code {
             Code::PoisonRecord => {
-                let (at, reading) =
-                    late.iter().find(|(at, _)| blame.text.starts_with(at.as_str())).unwrap_or(&late[0]);
+                let (partition, progress) = lagging
+                    .iter()
+                    .find(|(partition, _)| attribution.text.starts_with(partition.as_str()))
+                    .unwrap_or(&lagging[0]);
                 format!(
                     "altair-cli message trace {}",
-                    word(&format!("{at}@{}", reading.committed.unwrap_or(0)))
+                    shell_quote(&format!("{partition}@{}", progress.committed.unwrap_or(0)))
                 )
             }
-            _ => format!("altair-cli group describe {}", word(name)),
+            _ => format!("altair-cli group describe {}", shell_quote(name)),
         };
-        Cause::new(blame.code, blame.text + &more).but(blame.certainty).share(share(lag, all)).next(next)
+        Cause::new(attribution.code, attribution.text + &total_suffix)
+            .with_certainty(attribution.certainty)
+            .share(share_percent(lag, total))
+            .with_next_command(next)
     });
     causes.collect()
 }

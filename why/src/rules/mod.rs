@@ -15,116 +15,131 @@ mod writes;
 use std::collections::BTreeSet;
 
 use crate::facts::{Facts, topic_of};
-use crate::{Cause, Code, Kind, Subject, Weight};
+use crate::{Cause, Code, Impact, Subject, SubjectKind};
 
-pub(crate) use found::Found;
+pub(crate) use found::RuleFindings;
 
 /// When a specific subject is diagnosed, it counts as lagging once its oldest unconsumed record is this old,
 /// in milliseconds.
-const ASKED_LATE_MS: u64 = 10_000;
+const SUBJECT_LAG_THRESHOLD_MS: u64 = 10_000;
 /// The lag threshold when the whole cluster is diagnosed, in milliseconds.
-const LATE_MS: u64 = 60_000;
+const CLUSTER_LAG_THRESHOLD_MS: u64 = 60_000;
 
-pub(crate) fn found(facts: &Facts, subject: &Subject) -> Found {
+pub(crate) fn evaluate(facts: &Facts, subject: &Subject) -> RuleFindings {
     let name = subject.name.as_str();
     match subject.kind {
-        Kind::Cluster => cluster(facts),
-        Kind::Broker => match name.parse() {
-            Ok(id) => brokers::one(facts, id),
-            Err(_) => Found::default(),
+        SubjectKind::Cluster => diagnose_cluster(facts),
+        SubjectKind::Broker => match name.parse() {
+            Ok(id) => brokers::diagnose(facts, id),
+            Err(_) => RuleFindings::default(),
         },
-        Kind::Topic => {
-            let partitions: BTreeSet<&str> = facts.of_topic(name).map(|(name, _)| name.as_str()).collect();
-            let mut found = topic(facts, name, &partitions);
-            found.causes.extend(delayed::of_topic(facts, name));
-            found
+        SubjectKind::Topic => {
+            let partitions: BTreeSet<&str> =
+                facts.topic_partitions(name).map(|(name, _)| name.as_str()).collect();
+            let mut findings = diagnose_topic(facts, name, &partitions);
+            findings.causes.extend(delayed::rejection_cause(facts, name));
+            findings
         }
-        Kind::Partition => topic(facts, topic_of(name), &BTreeSet::from([name])),
-        Kind::Group if !facts.groups.contains_key(name) => queues::one(facts, name, ASKED_LATE_MS),
-        Kind::Group => groups::one(facts, name, ASKED_LATE_MS),
-        Kind::Queue | Kind::Subscription => queues::one(facts, name, ASKED_LATE_MS),
+        SubjectKind::Partition => diagnose_topic(facts, topic_of(name), &BTreeSet::from([name])),
+        SubjectKind::Group if !facts.groups.contains_key(name) => {
+            queues::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS)
+        }
+        SubjectKind::Group => groups::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS),
+        SubjectKind::Queue | SubjectKind::Subscription => {
+            queues::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS)
+        }
     }
 }
 
 /// Returns the names of all subjects of the given kind that appear in the facts.
-pub(crate) fn names(facts: &Facts, kind: Kind) -> Vec<String> {
+pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
     match kind {
-        Kind::Cluster => vec![String::new()],
-        Kind::Broker => facts.brokers.keys().map(u32::to_string).collect(),
-        Kind::Topic => {
+        SubjectKind::Cluster => vec![String::new()],
+        SubjectKind::Broker => facts.brokers.keys().map(u32::to_string).collect(),
+        SubjectKind::Topic => {
             let mut topics: BTreeSet<&str> = facts.partitions.keys().map(|name| topic_of(name)).collect();
             topics.extend(facts.rejected_delayed.keys().map(String::as_str));
             topics.into_iter().map(str::to_owned).collect()
         }
-        Kind::Partition => facts.partitions.keys().cloned().collect(),
-        Kind::Group => facts.groups.keys().cloned().collect(),
-        Kind::Queue => facts.queues.keys().cloned().collect(),
-        Kind::Subscription => {
-            let pushed = facts.queues.iter().filter(|(_, queue)| queue.endpoint.is_some());
-            pushed.map(|(name, _)| name.clone()).collect()
+        SubjectKind::Partition => facts.partitions.keys().cloned().collect(),
+        SubjectKind::Group => facts.groups.keys().cloned().collect(),
+        SubjectKind::Queue => facts.queues.keys().cloned().collect(),
+        SubjectKind::Subscription => {
+            let subscriptions = facts.queues.iter().filter(|(_, queue)| queue.endpoint.is_some());
+            subscriptions.map(|(name, _)| name.clone()).collect()
         }
     }
 }
 
-fn cluster(facts: &Facts) -> Found {
-    let mut found = outage::all(facts).with(brokers::all(facts)).with(writes::all(facts));
+fn diagnose_cluster(facts: &Facts) -> RuleFindings {
+    let mut findings = outage::diagnose_cluster(facts)
+        .merge(brokers::diagnose_all(facts))
+        .merge(writes::diagnose_all(facts));
     // A cause that stops one group or queue only counts as slowing the cluster.
-    let of_one = |thing: String, one: Found| {
+    let top_cause_of = |subject: String, subject_findings: RuleFindings| {
         // An outage is reported once for the whole cluster.
-        let first =
-            one.causes.into_iter().filter(|cause| !outage::is_outage(cause)).min_by_key(|cause| cause.weight);
+        let first = subject_findings
+            .causes
+            .into_iter()
+            .filter(|cause| !outage::is_outage(cause))
+            .min_by_key(|cause| cause.impact);
         first.map(|cause| {
-            let weight = cause.weight.max(Weight::Slows);
-            cause.weighs(weight).of(thing)
+            let impact = cause.impact.max(Impact::Slows);
+            cause.with_impact(impact).with_subject(subject)
         })
     };
     let groups = facts.groups.keys();
-    let groups = groups.filter_map(|name| of_one(format!("group {name}"), groups::one(facts, name, LATE_MS)));
+    let groups = groups.filter_map(|name| {
+        top_cause_of(format!("group {name}"), groups::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
+    });
     let queues = facts.queues.keys();
-    let queues = queues.filter_map(|name| of_one(format!("queue {name}"), queues::one(facts, name, LATE_MS)));
-    found.causes.extend(groups.chain(queues));
+    let queues = queues.filter_map(|name| {
+        top_cause_of(format!("queue {name}"), queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
+    });
+    findings.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);
-    found.causes.extend(transactions::causes(facts, partitions, LATE_MS, Weight::Slows));
-    let overdue = facts.rejected_delayed.keys().filter_map(|topic| delayed::of_topic(facts, topic));
-    found.causes.extend(overdue.map(|cause| cause.weighs(Weight::Slows)));
-    let known: BTreeSet<(String, String)> =
-        found.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
-    let of_clients = clients::all(facts).into_iter().map(confine_to_client);
-    found
+    findings.causes.extend(transactions::causes(facts, partitions, CLUSTER_LAG_THRESHOLD_MS, Impact::Slows));
+    let overdue = facts.rejected_delayed.keys().filter_map(|topic| delayed::rejection_cause(facts, topic));
+    findings.causes.extend(overdue.map(|cause| cause.with_impact(Impact::Slows)));
+    let reported: BTreeSet<(String, String)> =
+        findings.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
+    let client_causes = clients::all_causes(facts).into_iter().map(confine_to_client);
+    findings
         .causes
-        .extend(of_clients.filter(|cause| !known.contains(&(cause.code.clone(), cause.text.clone()))));
-    found
+        .extend(client_causes.filter(|cause| !reported.contains(&(cause.code.clone(), cause.text.clone()))));
+    findings
 }
 
 /// Downgrades a rejection: it stops only the client that receives it, not the cluster or topic that others
 /// use.
 fn confine_to_client(cause: Cause) -> Cause {
-    if cause.weight != Weight::Stops {
+    if cause.impact != Impact::Stops {
         return cause;
     }
-    cause.weighs(Weight::Threatens).effects(vec!["only this client is affected".to_owned()])
+    cause.with_impact(Impact::Threatens).effects(vec!["only this client is affected".to_owned()])
 }
 
 /// Diagnoses a topic, or some of its partitions.
-fn topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Found {
-    let mut found = outage::of(facts, partitions).with(writes::of(facts, partitions));
-    let rejections = clients::about(facts, "topic", &BTreeSet::from([name])).into_iter();
+fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> RuleFindings {
+    let mut findings =
+        outage::diagnose_partitions(facts, partitions).merge(writes::diagnose_partitions(facts, partitions));
+    let rejections = clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
     // The size limit is a setting of the topic, whereas a permission belongs to the client.
     let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();
-    found
+    findings
         .causes
         .extend(rejections.map(|cause| if is_denial(&cause) { confine_to_client(cause) } else { cause }));
-    found.causes.extend(transactions::causes(
+    findings.causes.extend(transactions::causes(
         facts,
         partitions.iter().copied(),
-        ASKED_LATE_MS,
-        Weight::Slows,
+        SUBJECT_LAG_THRESHOLD_MS,
+        Impact::Slows,
     ));
     // Include the problems of every broker that leads or hosts one of these partitions.
-    let carriers: BTreeSet<u32> = partitions
+    let hosts: BTreeSet<u32> = partitions
         .iter()
         .filter_map(|name| facts.partitions.get(*name))
-        .flat_map(|one| one.replicas.iter().copied().chain(one.leader))
+        .flat_map(|partition| partition.replicas.iter().copied().chain(partition.leader))
         .collect();
-    found.with(brokers::some(facts, &carriers))
+    findings.merge(brokers::diagnose_selected(facts, &hosts))
 }

@@ -3,48 +3,56 @@
 
 use std::collections::BTreeSet;
 
-use super::found::Found;
-use crate::facts::{Facts, Partition, Presence, Standing};
-use crate::words::{brokers_are, clock_text, counted, listed};
-use crate::{Cause, Certainty, Code, Weight};
+use super::found::RuleFindings;
+use crate::facts::{BrokerLiveness, Facts, Partition, ReplicationStatus};
+use crate::words::{brokers_are, format_list, format_time_of_day, pluralize};
+use crate::{Cause, Certainty, Code, Impact};
 
 /// Diagnoses an outage across the whole cluster.
-pub(super) fn all(facts: &Facts) -> Found {
-    let count = |standing| facts.standings.get(&standing).copied().unwrap_or(0);
-    let down: Vec<u32> = facts.down().into_iter().collect();
-    let hit = Hit {
-        stopped: count(Standing::NoMajority) + count(Standing::Leaderless),
-        too_few: count(Standing::TooFew),
+pub(super) fn diagnose_cluster(facts: &Facts) -> RuleFindings {
+    let count = |status| facts.standings.get(&status).copied().unwrap_or(0);
+    let down: Vec<u32> = facts.down_brokers().into_iter().collect();
+    let impact = OutageImpact {
+        unavailable: count(ReplicationStatus::NoMajority) + count(ReplicationStatus::Leaderless),
+        under_min_isr: count(ReplicationStatus::UnderMinIsr),
     };
-    found(facts, &down, &hit)
+    outage_findings(facts, &down, &impact)
 }
 
 /// Diagnoses an outage as far as it affects the given partitions.
-pub(super) fn of(facts: &Facts, partitions: &BTreeSet<&str>) -> Found {
-    let all: Vec<&Partition> = partitions.iter().filter_map(|name| facts.partitions.get(*name)).collect();
-    let count = |standings: &[Standing]| {
-        u64::try_from(all.iter().filter(|one| standings.contains(&one.standing)).count()).unwrap_or(u64::MAX)
+pub(super) fn diagnose_partitions(facts: &Facts, partitions: &BTreeSet<&str>) -> RuleFindings {
+    let selected: Vec<&Partition> =
+        partitions.iter().filter_map(|name| facts.partitions.get(*name)).collect();
+    let count = |statuses: &[ReplicationStatus]| {
+        u64::try_from(selected.iter().filter(|partition| statuses.contains(&partition.standing)).count())
+            .unwrap_or(u64::MAX)
     };
-    let carriers: BTreeSet<u32> = all.iter().flat_map(|one| one.replicas.iter().copied()).collect();
-    let down: Vec<u32> = facts.down().intersection(&carriers).copied().collect();
-    let hit = Hit {
-        stopped: count(&[Standing::NoMajority, Standing::Leaderless]),
-        too_few: count(&[Standing::TooFew]),
+    let hosts: BTreeSet<u32> =
+        selected.iter().flat_map(|partition| partition.replicas.iter().copied()).collect();
+    let down: Vec<u32> = facts.down_brokers().intersection(&hosts).copied().collect();
+    let impact = OutageImpact {
+        unavailable: count(&[ReplicationStatus::NoMajority, ReplicationStatus::Leaderless]),
+        under_min_isr: count(&[ReplicationStatus::UnderMinIsr]),
     };
-    found(facts, &down, &hit)
+    outage_findings(facts, &down, &impact)
 }
 
 /// Returns the outage that stops a group or queue that consumes these partitions. An unknown lag always
 /// yields a cause, so that it is never reported as healthy.
-pub(super) fn for_reader(facts: &Facts, partitions: &BTreeSet<&str>, is_unknown: bool) -> Option<Cause> {
-    let outage = of(facts, partitions).causes.into_iter().find(|cause| cause.weight == Weight::Stops);
-    match (outage, is_unknown) {
+pub(super) fn consumer_cause(
+    facts: &Facts,
+    partitions: &BTreeSet<&str>,
+    is_lag_unknown: bool,
+) -> Option<Cause> {
+    let outage =
+        diagnose_partitions(facts, partitions).causes.into_iter().find(|cause| cause.impact == Impact::Stops);
+    match (outage, is_lag_unknown) {
         // Having too few in-sync replicas stops producers, but not consumers.
         (Some(cause), false) if cause.code == Code::TooFewInSync.name() && facts.undecided.is_none() => None,
         (None, true) => {
             let cause =
                 Cause::new(Code::LagUnknown, "the leader of at least one partition did not report the lag");
-            Some(cause.next("altair-cli cluster status"))
+            Some(cause.with_next_command("altair-cli cluster status"))
         }
         (outage, _) => outage,
     }
@@ -58,112 +66,134 @@ pub(super) fn is_outage(cause: &Cause) -> bool {
 
 /// Returns true if a partition has no leader or no majority.
 pub(super) fn is_unavailable(facts: &Facts, partition: &str) -> bool {
-    let standing = facts.partitions.get(partition).map(|one| one.standing);
-    matches!(standing, Some(Standing::NoMajority | Standing::Leaderless))
+    let status = facts.partitions.get(partition).map(|facts_entry| facts_entry.standing);
+    matches!(status, Some(ReplicationStatus::NoMajority | ReplicationStatus::Leaderless))
 }
 
-fn found(facts: &Facts, down: &[u32], hit: &Hit) -> Found {
-    let Some(cause) = cause(facts, down, hit) else { return Found::default() };
-    Found { lines: told(facts, down, hit), causes: vec![cause], ..Found::default() }
+fn outage_findings(facts: &Facts, down: &[u32], impact: &OutageImpact) -> RuleFindings {
+    let Some(cause) = outage_cause(facts, down, impact) else { return RuleFindings::default() };
+    RuleFindings { lines: summary_lines(facts, down, impact), causes: vec![cause], ..RuleFindings::default() }
 }
 
 /// The number of partitions that an outage affects.
-struct Hit {
+struct OutageImpact {
     /// Partitions without a leader or a majority.
-    stopped: u64,
+    unavailable: u64,
     /// Partitions that reject writes because too few replicas are in sync.
-    too_few: u64,
+    under_min_isr: u64,
 }
 
-fn cause(facts: &Facts, down: &[u32], hit: &Hit) -> Option<Cause> {
+fn outage_cause(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Option<Cause> {
     let since = down.iter().filter_map(|id| facts.brokers.get(id)?.since_ms).max();
-    let who = if down.is_empty() { String::new() } else { format!("{} down", brokers_are(down)) };
-    let with = |what: String| if who.is_empty() { what } else { format!("{who}: {what}") };
-    let undecided =
-        facts.undecided.as_ref().map(|why| format!("topic changes and leader updates are blocked: {why}"));
-    let cause = if hit.stopped > 0 {
-        let lack = if hit.stopped == 1 { "lacks a majority of its" } else { "lack a majority of their" };
-        let text = with(format!("{} {lack} replicas", counted(hit.stopped, "partition")));
+    let down_clause = if down.is_empty() { String::new() } else { format!("{} down", brokers_are(down)) };
+    let with_down_clause = |text_part: String| {
+        if down_clause.is_empty() { text_part } else { format!("{down_clause}: {text_part}") }
+    };
+    let quorum_problem = facts
+        .undecided
+        .as_ref()
+        .map(|reason| format!("topic changes and leader updates are blocked: {reason}"));
+    let cause = if impact.unavailable > 0 {
+        let verb_phrase =
+            if impact.unavailable == 1 { "lacks a majority of its" } else { "lack a majority of their" };
+        let text = with_down_clause(format!(
+            "{} {verb_phrase} replicas",
+            pluralize(impact.unavailable, "partition")
+        ));
         let certainty = if down.is_empty() { Certainty::Likely } else { Certainty::Proven };
-        Cause::new(Code::NoMajority, text).but(certainty)
-    } else if hit.too_few > 0 {
-        let verb = if hit.too_few == 1 { "has" } else { "have" };
-        let what = counted(hit.too_few, "partition");
+        Cause::new(Code::NoMajority, text).with_certainty(certainty)
+    } else if impact.under_min_isr > 0 {
+        let verb = if impact.under_min_isr == 1 { "has" } else { "have" };
+        let text_part = pluralize(impact.under_min_isr, "partition");
         Cause::new(
             Code::TooFewInSync,
-            with(format!("{what} {verb} fewer in-sync replicas than min_insync_replicas")),
+            with_down_clause(format!("{text_part} {verb} fewer in-sync replicas than min_insync_replicas")),
         )
-    } else if let Some(why) = &undecided {
+    } else if let Some(reason) = &quorum_problem {
         let effects =
             vec!["only partitions that already have a leader keep serving reads and writes".to_owned()];
         return Some(
-            Cause::new(Code::NoQuorum, why).since(since).effects(effects).next("altair-cli broker list"),
+            Cause::new(Code::NoQuorum, reason)
+                .with_since(since)
+                .effects(effects)
+                .with_next_command("altair-cli broker list"),
         );
     } else if !down.is_empty() {
-        Cause::new(Code::BrokerDown, who)
+        Cause::new(Code::BrokerDown, down_clause)
     } else {
         return None;
     };
     let mut effects = Vec::new();
-    if hit.stopped + hit.too_few > 0 {
-        effects.push(take_no_writes(hit.stopped + hit.too_few));
+    if impact.unavailable + impact.under_min_isr > 0 {
+        effects.push(unwritable_text(impact.unavailable + impact.under_min_isr));
     }
-    effects.extend(undecided);
-    Some(cause.since(since).effects(effects).next("altair-cli broker list"))
+    effects.extend(quorum_problem);
+    Some(cause.with_since(since).effects(effects).with_next_command("altair-cli broker list"))
 }
 
-fn take_no_writes(partitions: u64) -> String {
+fn unwritable_text(partitions: u64) -> String {
     let verb = if partitions == 1 { "rejects" } else { "reject" };
-    format!("{} {verb} writes", counted(partitions, "partition"))
+    format!("{} {verb} writes", pluralize(partitions, "partition"))
 }
 
 /// Summarizes an outage in up to four lines: the cause, the effect, the remaining fault tolerance and the
 /// next step.
-fn told(facts: &Facts, down: &[u32], hit: &Hit) -> Vec<String> {
+fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<String> {
     let since = down.iter().filter_map(|id| facts.brokers.get(id)?.since_ms).max();
-    let since = since.map(|ms| format!(" (since {})", clock_text(ms))).unwrap_or_default();
+    let since = since.map(|ms| format!(" (since {})", format_time_of_day(ms))).unwrap_or_default();
     let mut lines = Vec::new();
     if !down.is_empty() {
-        let who = brokers_are(down).replacen('b', "B", 1);
-        lines.push(format!("{who} down{since}."));
+        let down_clause = brokers_are(down).replacen('b', "B", 1);
+        lines.push(format!("{down_clause} down{since}."));
     }
-    let is_alone =
-        |partition: &&Partition| partition.standing == Standing::Leaderless && partition.replicas.len() == 1;
-    let alone: Vec<&String> =
-        facts.partitions.iter().filter(|(_, one)| is_alone(one)).map(|(name, _)| name).collect();
-    let stopped = hit.stopped + hit.too_few;
-    lines.push(match stopped {
+    let has_single_replica = |partition: &&Partition| {
+        partition.standing == ReplicationStatus::Leaderless && partition.replicas.len() == 1
+    };
+    let single_replica: Vec<&String> = facts
+        .partitions
+        .iter()
+        .filter(|(_, facts_entry)| has_single_replica(facts_entry))
+        .map(|(name, _)| name)
+        .collect();
+    let unwritable = impact.unavailable + impact.under_min_isr;
+    lines.push(match unwritable {
         0 if facts.undecided.is_some() => {
             "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
         0 => "No data is lost, and reads and writes continue.".to_owned(),
-        _ if !alone.is_empty() => {
-            format!("{} had no other replica and cannot be read until the broker is back.", listed(&alone))
+        _ if !single_replica.is_empty() => {
+            format!(
+                "{} had no other replica and cannot be read until the broker is back.",
+                format_list(&single_replica)
+            )
         }
-        _ => format!("{}; acknowledged records are safe.", take_no_writes(stopped)),
+        _ => format!("{}; acknowledged records are safe.", unwritable_text(unwritable)),
     });
-    let alive = || facts.brokers.values().filter(|broker| broker.presence != Presence::Down);
-    let most = alive().filter_map(|broker| broker.carries_alone).max();
+    let alive = || facts.brokers.values().filter(|broker| broker.presence != BrokerLiveness::Down);
+    let max_at_risk = alive().filter_map(|broker| broker.carries_alone).max();
     // Report the remaining fault tolerance only if nothing is unavailable yet.
-    if let Some(most) = most.filter(|_| stopped == 0 && facts.undecided.is_none()) {
-        lines.push(match most {
+    if let Some(max_at_risk) = max_at_risk.filter(|_| unwritable == 0 && facts.undecided.is_none()) {
+        lines.push(match max_at_risk {
             0 => "The cluster can tolerate one more broker failure.".to_owned(),
-            _ => format!("If one more broker fails, {}.", take_no_writes(most)),
+            _ => format!("If one more broker fails, {}.", unwritable_text(max_at_risk)),
         });
     }
     let replaceable = down.iter().filter_map(|id| facts.brokers.get(id)?.replaceable).reduce(|a, b| a && b);
-    let it = if let [_] = down { "the broker that is down" } else { "the brokers that are down" };
+    let brokers_label = if let [_] = down { "the broker that is down" } else { "the brokers that are down" };
     match replaceable {
         _ if down.is_empty() => {}
         Some(true) => {
-            let begins = down.iter().filter_map(|id| facts.brokers.get(id)?.replaced_ms).min();
-            let when = begins.map_or_else(|| "soon".to_owned(), |ms| format!("at {}", clock_text(ms)));
+            let rebuild_ms = down.iter().filter_map(|id| facts.brokers.get(id)?.replaced_ms).min();
+            let when =
+                rebuild_ms.map_or_else(|| "soon".to_owned(), |ms| format!("at {}", format_time_of_day(ms)));
             lines.push(format!(
-                "Restart {it}, or the other brokers will start rebuilding the replicas {when}."
+                "Restart {brokers_label}, or the other brokers will start rebuilding the replicas {when}."
             ));
         }
-        Some(false) => lines.push(format!("No spare broker can host the affected replicas. Restart {it}.")),
-        None => lines.push(format!("Restart {it}.")),
+        Some(false) => {
+            lines.push(format!("No spare broker can host the affected replicas. Restart {brokers_label}."))
+        }
+        None => lines.push(format!("Restart {brokers_label}.")),
     }
     lines
 }

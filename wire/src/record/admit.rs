@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::BATCH_HEADER_LEN;
-use super::codec::inflate;
+use super::codec::decompress_block;
 use super::compression::Compression;
 use super::error::RecordError;
-use super::header::{BatchHeader, MAX_TIMESTAMP_AT, seal};
-use super::validate::{check_envelope, check_possible_count};
-use super::walk::walk;
+use super::header::{BatchHeader, MAX_TIMESTAMP_POS, seal};
+use super::validate::{check_count_plausible, check_envelope};
+use super::walk::for_each_record;
 use crate::limits::INFLATED_BYTES_MAX;
 
 /// Validates one batch like [`validate_batch`](super::validate_batch), and also decompresses it as a consumer
@@ -32,8 +32,8 @@ pub fn admit_batch(batch: Bytes) -> Result<(BatchHeader, Bytes), RecordError> {
 ///
 /// # Errors
 /// The first validation failure, including [`RecordError::InflatedTooLarge`] if the budget is exceeded.
-pub fn admit_batch_within(batch: Bytes, left: &mut usize) -> Result<(BatchHeader, Bytes), RecordError> {
-    admit_split((BatchHeader::parse(&batch)?, batch), left)
+pub fn admit_batch_within(batch: Bytes, budget: &mut usize) -> Result<(BatchHeader, Bytes), RecordError> {
+    admit_split((BatchHeader::parse(&batch)?, batch), budget)
 }
 
 /// Like [`admit_batch_within`], for a batch whose header is already parsed, as returned by
@@ -43,7 +43,7 @@ pub fn admit_batch_within(batch: Bytes, left: &mut usize) -> Result<(BatchHeader
 /// As [`admit_batch_within`].
 pub fn admit_split(
     (header, batch): (BatchHeader, Bytes),
-    left: &mut usize,
+    budget: &mut usize,
 ) -> Result<(BatchHeader, Bytes), RecordError> {
     debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header must belong to the batch");
     check_envelope(&header, &batch, true)?;
@@ -51,33 +51,33 @@ pub fn admit_split(
         return Err(RecordError::UnsupportedAttributes(header.attributes));
     }
     let block = &batch[BATCH_HEADER_LEN..];
-    let newest = match header.compression()? {
-        Compression::None => newest(&header, block)?,
+    let max_timestamp = match header.compression()? {
+        Compression::None => max_record_timestamp(&header, block)?,
         compression => {
-            check_possible_count(&header, block.len())?;
-            let records = inflate(compression, block, INFLATED_BYTES_MAX.min(*left))?;
-            assert!(records.len() <= *left, "the decompressed size must be within the request's budget");
-            *left -= records.len();
-            newest(&header, &records)?
+            check_count_plausible(&header, block.len())?;
+            let records = decompress_block(compression, block, INFLATED_BYTES_MAX.min(*budget))?;
+            assert!(records.len() <= *budget, "the decompressed size must be within the request's budget");
+            *budget -= records.len();
+            max_record_timestamp(&header, &records)?
         }
     };
     // With log append time, the header's timestamp applies to every record, so there is nothing to compare it
     // with.
-    if header.has_append_time() || newest == header.max_timestamp {
+    if header.has_append_time() || max_timestamp == header.max_timestamp {
         return Ok((header, batch));
     }
     let mut corrected = batch.to_vec();
-    corrected[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&newest.to_be_bytes());
+    corrected[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
     seal(&mut corrected);
     Ok((BatchHeader::parse(&corrected)?, corrected.into()))
 }
 
 /// Validates every record and returns the largest timestamp.
-fn newest(header: &BatchHeader, records: &[u8]) -> Result<i64, RecordError> {
-    let mut newest = i64::MIN;
-    walk(header, records, |record| {
-        newest = newest.max(record.timestamp_ms(header));
+fn max_record_timestamp(header: &BatchHeader, records: &[u8]) -> Result<i64, RecordError> {
+    let mut max_timestamp = i64::MIN;
+    for_each_record(header, records, |record| {
+        max_timestamp = max_timestamp.max(record.timestamp_ms(header));
         Ok(())
     })?;
-    Ok(newest)
+    Ok(max_timestamp)
 }

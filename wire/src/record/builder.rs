@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{deflate, inflate_limit};
+use super::codec::{compress_block, inflate_limit};
 use super::compression::Compression;
 use super::error::RecordError;
 use super::header::{BatchHeader, seal};
@@ -72,31 +72,37 @@ impl RecordBatchBuilder {
         // The difference between two timestamps can overflow, so it wraps. The decoder adds the delta with
         // wrapping too.
         let delta = timestamp_ms.wrapping_sub(self.base_timestamp);
-        let body = 1
+        let body_len = 1
             + varint::len(delta)
-            + varint::len(signed(self.count))
+            + varint::len(len_to_i64(self.count))
             + nullable_len(key)
             + nullable_len(value)
-            + varint::len(signed(headers.len()))
+            + varint::len(len_to_i64(headers.len()))
             + headers
                 .iter()
-                .map(|(name, value)| nullable_len(Some(name.as_bytes())) + nullable_len(unless_null(value)))
+                .map(|(name, value)| {
+                    nullable_len(Some(name.as_bytes())) + nullable_len(non_null_value(value))
+                })
                 .sum::<usize>();
         let out = &mut self.batch;
-        out.reserve(body + 5);
-        varint::put(out, signed(body));
-        let begin = out.len();
+        out.reserve(body_len + 5);
+        varint::put(out, len_to_i64(body_len));
+        let body_start = out.len();
         out.push(0);
         varint::put(out, delta);
-        varint::put(out, signed(self.count));
+        varint::put(out, len_to_i64(self.count));
         put_nullable(out, key);
         put_nullable(out, value);
-        varint::put(out, signed(headers.len()));
+        varint::put(out, len_to_i64(headers.len()));
         for (name, value) in headers {
             put_nullable(out, Some(name.as_bytes()));
-            put_nullable(out, unless_null(value));
+            put_nullable(out, non_null_value(value));
         }
-        debug_assert_eq!(out.len() - begin, body, "the encoded record must match its declared length");
+        debug_assert_eq!(
+            out.len() - body_start,
+            body_len,
+            "the encoded record must match its declared length"
+        );
         self.count += 1;
     }
 
@@ -185,7 +191,7 @@ impl RecordBatchBuilder {
         if self.compression == Compression::None {
             return Ok(Compression::None);
         }
-        let block = deflate(self.compression, records)?;
+        let block = compress_block(self.compression, records)?;
         if block.len() >= records.len() || records.len() > inflate_limit(block.len(), INFLATED_BYTES_MAX) {
             return Ok(Compression::None);
         }
@@ -196,23 +202,23 @@ impl RecordBatchBuilder {
 }
 
 /// Converts a length to `i64`. In-memory lengths always fit in 63 bits.
-fn signed(n: usize) -> i64 {
+fn len_to_i64(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-fn unless_null(value: &[u8]) -> Option<&[u8]> {
+fn non_null_value(value: &[u8]) -> Option<&[u8]> {
     (!is_null(value)).then_some(value)
 }
 
 fn nullable_len(bytes: Option<&[u8]>) -> usize {
-    bytes.map_or(1, |b| varint::len(signed(b.len())) + b.len())
+    bytes.map_or(1, |b| varint::len(len_to_i64(b.len())) + b.len())
 }
 
 fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     match bytes {
         None => varint::put(out, -1),
         Some(b) => {
-            varint::put(out, signed(b.len()));
+            varint::put(out, len_to_i64(b.len()));
             out.extend_from_slice(b);
         }
     }

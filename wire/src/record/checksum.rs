@@ -2,14 +2,14 @@
 //! records are not read again.
 
 use super::BATCH_HEADER_LEN;
-use super::header::{CRC_AT, CRC_START};
+use super::header::{CRC_POS, CRC_START};
 
 /// The CRC-32C polynomial in reflected form: the highest bit is the coefficient of x⁰.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// x to the power of 2⁰, 2¹, 2² and so on, modulo the polynomial.
 const POWERS: [u32; 64] = powers();
 /// Below this size, checksumming the bytes directly is faster than combining checksums.
-const FEW: usize = 4 << 10;
+const MIN_COMBINE_BYTES: usize = 4 << 10;
 
 /// Extends the checksum `prefix_crc` with a batch, given as its header and its records.
 ///
@@ -17,15 +17,15 @@ const FEW: usize = 4 << 10;
 /// the bytes were corrupted after validation, the result does not match them. A later reader then detects the
 /// corruption, which a newly computed checksum would hide.
 #[must_use]
-pub fn append_checksum(before: u32, header: &[u8; BATCH_HEADER_LEN], records: &[u8]) -> u32 {
-    if records.len() < FEW {
-        return crc32c::crc32c_append(crc32c::crc32c_append(before, header), records);
+pub fn append_checksum(prefix_crc: u32, header: &[u8; BATCH_HEADER_LEN], records: &[u8]) -> u32 {
+    if records.len() < MIN_COMBINE_BYTES {
+        return crc32c::crc32c_append(crc32c::crc32c_append(prefix_crc, header), records);
     }
-    let mut own = [0; 4];
-    own.copy_from_slice(&header[CRC_AT..CRC_START]);
-    let before = crc32c::crc32c_append(before, &header[..CRC_START]);
-    let covered = (BATCH_HEADER_LEN - CRC_START + records.len()) as u64;
-    shift(before, covered) ^ u32::from_be_bytes(own)
+    let mut batch_crc = [0; 4];
+    batch_crc.copy_from_slice(&header[CRC_POS..CRC_START]);
+    let prefix_crc = crc32c::crc32c_append(prefix_crc, &header[..CRC_START]);
+    let covered_len = (BATCH_HEADER_LEN - CRC_START + records.len()) as u64;
+    shift(prefix_crc, covered_len) ^ u32::from_be_bytes(batch_crc)
 }
 
 /// Returns the contribution of `checksum` to the checksum of data that is `bytes` bytes longer. Each
@@ -54,10 +54,10 @@ const fn multiply(mut a: u32, mut b: u32) -> u32 {
 
 const fn powers() -> [u32; 64] {
     let mut powers = [1 << 30; 64];
-    let mut at = 1;
-    while at < 64 {
-        powers[at] = multiply(powers[at - 1], powers[at - 1]);
-        at += 1;
+    let mut index = 1;
+    while index < 64 {
+        powers[index] = multiply(powers[index - 1], powers[index - 1]);
+        index += 1;
     }
     powers
 }
@@ -75,25 +75,25 @@ mod tests {
         builder.build().expect("the batch must encode").to_vec()
     }
 
-    fn both(before: u32, batch: &[u8]) -> (u32, u32) {
+    fn combined_and_direct_crc(prefix_crc: u32, batch: &[u8]) -> (u32, u32) {
         let (header, records) = batch.split_first_chunk().expect("the batch must have a complete header");
-        (append_checksum(before, header, records), crc32c::crc32c_append(before, batch))
+        (append_checksum(prefix_crc, header, records), crc32c::crc32c_append(prefix_crc, batch))
     }
 
     proptest! {
         #[test]
-        fn it_is_the_checksum_that_reading_all_bytes_gives(before: u32, fill: u8, len in 0..3 * FEW) {
-            let value: Vec<u8> = (0..len).map(|at| fill.wrapping_mul(at.to_le_bytes()[0])).collect();
-            let (appended, read) = both(before, &batch(&value));
-            prop_assert_eq!(appended, read);
+        fn combined_checksum_equals_direct_checksum(prefix_crc: u32, fill: u8, len in 0..3 * MIN_COMBINE_BYTES) {
+            let value: Vec<u8> = (0..len).map(|index| fill.wrapping_mul(index.to_le_bytes()[0])).collect();
+            let (appended, direct) = combined_and_direct_crc(prefix_crc, &batch(&value));
+            prop_assert_eq!(appended, direct);
         }
     }
 
     #[test]
-    fn damage_after_the_check_at_the_edge_is_not_covered_up() {
-        let mut batch = batch(&[7; 2 * FEW]);
-        batch[FEW] ^= 1;
-        let (appended, read) = both(5, &batch);
-        assert_ne!(appended, read);
+    fn corruption_after_validation_remains_detectable() {
+        let mut batch = batch(&[7; 2 * MIN_COMBINE_BYTES]);
+        batch[MIN_COMBINE_BYTES] ^= 1;
+        let (appended, direct) = combined_and_direct_crc(5, &batch);
+        assert_ne!(appended, direct);
     }
 }

@@ -15,7 +15,7 @@ const ZSTD_LEVEL: i32 = 3;
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_LEN: usize = 16;
 /// The uncompressed size of one xerial block, the default of the Java library.
-const XERIAL_BLOCK: usize = 32 << 10;
+const XERIAL_BLOCK_BYTES: usize = 32 << 10;
 /// A 3-byte snappy element expands to at most 64 bytes, so no valid block exceeds this compression ratio.
 const SNAPPY_RATIO_MAX: usize = 22;
 
@@ -26,24 +26,24 @@ pub fn inflate_limit(compressed_len: usize, max: usize) -> usize {
     max.min(INFLATE_FLOOR_BYTES.max(compressed_len.saturating_mul(INFLATE_RATIO_MAX)))
 }
 
-pub(crate) fn deflate(compression: Compression, raw: &[u8]) -> Result<Vec<u8>, RecordError> {
+pub(crate) fn compress_block(compression: Compression, raw: &[u8]) -> Result<Vec<u8>, RecordError> {
     let result = match compression {
         Compression::None => Ok(raw.to_vec()),
-        Compression::Gzip => gzip(raw),
-        Compression::Snappy => xerial(raw),
-        Compression::Lz4 => lz4(raw),
+        Compression::Gzip => compress_gzip(raw),
+        Compression::Snappy => compress_xerial_snappy(raw),
+        Compression::Lz4 => compress_lz4(raw),
         Compression::Zstd => zstd::bulk::compress(raw, ZSTD_LEVEL),
     };
     result.map_err(|source| RecordError::Deflate { compression, source })
 }
 
-fn gzip(raw: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_gzip(raw: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     encoder.write_all(raw)?;
     encoder.finish()
 }
 
-fn lz4(raw: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_lz4(raw: &[u8]) -> io::Result<Vec<u8>> {
     // Use independent 64 KiB blocks, which Kafka's decoder accepts.
     let info = lz4_flex::frame::FrameInfo::new()
         .block_size(lz4_flex::frame::BlockSize::Max64KB)
@@ -53,13 +53,13 @@ fn lz4(raw: &[u8]) -> io::Result<Vec<u8>> {
     encoder.finish().map_err(io::Error::other)
 }
 
-fn xerial(raw: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_xerial_snappy(raw: &[u8]) -> io::Result<Vec<u8>> {
     let mut out = Vec::with_capacity(XERIAL_HEADER_LEN + raw.len() / 2);
     out.extend_from_slice(XERIAL_MAGIC);
     out.extend_from_slice(&1_u32.to_be_bytes());
     out.extend_from_slice(&1_u32.to_be_bytes());
     let mut encoder = snap::raw::Encoder::new();
-    for block in raw.chunks(XERIAL_BLOCK) {
+    for block in raw.chunks(XERIAL_BLOCK_BYTES) {
         let compressed = encoder.compress_vec(block).map_err(io::Error::other)?;
         let length = u32::try_from(compressed.len()).map_err(io::Error::other)?;
         out.extend_from_slice(&length.to_be_bytes());
@@ -69,43 +69,55 @@ fn xerial(raw: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Decompresses a block to at most [`inflate_limit`] bytes.
-pub(crate) fn inflate(compression: Compression, block: &[u8], max: usize) -> Result<Vec<u8>, RecordError> {
+pub(crate) fn decompress_block(
+    compression: Compression,
+    block: &[u8],
+    max: usize,
+) -> Result<Vec<u8>, RecordError> {
     let limit = inflate_limit(block.len(), max);
-    let inflated = inflate_within(compression, block, limit)?;
-    assert!(inflated.len() <= limit, "the decompressed size must be within the limit (I14)");
-    Ok(inflated)
+    let decompressed = decompress_with_limit(compression, block, limit)?;
+    assert!(decompressed.len() <= limit, "the decompressed size must be within the limit (I14)");
+    Ok(decompressed)
 }
 
-fn inflate_within(compression: Compression, block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
-    let failed = |source| RecordError::Inflate { compression, source };
+fn decompress_with_limit(
+    compression: Compression,
+    block: &[u8],
+    limit: usize,
+) -> Result<Vec<u8>, RecordError> {
+    let to_error = |source| RecordError::Inflate { compression, source };
     match compression {
         Compression::None if block.len() > limit => Err(RecordError::InflatedTooLarge { limit }),
         Compression::None => Ok(block.to_vec()),
-        Compression::Gzip => drain(compression, flate2::read::MultiGzDecoder::new(block), limit),
-        Compression::Snappy => snappy(block, limit),
-        Compression::Lz4 => drain(compression, lz4_flex::frame::FrameDecoder::new(block), limit),
+        Compression::Gzip => read_with_limit(compression, flate2::read::MultiGzDecoder::new(block), limit),
+        Compression::Snappy => decompress_snappy(block, limit),
+        Compression::Lz4 => read_with_limit(compression, lz4_flex::frame::FrameDecoder::new(block), limit),
         Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(block).map_err(failed)?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(failed)?;
-            drain(compression, decoder, limit)
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(block).map_err(to_error)?;
+            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(to_error)?;
+            read_with_limit(compression, decoder, limit)
         }
     }
 }
 
 /// Reads a decoder to the end, up to `limit` bytes. The buffer grows with the actual output rather than with
 /// a declared size.
-fn drain(compression: Compression, from: impl Read, limit: usize) -> Result<Vec<u8>, RecordError> {
+fn read_with_limit(
+    compression: Compression,
+    decoder: impl Read,
+    limit: usize,
+) -> Result<Vec<u8>, RecordError> {
     let mut out = Vec::new();
     // Read one extra byte to distinguish output of exactly `limit` bytes from longer output.
-    let read = from.take(limit as u64 + 1).read_to_end(&mut out);
+    let read = decoder.take(limit as u64 + 1).read_to_end(&mut out);
     let read = read.map_err(|source| RecordError::Inflate { compression, source })?;
     if read > limit { Err(RecordError::InflatedTooLarge { limit }) } else { Ok(out) }
 }
 
-fn snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
+fn decompress_snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
     let mut out = Vec::new();
     if !block.starts_with(XERIAL_MAGIC) {
-        snappy_block(block, limit, &mut out)?;
+        decompress_snappy_block(block, limit, &mut out)?;
         return Ok(out);
     }
     let mut rest =
@@ -117,7 +129,7 @@ fn snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
         let (head, tail) = tail
             .split_at_checked(length)
             .ok_or_else(|| snappy_error("a block extends past the end of the data"))?;
-        snappy_block(head, limit, &mut out)?;
+        decompress_snappy_block(head, limit, &mut out)?;
         rest = tail;
     }
     Ok(out)
@@ -125,12 +137,12 @@ fn snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
 
 /// Decompresses one raw snappy block into `out`. The declared length is checked against the maximum possible
 /// ratio before memory is allocated.
-fn snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
-    let failed = |e: snap::Error| RecordError::Inflate {
+fn decompress_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+    let to_error = |e: snap::Error| RecordError::Inflate {
         compression: Compression::Snappy,
         source: io::Error::new(io::ErrorKind::InvalidData, e),
     };
-    let declared = snap::raw::decompress_len(block).map_err(failed)?;
+    let declared = snap::raw::decompress_len(block).map_err(to_error)?;
     if declared > limit.saturating_sub(out.len()) {
         return Err(RecordError::InflatedTooLarge { limit });
     }
@@ -139,7 +151,7 @@ fn snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), Rec
     }
     let start = out.len();
     out.resize(start + declared, 0);
-    let written = snap::raw::Decoder::new().decompress(block, &mut out[start..]).map_err(failed)?;
+    let written = snap::raw::Decoder::new().decompress(block, &mut out[start..]).map_err(to_error)?;
     out.truncate(start + written);
     Ok(())
 }

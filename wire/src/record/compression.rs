@@ -75,10 +75,10 @@ pub struct UnknownCompressionName(String);
 impl FromStr for Compression {
     type Err = UnknownCompressionName;
 
-    fn from_str(word: &str) -> Result<Self, Self::Err> {
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
         Self::ALL
             .into_iter()
-            .find(|c| c.name().eq_ignore_ascii_case(word))
-            .ok_or_else(|| UnknownCompressionName(word.to_owned()))
+            .find(|c| c.name().eq_ignore_ascii_case(name))
+            .ok_or_else(|| UnknownCompressionName(name.to_owned()))
     }
 }

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::codec::inflate;
+use super::codec::decompress_block;
 use super::compression::Compression;
 use super::error::RecordError;
 use super::header::BatchHeader;
 use super::null::{is_null, null};
-use super::validate::{check_envelope, check_possible_count};
-use super::walk::{RecordView, next_header, walk};
+use super::validate::{check_count_plausible, check_envelope};
+use super::walk::{RecordView, for_each_record, next_header};
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::ids::Offset;
 
@@ -54,36 +54,40 @@ pub fn decode_batch(
     let records = match header.compression()? {
         Compression::None => Bytes::copy_from_slice(block),
         compressed => {
-            check_possible_count(&header, block.len())?;
-            Bytes::from(inflate(compressed, block, max_inflated)?)
+            check_count_plausible(&header, block.len())?;
+            Bytes::from(decompress_block(compressed, block, max_inflated)?)
         }
     };
     let count = usize::try_from(header.record_count).unwrap_or(0);
     // The record count is untrusted, so reserve no more records than the data can hold.
     let mut out = Vec::with_capacity(count.min(records.len() / RECORD_LEN_MIN));
-    walk(&header, &records, |view| {
-        out.push(owned(&header, &records, &view)?);
+    for_each_record(&header, &records, |view| {
+        out.push(to_owned_record(&header, &records, &view)?);
         Ok(())
     })?;
     Ok((header, out))
 }
 
-fn owned(header: &BatchHeader, all: &Bytes, view: &RecordView<'_>) -> Result<OwnedRecord, RecordError> {
+fn to_owned_record(
+    header: &BatchHeader,
+    buffer: &Bytes,
+    view: &RecordView<'_>,
+) -> Result<OwnedRecord, RecordError> {
     let (count, mut cursor) = view.headers;
     // The count is safe to allocate: `parse_record` has verified every header, and each takes at least two
     // bytes.
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
         let (key, value) = next_header(&mut cursor)?;
-        headers.push((key.to_owned(), if is_null(value) { null() } else { all.slice_ref(value) }));
+        headers.push((key.to_owned(), if is_null(value) { null() } else { buffer.slice_ref(value) }));
     }
     let timestamp_ms =
         if header.has_append_time() { header.max_timestamp } else { view.timestamp_ms(header) };
     Ok(OwnedRecord {
         offset: Offset(header.base_offset + u64::from(view.offset_delta.cast_unsigned())),
         timestamp_ms,
-        key: view.key.map(|bytes| all.slice_ref(bytes)),
-        value: view.value.map(|bytes| all.slice_ref(bytes)),
+        key: view.key.map(|bytes| buffer.slice_ref(bytes)),
+        value: view.value.map(|bytes| buffer.slice_ref(bytes)),
         headers,
     })
 }

@@ -11,16 +11,17 @@ use crate::ids::{LeaderEpoch, Offset, ProducerId};
 /// The number of leading bytes (base offset and batch length) that the batch length does not include.
 pub(super) const LENGTH_PREFIX: usize = 12;
 /// The byte position of the checksum.
-pub(super) const CRC_AT: usize = 17;
+pub(super) const CRC_POS: usize = 17;
 /// The byte position at which the checksummed data starts.
 pub(super) const CRC_START: usize = 21;
 /// The byte position of the max timestamp.
-pub(super) const MAX_TIMESTAMP_AT: usize = 35;
+pub(super) const MAX_TIMESTAMP_POS: usize = 35;
 /// The byte position of the producer ID, which is followed by the producer epoch and the base sequence.
-pub(super) const PRODUCER_AT: usize = 43;
+pub(super) const PRODUCER_ID_POS: usize = 43;
 /// The byte position of the record count.
-pub(super) const COUNT_AT: usize = 57;
-const _: () = assert!(CRC_START == CRC_AT + 4, "the checksummed data must start directly after the checksum");
+pub(super) const RECORD_COUNT_POS: usize = 57;
+const _: () =
+    assert!(CRC_START == CRC_POS + 4, "the checksummed data must start directly after the checksum");
 pub(super) const ATTRIBUTE_COMPRESSION: i16 = 0b111;
 const ATTRIBUTE_APPEND_TIME: i16 = 1 << 3;
 pub(super) const ATTRIBUTE_TRANSACTIONAL: i16 = 1 << 4;
@@ -96,23 +97,23 @@ impl BatchHeader {
     /// [`RecordError::Truncated`] if there are fewer than [`BATCH_HEADER_LEN`] bytes, or the error for an
     /// invalid field.
     pub fn parse(bytes: &[u8]) -> Result<Self, RecordError> {
-        let fixed: &[u8; BATCH_HEADER_LEN] = bytes
+        let header_bytes: &[u8; BATCH_HEADER_LEN] = bytes
             .first_chunk()
             .ok_or(RecordError::Truncated { needed: BATCH_HEADER_LEN, have: bytes.len() })?;
         let header = Self {
-            base_offset: u64::from_be_bytes(field(fixed, 0)),
-            batch_length: i32::from_be_bytes(field(fixed, 8)),
-            leader_epoch: i32::from_be_bytes(field(fixed, 12)),
-            magic: i8::from_be_bytes(field(fixed, 16)),
-            crc: u32::from_be_bytes(field(fixed, CRC_AT)),
-            attributes: i16::from_be_bytes(field(fixed, CRC_START)),
-            last_offset_delta: i32::from_be_bytes(field(fixed, 23)),
-            base_timestamp: i64::from_be_bytes(field(fixed, 27)),
-            max_timestamp: i64::from_be_bytes(field(fixed, MAX_TIMESTAMP_AT)),
-            producer_id: i64::from_be_bytes(field(fixed, PRODUCER_AT)),
-            producer_epoch: i16::from_be_bytes(field(fixed, 51)),
-            base_sequence: i32::from_be_bytes(field(fixed, 53)),
-            record_count: i32::from_be_bytes(field(fixed, COUNT_AT)),
+            base_offset: u64::from_be_bytes(read_field(header_bytes, 0)),
+            batch_length: i32::from_be_bytes(read_field(header_bytes, 8)),
+            leader_epoch: i32::from_be_bytes(read_field(header_bytes, 12)),
+            magic: i8::from_be_bytes(read_field(header_bytes, 16)),
+            crc: u32::from_be_bytes(read_field(header_bytes, CRC_POS)),
+            attributes: i16::from_be_bytes(read_field(header_bytes, CRC_START)),
+            last_offset_delta: i32::from_be_bytes(read_field(header_bytes, 23)),
+            base_timestamp: i64::from_be_bytes(read_field(header_bytes, 27)),
+            max_timestamp: i64::from_be_bytes(read_field(header_bytes, MAX_TIMESTAMP_POS)),
+            producer_id: i64::from_be_bytes(read_field(header_bytes, PRODUCER_ID_POS)),
+            producer_epoch: i16::from_be_bytes(read_field(header_bytes, 51)),
+            base_sequence: i32::from_be_bytes(read_field(header_bytes, 53)),
+            record_count: i32::from_be_bytes(read_field(header_bytes, RECORD_COUNT_POS)),
         };
         header.check()?;
         Ok(header)
@@ -218,22 +219,25 @@ impl BatchHeader {
     }
 }
 
-fn field<const N: usize>(fixed: &[u8; BATCH_HEADER_LEN], at: usize) -> [u8; N] {
+fn read_field<const N: usize>(header_bytes: &[u8; BATCH_HEADER_LEN], position: usize) -> [u8; N] {
     let mut out = [0; N];
-    out.copy_from_slice(&fixed[at..at + N]);
+    out.copy_from_slice(&header_bytes[position..position + N]);
     out
 }
 
 /// Reads the record count from an already validated header. Returns 0 if `batch` is shorter than a header.
 #[must_use]
 pub fn records_in(batch: &[u8]) -> u32 {
-    batch.first_chunk().map_or(0, |fixed| u32::from_be_bytes(field(fixed, COUNT_AT)))
+    batch
+        .first_chunk()
+        .map_or(0, |header_bytes| u32::from_be_bytes(read_field(header_bytes, RECORD_COUNT_POS)))
 }
 
 /// Returns true if a batch with an already validated header is neither transactional nor a control batch.
 #[must_use]
 pub fn is_outside_transactions(batch: &[u8]) -> bool {
-    let attributes = batch.first_chunk().map(|fixed| i16::from_be_bytes(field(fixed, CRC_START)));
+    let attributes =
+        batch.first_chunk().map(|header_bytes| i16::from_be_bytes(read_field(header_bytes, CRC_START)));
     attributes.is_some_and(|attributes| attributes & (ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL) == 0)
 }
 
@@ -259,7 +263,7 @@ pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     // The attributes are the first field after the checksum.
     batch[CRC_START + 1] |= ATTRIBUTE_APPEND_TIME.to_be_bytes()[1];
-    batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&time_ms.to_be_bytes());
+    batch[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&time_ms.to_be_bytes());
     seal(batch);
 }
 
@@ -270,9 +274,9 @@ pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
 /// If `batch` is shorter than a header.
 pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, first_sequence: u32) {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
-    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.0.to_be_bytes());
-    batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&epoch.to_be_bytes());
-    batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&first_sequence.to_be_bytes());
+    batch[PRODUCER_ID_POS..PRODUCER_ID_POS + 8].copy_from_slice(&id.0.to_be_bytes());
+    batch[PRODUCER_ID_POS + 8..PRODUCER_ID_POS + 10].copy_from_slice(&epoch.to_be_bytes());
+    batch[PRODUCER_ID_POS + 10..PRODUCER_ID_POS + 14].copy_from_slice(&first_sequence.to_be_bytes());
     seal(batch);
 }
 
@@ -305,7 +309,7 @@ pub fn settled(batch: &[u8]) -> Bytes {
 pub fn seal(batch: &mut [u8]) {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     let crc = crc32c::crc32c(&batch[CRC_START..]);
-    batch[CRC_AT..CRC_START].copy_from_slice(&crc.to_be_bytes());
+    batch[CRC_POS..CRC_START].copy_from_slice(&crc.to_be_bytes());
 }
 
 /// Splits concatenated batches without copying. Validates headers and lengths but not checksums (use
@@ -328,16 +332,16 @@ impl Iterator for BatchIter {
         if self.rest.is_empty() {
             return None;
         }
-        let cut = BatchHeader::parse(&self.rest).and_then(|header| {
+        let result = BatchHeader::parse(&self.rest).and_then(|header| {
             let needed = header.total_len();
             if needed > self.rest.len() {
                 return Err(RecordError::Truncated { needed, have: self.rest.len() });
             }
             Ok((header, self.rest.split_to(needed)))
         });
-        if cut.is_err() {
+        if result.is_err() {
             self.rest.clear();
         }
-        Some(cut)
+        Some(result)
     }
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 /// Null is the empty slice between these two bytes, an address at which no other value can start or end.
-static AROUND: [u8; 2] = [0; 2];
+static NULL_SENTINEL: [u8; 2] = [0; 2];
 
 /// Returns the null header value.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn is_null(value: &[u8]) -> bool {
 }
 
 pub(super) fn null_slice<'a>() -> &'a [u8] {
-    AROUND.get(1..1).unwrap_or_default()
+    NULL_SENTINEL.get(1..1).unwrap_or_default()
 }
 
 #[cfg(feature = "grpc")]
@@ -30,9 +30,9 @@ impl crate::pb::Record {
     #[must_use]
     pub fn with_headers(mut self, headers: impl IntoIterator<Item = (String, Bytes)>) -> Self {
         (self.headers, self.null_headers) = (Vec::new(), Vec::new());
-        for (place, (key, value)) in (0..).zip(headers) {
+        for (index, (key, value)) in (0..).zip(headers) {
             if is_null(&value) {
-                self.null_headers.push(place);
+                self.null_headers.push(index);
             }
             self.headers.push(crate::pb::Header { key, value });
         }
@@ -44,8 +44,8 @@ impl crate::pb::Record {
     pub fn take_headers(&mut self) -> Vec<(String, Bytes)> {
         let mut headers: Vec<(String, Bytes)> =
             std::mem::take(&mut self.headers).into_iter().map(|header| (header.key, header.value)).collect();
-        for place in std::mem::take(&mut self.null_headers) {
-            let header = usize::try_from(place).ok().and_then(|place| headers.get_mut(place));
+        for index in std::mem::take(&mut self.null_headers) {
+            let header = usize::try_from(index).ok().and_then(|index| headers.get_mut(index));
             if let Some((_, value)) = header.filter(|(_, value)| value.is_empty()) {
                 *value = null();
             }

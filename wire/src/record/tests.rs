@@ -19,7 +19,7 @@ fn sample(compression: Compression) -> Bytes {
 }
 
 #[test]
-fn what_is_built_reads_back_the_same_with_every_codec() {
+fn batch_round_trips_with_every_codec() {
     for compression in Compression::ALL {
         let batch = sample(compression);
         let header = validate_batch(&batch).unwrap();
@@ -36,7 +36,7 @@ fn what_is_built_reads_back_the_same_with_every_codec() {
 }
 
 #[test]
-fn a_header_without_a_value_is_not_an_empty_one() {
+fn null_header_value_is_distinct_from_empty() {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     let (none, empty) = (null(), bytes::Bytes::new());
     builder.push(1, None, None, &[("none", &none), ("empty", &empty), ("empty too", b"x".get(1..).unwrap())]);
@@ -56,7 +56,7 @@ fn a_header_without_a_value_is_not_an_empty_one() {
 }
 
 #[test]
-fn a_stamp_leaves_the_checksum_valid() {
+fn stamping_keeps_checksum_valid() {
     let mut bytes = sample(Compression::None).to_vec();
     stamp(&mut bytes, Offset(1_000), LeaderEpoch(9));
     let header = validate_batch(&bytes).unwrap();
@@ -66,9 +66,9 @@ fn a_stamp_leaves_the_checksum_valid() {
 }
 
 #[test]
-fn a_checksum_is_left_unchecked_only_for_whoever_says_so() {
+fn checksum_is_verified_unless_disabled() {
     let mut batch = sample(Compression::None).to_vec();
-    batch[header::CRC_AT] ^= 1;
+    batch[header::CRC_POS] ^= 1;
     assert!(matches!(decode_records(&batch, 1 << 20), Err(RecordError::Crc { .. })));
     let (header, records) = decode_batch(&batch, 1 << 20, false).unwrap();
     assert_eq!((header.record_count, records.len()), (20, 20));
@@ -76,7 +76,7 @@ fn a_checksum_is_left_unchecked_only_for_whoever_says_so() {
 }
 
 #[test]
-fn single_fields_say_what_the_header_says() {
+fn field_accessors_match_header() {
     let mut batch = sample(Compression::Lz4).to_vec();
     assert_eq!((records_in(&batch), is_outside_transactions(&batch)), (20, true));
     set_transaction(&mut batch, ProducerId(7), 2, 40);

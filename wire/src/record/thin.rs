@@ -7,19 +7,21 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::builder::RecordBatchBuilder;
-use super::codec::{deflate, inflate, inflate_limit};
+use super::codec::{compress_block, decompress_block, inflate_limit};
 use super::compression::Compression;
 use super::decode::decode_records;
 use super::error::RecordError;
-use super::header::{ATTRIBUTE_COMPRESSION, BatchHeader, COUNT_AT, CRC_START, MAX_TIMESTAMP_AT, seal, stamp};
+use super::header::{
+    ATTRIBUTE_COMPRESSION, BatchHeader, CRC_START, MAX_TIMESTAMP_POS, RECORD_COUNT_POS, seal, stamp,
+};
 use super::varint::Cursor;
-use super::walk::{next_header, walk};
+use super::walk::{for_each_record, next_header};
 use super::{BATCH_HEADER_LEN, MAGIC};
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::INFLATED_BYTES_MAX;
 
 /// The byte position of the last offset delta in the header.
-const LAST_DELTA_AT: usize = CRC_START + 2;
+const LAST_OFFSET_DELTA_POS: usize = CRC_START + 2;
 
 /// The fields of a record that compaction and filters use to decide whether to keep it.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +50,8 @@ impl<'a> KeyOf<'a> {
 /// If the records cannot be decompressed or do not match the header.
 pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), RecordError> {
     let header = BatchHeader::parse(batch)?;
-    let records = section(&header, batch)?;
-    walk(&header, &records, |record| {
+    let records = decompressed_records(&header, batch)?;
+    for_each_record(&header, &records, |record| {
         let offset = Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()));
         let (is_tombstone, headers) = (record.value.is_none(), record.headers);
         visit(KeyOf { offset, key: record.key, is_tombstone, headers });
@@ -62,17 +64,20 @@ pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), Record
 ///
 /// # Errors
 /// As [`keys`]; [`RecordError::Deflate`].
-pub fn thinned(batch: &[u8], mut keeps: impl FnMut(Offset) -> bool) -> Result<Option<Bytes>, RecordError> {
+pub fn thinned(
+    batch: &[u8],
+    mut should_keep: impl FnMut(Offset) -> bool,
+) -> Result<Option<Bytes>, RecordError> {
     let header = BatchHeader::parse(batch)?;
-    let records = section(&header, batch)?;
+    let records = decompressed_records(&header, batch)?;
     let mut out = Vec::with_capacity(batch.len());
     out.extend_from_slice(&batch[..BATCH_HEADER_LEN]);
-    let (mut count, mut last_delta, mut newest) = (0_i32, 0, i64::MIN);
-    walk(&header, &records, |record| {
-        if keeps(Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()))) {
+    let (mut count, mut last_delta, mut max_timestamp) = (0_i32, 0, i64::MIN);
+    for_each_record(&header, &records, |record| {
+        if should_keep(Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()))) {
             out.extend_from_slice(record.bytes);
             (count, last_delta) = (count + 1, record.offset_delta);
-            newest = newest.max(record.timestamp_ms(&header));
+            max_timestamp = max_timestamp.max(record.timestamp_ms(&header));
         }
         Ok(())
     })?;
@@ -81,9 +86,11 @@ pub fn thinned(batch: &[u8], mut keeps: impl FnMut(Offset) -> bool) -> Result<Op
     }
     let compression = header.compression()?;
     if compression != Compression::None {
-        let plain = &out[BATCH_HEADER_LEN..];
-        let block = deflate(compression, plain)?;
-        if block.len() < plain.len() && plain.len() <= inflate_limit(block.len(), INFLATED_BYTES_MAX) {
+        let uncompressed = &out[BATCH_HEADER_LEN..];
+        let block = compress_block(compression, uncompressed)?;
+        if block.len() < uncompressed.len()
+            && uncompressed.len() <= inflate_limit(block.len(), INFLATED_BYTES_MAX)
+        {
             out.truncate(BATCH_HEADER_LEN);
             out.extend_from_slice(&block);
         } else {
@@ -91,11 +98,11 @@ pub fn thinned(batch: &[u8], mut keeps: impl FnMut(Offset) -> bool) -> Result<Op
         }
     }
     if !header.has_append_time() {
-        out[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&newest.to_be_bytes());
+        out[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
     }
-    out[LAST_DELTA_AT..LAST_DELTA_AT + 4].copy_from_slice(&last_delta.to_be_bytes());
-    out[COUNT_AT..BATCH_HEADER_LEN].copy_from_slice(&count.to_be_bytes());
-    finish(out).map(Some)
+    out[LAST_OFFSET_DELTA_POS..LAST_OFFSET_DELTA_POS + 4].copy_from_slice(&last_delta.to_be_bytes());
+    out[RECORD_COUNT_POS..BATCH_HEADER_LEN].copy_from_slice(&count.to_be_bytes());
+    finalize_batch(out).map(Some)
 }
 
 /// Builds an empty batch that replaces records withheld from a consumer, so that the consumer advances past
@@ -119,12 +126,13 @@ pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     assert!(last_delta.is_ok(), "the last offset delta must fit in 31 bits");
     let mut out = vec![0; BATCH_HEADER_LEN];
     out[16] = MAGIC.cast_unsigned();
-    out[LAST_DELTA_AT..LAST_DELTA_AT + 4].copy_from_slice(&last_delta.unwrap_or_default().to_be_bytes());
+    out[LAST_OFFSET_DELTA_POS..LAST_OFFSET_DELTA_POS + 4]
+        .copy_from_slice(&last_delta.unwrap_or_default().to_be_bytes());
     // A filler has no meaningful timestamp and no producer.
-    out[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&i64::MIN.to_be_bytes());
-    out[MAX_TIMESTAMP_AT + 8..COUNT_AT].fill(0xff);
+    out[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&i64::MIN.to_be_bytes());
+    out[MAX_TIMESTAMP_POS + 8..RECORD_COUNT_POS].fill(0xff);
     stamp(&mut out, Offset(offsets.start), epoch);
-    let filler = finish(out).unwrap_or_default();
+    let filler = finalize_batch(out).unwrap_or_default();
     assert!(BatchHeader::parse(&filler).is_ok(), "the filler header must be valid");
     filler
 }
@@ -140,8 +148,8 @@ pub fn dense(batch: &Bytes) -> Result<Vec<Bytes>, RecordError> {
         return Ok(vec![batch.clone()]);
     }
     let records = decode_records(batch, INFLATED_BYTES_MAX)?;
-    let runs = records.chunk_by(|one, next| one.offset.0 + 1 == next.offset.0);
-    let packed = runs.map(|run| {
+    let runs = records.chunk_by(|previous, next| previous.offset.0 + 1 == next.offset.0);
+    let batches = runs.map(|run| {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         for record in run {
             let headers: Vec<(&str, &[u8])> =
@@ -153,19 +161,19 @@ pub fn dense(batch: &Bytes) -> Result<Vec<Bytes>, RecordError> {
         stamp(&mut batch, run[0].offset, epoch);
         Ok(Bytes::from(batch))
     });
-    packed.collect()
+    batches.collect()
 }
 
-fn section<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {
+fn decompressed_records<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {
     let block = &batch[BATCH_HEADER_LEN..header.total_len().min(batch.len())];
     Ok(match header.compression()? {
         Compression::None => Cow::Borrowed(block),
-        compression => Cow::Owned(inflate(compression, block, INFLATED_BYTES_MAX)?),
+        compression => Cow::Owned(decompress_block(compression, block, INFLATED_BYTES_MAX)?),
     })
 }
 
 /// Writes the batch length and the checksum.
-fn finish(mut batch: Vec<u8>) -> Result<Bytes, RecordError> {
+fn finalize_batch(mut batch: Vec<u8>) -> Result<Bytes, RecordError> {
     let length = i32::try_from(batch.len() - 12).map_err(|_| RecordError::TooLarge)?;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     seal(&mut batch);
@@ -201,28 +209,29 @@ mod tests {
     }
 
     #[test]
-    fn records_that_stay_keep_their_offsets_and_all_that_they_are() {
+    fn retained_records_keep_offsets_and_contents() {
         for compression in
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd]
         {
-            let whole = batch(compression);
-            let thin = thinned(&whole, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
-            let header = validate_batch(&thin).unwrap();
+            let original = batch(compression);
+            let filtered = thinned(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
+            let header = validate_batch(&filtered).unwrap();
             assert_eq!(
                 (header.next_offset(), header.max_timestamp, header.leader_epoch),
                 (Offset(108), 7, 3)
             );
-            let all = decode_records(&whole, INFLATED_BYTES_MAX).unwrap();
-            let stay = all.into_iter().filter(|record| [101, 102, 107].contains(&record.offset.0));
-            assert_eq!(decode_records(&thin, INFLATED_BYTES_MAX).unwrap(), stay.collect::<Vec<_>>());
-            let again = thinned(&thin, |offset| offset.0 != 107).unwrap().unwrap();
-            assert_eq!(offsets(&again), [101, 102]);
-            assert_eq!(thinned(&whole, |_| false).unwrap(), None);
+            let all_records = decode_records(&original, INFLATED_BYTES_MAX).unwrap();
+            let retained =
+                all_records.into_iter().filter(|record| [101, 102, 107].contains(&record.offset.0));
+            assert_eq!(decode_records(&filtered, INFLATED_BYTES_MAX).unwrap(), retained.collect::<Vec<_>>());
+            let filtered_twice = thinned(&filtered, |offset| offset.0 != 107).unwrap().unwrap();
+            assert_eq!(offsets(&filtered_twice), [101, 102]);
+            assert_eq!(thinned(&original, |_| false).unwrap(), None);
         }
     }
 
     #[test]
-    fn keys_and_tombstones_are_told_with_their_offsets() {
+    fn visitor_receives_keys_tombstones_and_offsets() {
         let mut seen = Vec::new();
         keys(&batch(Compression::Zstd), |record| {
             assert_eq!(record.headers().collect::<Vec<_>>(), [("h", b"v".as_slice())]);
@@ -233,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filler_covers_its_offsets_and_has_nothing() {
+    fn filler_covers_offset_range_without_records() {
         let filler = filler(5..5 + (1 << 31), EPOCH);
         let header = validate_batch(&filler).unwrap();
         assert_eq!(
@@ -244,16 +253,16 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_know_no_gaps_get_runs_without() {
-        let whole = batch(Compression::Lz4);
-        assert_eq!(dense(&whole).unwrap(), std::slice::from_ref(&whole));
-        let thin = thinned(&whole, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
-        let runs = dense(&thin).unwrap();
+    fn batch_with_gaps_is_split_into_consecutive_runs() {
+        let original = batch(Compression::Lz4);
+        assert_eq!(dense(&original).unwrap(), std::slice::from_ref(&original));
+        let filtered = thinned(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
+        let runs = dense(&filtered).unwrap();
         assert_eq!(runs.iter().map(|run| offsets(run)).collect::<Vec<_>>(), [vec![101, 102], vec![107]]);
         assert!(runs.iter().all(|run| !validate_batch(run).unwrap().has_gaps()));
-        let all = |batches: &[Bytes]| -> Vec<_> {
+        let all_records = |batches: &[Bytes]| -> Vec<_> {
             batches.iter().flat_map(|batch| decode_records(batch, INFLATED_BYTES_MAX).unwrap()).collect()
         };
-        assert_eq!(all(&runs), all(&[thin]));
+        assert_eq!(all_records(&runs), all_records(&[filtered]));
     }
 }

@@ -4,7 +4,7 @@ use super::codec::inflate_limit;
 use super::compression::Compression;
 use super::error::RecordError;
 use super::header::{ATTRIBUTES_KNOWN, BatchHeader, CRC_START};
-use super::walk::walk;
+use super::walk::for_each_record;
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::limits::INFLATED_BYTES_MAX;
 
@@ -21,9 +21,9 @@ pub fn validate_batch(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     check_envelope(&header, bytes, true)?;
     let records = &bytes[BATCH_HEADER_LEN..];
     if header.compression()? == Compression::None {
-        walk(&header, records, |_| Ok(()))?;
+        for_each_record(&header, records, |_| Ok(()))?;
     } else {
-        check_possible_count(&header, records.len())?;
+        check_count_plausible(&header, records.len())?;
     }
     Ok(header)
 }
@@ -48,10 +48,10 @@ pub(super) fn check_envelope(header: &BatchHeader, bytes: &[u8], check_crc: bool
 }
 
 /// Checks that `compressed_len` bytes could decompress to the declared number of records.
-pub(super) fn check_possible_count(header: &BatchHeader, compressed: usize) -> Result<(), RecordError> {
+pub(super) fn check_count_plausible(header: &BatchHeader, compressed_len: usize) -> Result<(), RecordError> {
     let declared = header.record_count;
-    let fit = inflate_limit(compressed, INFLATED_BYTES_MAX) / RECORD_LEN_MIN;
-    if usize::try_from(declared).map_or(true, |n| n > fit) {
+    let max_records = inflate_limit(compressed_len, INFLATED_BYTES_MAX) / RECORD_LEN_MIN;
+    if usize::try_from(declared).map_or(true, |n| n > max_records) {
         return Err(RecordError::Count { declared, reason: "but its compressed data cannot hold that many" });
     }
     Ok(())

@@ -6,10 +6,10 @@ use super::error::RecordError;
 pub(crate) fn put(out: &mut Vec<u8>, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
-        out.push(low_seven(rest) | 0x80);
+        out.push(low_seven_bits(rest) | 0x80);
         rest >>= 7;
     }
-    out.push(low_seven(rest));
+    out.push(low_seven_bits(rest));
 }
 
 /// Bytes that [`put`] writes for `value`.
@@ -22,7 +22,7 @@ fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)).cast_unsigned()
 }
 
-fn low_seven(value: u64) -> u8 {
+fn low_seven_bits(value: u64) -> u8 {
     value.to_le_bytes()[0] & 0x7f
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_values_have_their_protobuf_bytes() {
+    fn encoding_matches_protobuf_zigzag() {
         let golden: [(i64, &[u8]); 8] = [
             (0, &[0x00]),
             (-1, &[0x01]),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_varlong_is_refused() {
+    fn overlong_varlong_is_rejected() {
         assert!(Cursor::new(&[0xff; 11]).varlong().is_err());
         assert!(
             Cursor::new(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]).varlong().is_err()
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_above_32_bits_is_refused() {
+    fn varint_above_32_bits_is_rejected() {
         let mut out = Vec::new();
         put(&mut out, i64::from(i32::MAX) + 1);
         assert!(Cursor::new(&out).varint().is_err());

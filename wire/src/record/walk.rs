@@ -28,30 +28,30 @@ impl RecordView<'_> {
 
 /// Visits every record of a decompressed record section, and checks that it contains exactly the declared
 /// number of records.
-pub(crate) fn walk<'a>(
+pub(crate) fn for_each_record<'a>(
     header: &BatchHeader,
     records: &'a [u8],
     mut visit: impl FnMut(RecordView<'a>) -> Result<(), RecordError>,
 ) -> Result<(), RecordError> {
     let declared = header.record_count;
-    let fit = records.len() / RECORD_LEN_MIN;
-    if usize::try_from(declared).map_or(true, |n| n > fit) {
+    let max_records = records.len() / RECORD_LEN_MIN;
+    if usize::try_from(declared).map_or(true, |n| n > max_records) {
         return Err(RecordError::Count { declared, reason: "but its data cannot hold that many" });
     }
     let mut cursor = Cursor::new(records);
-    let mut least = 0;
+    let mut min_offset_delta = 0;
     for _ in 0..declared {
-        let begin = records.len() - cursor.remaining();
+        let record_start = records.len() - cursor.remaining();
         let mut view = parse_record(&mut cursor)?;
         // Offset deltas must strictly increase up to the last offset delta. In a batch without gaps, this
         // forces them to be consecutive.
-        if !(least..=header.last_offset_delta).contains(&view.offset_delta) {
+        if !(min_offset_delta..=header.last_offset_delta).contains(&view.offset_delta) {
             return Err(RecordError::Malformed(
                 "offset deltas are not increasing or exceed the last offset delta",
             ));
         }
-        least = view.offset_delta.saturating_add(1);
-        view.bytes = &records[begin..records.len() - cursor.remaining()];
+        min_offset_delta = view.offset_delta.saturating_add(1);
+        view.bytes = &records[record_start..records.len() - cursor.remaining()];
         visit(view)?;
     }
     if cursor.remaining() > 0 {

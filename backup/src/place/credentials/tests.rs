@@ -3,27 +3,27 @@
 use super::super::mock::serve;
 use super::*;
 
-const LATER: &str = "2100-01-01T00:00:00Z";
+const FAR_FUTURE: &str = "2100-01-01T00:00:00Z";
 
-fn purse(variables: &[(&str, &str)]) -> Result<Purse, ApiError> {
-    let variable = |names: &[&str]| {
+fn provider(variables: &[(&str, &str)]) -> Result<CredentialProvider, ApiError> {
+    let env_var = |names: &[&str]| {
         names
             .iter()
-            .find_map(|name| variables.iter().find(|(known, _)| known == name))
+            .find_map(|name| variables.iter().find(|(key, _)| key == name))
             .map(|(_, value)| (*value).to_owned())
     };
-    Purse::new(&variable, "eu-west-1")
+    CredentialProvider::new(&env_var, "eu-west-1")
 }
 
-fn document(key: &str) -> String {
+fn credentials_json(key: &str) -> String {
     format!(
-        r#"{{"Code":"Success","AccessKeyId":"{key}","SecretAccessKey":"s","Token":"t","Expiration":"{LATER}"}}"#
+        r#"{{"Code":"Success","AccessKeyId":"{key}","SecretAccessKey":"s","Token":"t","Expiration":"{FAR_FUTURE}"}}"#
     )
 }
 
-async fn key(purse: &Purse) -> String {
-    let credentials = purse
-        .credentials(&Http::new(None, std::time::Duration::from_secs(40)).unwrap())
+async fn fetch_access_key(provider: &CredentialProvider) -> String {
+    let credentials = provider
+        .credentials(&HttpClient::new(None, std::time::Duration::from_secs(40)).unwrap())
         .await
         .unwrap()
         .unwrap();
@@ -32,18 +32,20 @@ async fn key(purse: &Purse) -> String {
 }
 
 #[test]
-fn nobody_is_asked_whom_the_environment_does_not_name() {
-    let source = |variables: &[(&str, &str)]| purse(variables).unwrap().source;
-    assert_eq!(source(&[]), Source::Nobody);
-    assert_eq!(source(&[("AWS_ROLE_ARN", "arn"), ("AWS_REGION", "eu-west-1")]), Source::Nobody);
-    let machine = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1");
-    assert!(matches!(source(&[machine]), Source::Machine { .. }));
-    assert_eq!(source(&[machine, ("AWS_EC2_METADATA_DISABLED", "True")]), Source::Nobody);
-    let own = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s"), machine];
-    assert_eq!(source(&own), Source::Own);
-    let relative = source(&[("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/x"), machine]);
-    assert!(matches!(relative, Source::Container { uri, .. } if uri == format!("{ECS}/v2/x")));
-    for (uri, is_fine) in [
+fn credential_source_is_used_only_if_configured() {
+    let source = |variables: &[(&str, &str)]| provider(variables).unwrap().source;
+    assert_eq!(source(&[]), CredentialSource::Anonymous);
+    assert_eq!(source(&[("AWS_ROLE_ARN", "arn"), ("AWS_REGION", "eu-west-1")]), CredentialSource::Anonymous);
+    let imds = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1");
+    assert!(matches!(source(&[imds]), CredentialSource::InstanceMetadata { .. }));
+    assert_eq!(source(&[imds, ("AWS_EC2_METADATA_DISABLED", "True")]), CredentialSource::Anonymous);
+    let static_vars = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s"), imds];
+    assert_eq!(source(&static_vars), CredentialSource::Static);
+    let relative = source(&[("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/x"), imds]);
+    assert!(
+        matches!(relative, CredentialSource::Container { uri, .. } if uri == format!("{ECS_ENDPOINT}/v2/x"))
+    );
+    for (uri, is_accepted) in [
         ("http://127.0.0.1:8080/x", true),
         ("http://[::1]/x", true),
         ("http://localhost/x", true),
@@ -52,31 +54,37 @@ fn nobody_is_asked_whom_the_environment_does_not_name() {
         ("http://10.0.0.1/x", false),
         ("nonsense", false),
     ] {
-        assert_eq!(purse(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", uri)]).is_ok(), is_fine, "{uri}");
+        assert_eq!(provider(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", uri)]).is_ok(), is_accepted, "{uri}");
     }
 }
 
 #[tokio::test]
-async fn a_container_gets_credentials_from_its_host_and_keeps_them() {
-    let (url, asked) = serve(|_| (200, document("container")));
-    let purse = purse(&[
+async fn container_credentials_are_fetched_and_cached() {
+    let (url, requests) = serve(|_| (200, credentials_json("container")));
+    let provider = provider(&[
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("{url}/role")),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "Basic abc"),
     ]);
-    let purse = purse.unwrap();
-    assert_eq!((key(&purse).await, key(&purse).await), ("container".into(), "container".into()));
-    let asked: Vec<String> = asked.try_iter().collect();
-    assert_eq!(asked.len(), 1);
-    assert!(asked[0].starts_with("GET /role ") && asked[0].contains("authorization: Basic abc"), "{asked:?}");
+    let provider = provider.unwrap();
+    assert_eq!(
+        (fetch_access_key(&provider).await, fetch_access_key(&provider).await),
+        ("container".into(), "container".into())
+    );
+    let requests: Vec<String> = requests.try_iter().collect();
+    assert_eq!(requests.len(), 1);
+    assert!(
+        requests[0].starts_with("GET /role ") && requests[0].contains("authorization: Basic abc"),
+        "{requests:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_token_of_the_cluster_is_good_for_a_role() {
+async fn web_identity_token_is_exchanged_for_role_credentials() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "signed+token\n").unwrap();
-    let (url, asked) = serve(|_| {
+    let (url, requests) = serve(|_| {
         let credentials = format!(
-            "<AccessKeyId>role</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>{LATER}</Expiration>"
+            "<AccessKeyId>role</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>{FAR_FUTURE}</Expiration>"
         );
         (
             200,
@@ -85,31 +93,33 @@ async fn a_token_of_the_cluster_is_good_for_a_role() {
             ),
         )
     });
-    let purse = purse(&[
+    let provider = provider(&[
         ("AWS_WEB_IDENTITY_TOKEN_FILE", file.path().to_str().unwrap()),
         ("AWS_ROLE_ARN", "arn:aws:iam::1:role/backup"),
         ("AWS_ENDPOINT_URL_STS", &url),
     ]);
-    assert_eq!(key(&purse.unwrap()).await, "role");
-    let asked = asked.recv().unwrap();
-    assert!(asked.contains("&RoleArn=arn%3Aaws%3Aiam%3A%3A1%3Arole%2Fbackup&"), "{asked}");
-    assert!(asked.ends_with("&WebIdentityToken=signed%2Btoken"), "{asked}");
+    assert_eq!(fetch_access_key(&provider.unwrap()).await, "role");
+    let requests = requests.recv().unwrap();
+    assert!(requests.contains("&RoleArn=arn%3Aaws%3Aiam%3A%3A1%3Arole%2Fbackup&"), "{requests}");
+    assert!(requests.ends_with("&WebIdentityToken=signed%2Btoken"), "{requests}");
 }
 
 #[tokio::test]
-async fn a_machine_that_is_named_proves_itself_and_a_refusal_is_told() {
-    let (url, _asked) = serve(|request| match request.split(' ').nth(1).unwrap() {
+async fn imds_uses_session_token_and_rejection_is_reported() {
+    let (url, _requests) = serve(|request| match request.split(' ').nth(1).unwrap() {
         "/latest/api/token" if request.starts_with("PUT ") => (200, "proof".to_owned()),
         _ if !request.contains("x-aws-ec2-metadata-token: proof") => (401, String::new()),
         "/latest/meta-data/iam/security-credentials/" => (200, "backup\n".to_owned()),
-        "/latest/meta-data/iam/security-credentials/backup" => (200, document("machine")),
+        "/latest/meta-data/iam/security-credentials/backup" => (200, credentials_json("machine")),
         _ => (404, String::new()),
     });
-    let machine = purse(&[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)]).unwrap();
-    assert_eq!(key(&machine).await, "machine");
-    let (url, _asked) = serve(|_| (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()));
-    let refused = purse(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url)]).unwrap();
-    let trouble =
-        refused.credentials(&Http::new(None, std::time::Duration::from_secs(40)).unwrap()).await.unwrap_err();
-    assert!(!trouble.may_pass && trouble.reason.contains("403 Forbidden AccessDenied"), "{trouble:?}");
+    let imds = provider(&[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)]).unwrap();
+    assert_eq!(fetch_access_key(&imds).await, "machine");
+    let (url, _requests) = serve(|_| (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()));
+    let denied = provider(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url)]).unwrap();
+    let error = denied
+        .credentials(&HttpClient::new(None, std::time::Duration::from_secs(40)).unwrap())
+        .await
+        .unwrap_err();
+    assert!(!error.is_transient && error.reason.contains("403 Forbidden AccessDenied"), "{error:?}");
 }

@@ -2,14 +2,14 @@
 
 use std::future::{Future, ready};
 
-use engine::security::Meter;
+use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::Access;
-use crate::access::trail::AuditNote;
+use crate::access::trail::AuditTicket;
 use crate::{Operation, Principal, RequestContext};
 
 impl Access {
@@ -25,10 +25,19 @@ impl Access {
         context: &RequestContext,
         operation: Operation,
         names: &[&str],
-    ) -> Result<AuditNote, ApiError> {
-        let RequestContext { principal, client_id, host, listener, deadline, trace, reach, .. } = context;
+    ) -> Result<AuditTicket, ApiError> {
+        let RequestContext {
+            principal,
+            client_id,
+            host,
+            listener,
+            deadline,
+            trace,
+            routing_scope: reach,
+            ..
+        } = context;
         let trace = trace.map(tracing::field::display);
-        tracing::trace!(?operation, ?principal, %client_id, ?host, %listener, trace, ?reach, node_id = %self.me, "request");
+        tracing::trace!(?operation, ?principal, %client_id, ?host, %listener, trace, ?reach, node_id = %self.broker_id, "request");
         if Instant::now() >= *deadline {
             return Err(ApiError::new(
                 ErrorCode::Timeout,
@@ -37,33 +46,33 @@ impl Access {
         }
         self.check_joined()?;
         if names.is_empty() {
-            self.check_caller(context)?;
-            if !operation.is_about_oneself() {
-                self.may_find_something(context, (operation.right(), operation.resource()))?;
+            self.check_credentials(context)?;
+            if !operation.is_self_query() {
+                self.authorize_listing(context, (operation.right(), operation.resource()))?;
             }
         } else {
-            let right = (operation.right(), operation.resource());
-            if let Some((name, error)) = self.refused(context, right, names) {
-                self.note_refusal(context, operation, name, &error);
+            let permission = (operation.right(), operation.resource());
+            if let Some((name, error)) = self.first_denied(context, permission, names) {
+                self.audit_denial(context, operation, name, &error);
                 return Err(error);
             }
         }
-        if !operation.is_uncounted() && *principal != Principal::Broker {
-            self.draw(context, Meter::Requests, None, 1)?;
+        if !operation.is_quota_exempt() && *principal != Principal::Broker {
+            self.charge_quota(context, QuotaMetric::Requests, None, 1)?;
         }
-        Ok(self.pass(context, operation, names))
+        Ok(self.begin_audit(context, operation, names))
     }
 
     /// Runs `work` if the request was admitted, and audits it if required. Otherwise returns the admission
     /// error.
-    pub(crate) fn serve<'a, T: Send + 'a>(
+    pub(crate) fn run_admitted<'a, T: Send + 'a>(
         &'a self,
-        admitted: Result<AuditNote, ApiError>,
+        admitted: Result<AuditTicket, ApiError>,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
         match admitted {
-            Ok(pass) if pass.is_empty() => Box::pin(work),
-            Ok(pass) => Box::pin(self.followed(pass, work)),
+            Ok(audit) if audit.is_empty() => Box::pin(work),
+            Ok(audit) => Box::pin(self.run_audited(audit, work)),
             Err(error) => Box::pin(ready(Err(error))),
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::access::usage::Debt;
+use crate::access::usage::ThrottleDelay;
 
 /// Information about a request that the frontend supplies in addition to its payload. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -29,15 +29,15 @@ pub struct RequestContext {
     /// The value of the `tracestate` header, or empty if there is none.
     pub trace_state: Arc<str>,
     /// Whether the request may be forwarded to partition leaders on other brokers.
-    pub reach: Reach,
+    pub routing_scope: RoutingScope,
     /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
     /// it is rejected.
-    pub debt: Option<Arc<Debt>>,
+    pub throttle_delay: Option<Arc<ThrottleDelay>>,
 }
 
 /// The set of partitions that a request may read and write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Reach {
+pub enum RoutingScope {
     /// Only partitions on this broker. For other partitions, the client is redirected to the leader.
     #[default]
     Broker,
@@ -54,43 +54,43 @@ pub enum Principal {
     /// The broker itself, performing internal work. It has all permissions.
     Broker,
     /// An authenticated user.
-    User(Arc<Login>),
+    User(Arc<AuthenticatedUser>),
 }
 
 /// A user who has authenticated, and the credentials that were used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Login {
+pub struct AuthenticatedUser {
     /// The user's name.
     pub name: String,
     /// How the user authenticated. The authentication is valid only as long as this credential is.
-    pub proof: Proof,
+    pub auth_method: AuthMethod,
     /// Expiry time, as Unix time in milliseconds.
-    pub until_ms: Option<i64>,
+    pub expires_ms: Option<i64>,
     /// Roles granted by the credential itself, prefixed with `role:`.
     pub roles: Vec<String>,
 }
 
 /// The credential with which a user authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Proof {
+pub enum AuthMethod {
     /// A password, identified by its stamp.
     Password(u64),
     /// A session token: the stamp of the password that it was issued for, and the session ID by which the
     /// user can revoke it.
     Session(u64, String),
     /// The API key with this ID.
-    Key(String),
+    ApiKey(String),
     /// The connection's TLS client certificate.
     Certificate,
     /// A token from the OIDC issuer.
-    Token,
+    OidcToken,
 }
 
 impl Principal {
     /// The user's name, or an empty string if the principal is not a user.
     #[must_use]
     pub fn name(&self) -> &str {
-        if let Self::User(login) = self { &login.name } else { "" }
+        if let Self::User(user) = self { &user.name } else { "" }
     }
 }
 
@@ -106,21 +106,21 @@ impl RequestContext {
             deadline,
             trace: None,
             trace_state: Arc::default(),
-            reach: Reach::Broker,
-            debt: None,
+            routing_scope: RoutingScope::Broker,
+            throttle_delay: None,
         }
     }
 
     /// Creates the context for an internal request that the broker makes itself.
     #[must_use]
-    pub fn of_broker(part: &str, deadline: Instant) -> Self {
-        Self { principal: Principal::Broker, ..Self::anonymous(part, deadline) }
+    pub fn internal(component: &str, deadline: Instant) -> Self {
+        Self { principal: Principal::Broker, ..Self::anonymous(component, deadline) }
     }
 
     /// Copies the context with a new deadline, for the next request of a stream. The trace context is
     /// cleared, because it belongs to the first request.
     #[must_use]
-    pub fn until(&self, deadline: Instant) -> Self {
+    pub fn with_deadline(&self, deadline: Instant) -> Self {
         Self { deadline, trace: None, trace_state: Arc::default(), ..self.clone() }
     }
 }
@@ -140,7 +140,7 @@ pub struct TraceParent {
 /// The text is not a valid `traceparent` header. The standard requires such a header to be ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid traceparent header")]
-pub struct NoTraceParent;
+pub struct InvalidTraceParent;
 
 impl TraceParent {
     /// True if the caller has sampled the trace.
@@ -151,28 +151,28 @@ impl TraceParent {
 }
 
 impl FromStr for TraceParent {
-    type Err = NoTraceParent;
+    type Err = InvalidTraceParent;
 
-    fn from_str(text: &str) -> Result<Self, NoTraceParent> {
+    fn from_str(text: &str) -> Result<Self, InvalidTraceParent> {
         let mut fields = text.split('-');
         let mut field = |digits: usize| {
-            let text = fields.next().filter(|text| text.len() == digits).ok_or(NoTraceParent)?;
+            let text = fields.next().filter(|text| text.len() == digits).ok_or(InvalidTraceParent)?;
             let is_hex = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
             if is_hex {
-                u128::from_str_radix(text, 16).map_err(|_| NoTraceParent)
+                u128::from_str_radix(text, 16).map_err(|_| InvalidTraceParent)
             } else {
-                Err(NoTraceParent)
+                Err(InvalidTraceParent)
             }
         };
         let (version, trace_id, parent_id, flags) = (field(2)?, field(32)?, field(16)?, field(2)?);
         // Future versions may append more fields.
-        let is_known = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
-        if !is_known || trace_id == 0 || parent_id == 0 {
-            return Err(NoTraceParent);
+        let is_supported = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
+        if !is_supported || trace_id == 0 || parent_id == 0 {
+            return Err(InvalidTraceParent);
         }
         Ok(Self {
             trace_id,
-            parent_id: u64::try_from(parent_id).map_err(|_| NoTraceParent)?,
+            parent_id: u64::try_from(parent_id).map_err(|_| InvalidTraceParent)?,
             // The standard requires that unknown flags are not propagated.
             flags: u8::from(flags & 1 == 1),
         })
@@ -190,15 +190,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_traceparent_survives_and_anything_else_is_none() {
+    fn traceparent_round_trips_and_malformed_values_are_rejected() {
         let text = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let parent: TraceParent = text.parse().unwrap();
         assert_eq!((parent.parent_id, parent.flags), (0x00f0_67aa_0ba9_02b7, 1));
         assert_eq!(parent.to_string(), text);
-        let later = format!("cc{}-more", &text[2..]);
-        assert_eq!(later.parse(), Ok(parent));
+        let future_version = format!("cc{}-more", &text[2..]);
+        assert_eq!(future_version.parse(), Ok(parent));
         assert_eq!(text.replace("-01", "-ff").parse(), Ok(parent), "unknown flags are cleared");
-        let wrong = [
+        let malformed = [
             String::new(),
             format!("{text}-more"),
             format!("ff{}", &text[2..]),
@@ -208,8 +208,8 @@ mod tests {
             text.replace("4bf9", "+bf9"),
             text[..54].to_owned(),
         ];
-        for text in wrong {
-            assert_eq!(text.parse::<TraceParent>(), Err(NoTraceParent), "{text:?}");
+        for text in malformed {
+            assert_eq!(text.parse::<TraceParent>(), Err(InvalidTraceParent), "{text:?}");
         }
     }
 }

@@ -12,11 +12,11 @@ use crate::access::Access;
 const RETRY_AFTER_MS: u32 = 200;
 
 /// The reason why the local metadata may be stale. Used to turn not-found errors into `NotReady`.
-pub(crate) struct Doubt(String);
+pub(crate) struct StaleMetadata(String);
 
-impl Doubt {
+impl StaleMetadata {
     /// Converts a not-found error into a retriable `NotReady` error.
-    pub(crate) fn about(&self, error: &ApiError) -> ApiError {
+    pub(crate) fn to_not_ready(&self, error: &ApiError) -> ApiError {
         ApiError::new(ErrorCode::NotReady, format!("{}, as far as this broker knows", error.message))
             .reason(self.0.clone())
             .retry_after_ms(RETRY_AFTER_MS)
@@ -24,9 +24,9 @@ impl Doubt {
 }
 
 /// Converts a not-found error into `NotReady` if `stale` is set, and returns it unchanged otherwise.
-pub(crate) fn told(error: ApiError, doubt: Option<&Doubt>) -> ApiError {
-    match doubt {
-        Some(doubt) => doubt.about(&error),
+pub(crate) fn qualify_not_found(error: ApiError, stale: Option<&StaleMetadata>) -> ApiError {
+    match stale {
+        Some(stale) => stale.to_not_ready(&error),
         None => error,
     }
 }
@@ -35,7 +35,7 @@ impl Access {
     /// How long this broker's metadata has been stale, or `None` if it is current.
     #[must_use]
     pub fn stale_for(&self) -> Option<Duration> {
-        let metadata = &self.parts().metadata;
+        let metadata = &self.deps().metadata;
         let lost_for = metadata.quorum().lost_for;
         // Until a restarted broker has rejoined its cluster, it only has the metadata from before it stopped.
         lost_for.or_else(|| (!metadata.is_joined()).then(|| self.started.elapsed()))
@@ -47,53 +47,53 @@ impl Access {
     /// # Errors
     /// `NotReady`, with a reason that says what the broker is waiting for.
     pub fn check_joined(&self) -> Result<(), ApiError> {
-        let metadata = &self.parts().metadata;
-        if metadata.is_joined() || metadata.knows_own_disk(&metadata.image()) {
+        let metadata = &self.deps().metadata;
+        if metadata.is_joined() || metadata.has_own_incarnation(&metadata.image()) {
             return Ok(());
         }
-        let message = format!("broker {} has not joined its cluster yet", self.me);
+        let message = format!("broker {} has not joined its cluster yet", self.broker_id);
         Err(ApiError::new(ErrorCode::NotReady, message)
-            .reason(self.waits_for())
+            .reason(self.join_wait_reason())
             .retry_after_ms(RETRY_AFTER_MS))
     }
 
     /// Describes why this broker has not joined its cluster yet.
-    pub(crate) fn waits_for(&self) -> String {
-        match self.parts().metadata.waits_for() {
-            what if what.is_empty() => "the broker has just started".to_owned(),
-            what => format!("the broker is waiting for {what}"),
+    pub(crate) fn join_wait_reason(&self) -> String {
+        match self.deps().metadata.wait_reason() {
+            awaited if awaited.is_empty() => "the broker has just started".to_owned(),
+            awaited => format!("the broker is waiting for {awaited}"),
         }
     }
 
     /// The reason why this broker's metadata may be stale, or `None` if it is current.
-    pub(crate) fn doubt(&self) -> Option<Doubt> {
-        self.stale_for().map(|_| self.why_in_doubt())
+    pub(crate) fn stale_metadata(&self) -> Option<StaleMetadata> {
+        self.stale_for().map(|_| self.staleness_reason())
     }
 
-    fn why_in_doubt(&self) -> Doubt {
-        let metadata = &self.parts().metadata;
-        Doubt(metadata.quorum().trouble().unwrap_or_else(|| match metadata.is_joined() {
+    fn staleness_reason(&self) -> StaleMetadata {
+        let metadata = &self.deps().metadata;
+        StaleMetadata(metadata.quorum().describe_problem().unwrap_or_else(|| match metadata.is_joined() {
             true => "this broker's metadata is lagging behind the cluster".to_owned(),
-            false => self.waits_for(),
+            false => self.join_wait_reason(),
         }))
     }
 
     /// Converts a not-found error into `NotReady` if this broker's metadata is stale. Other errors are
     /// returned unchanged.
-    pub(crate) fn in_doubt(&self, error: ApiError) -> ApiError {
-        let denies = matches!(
+    pub(crate) fn not_ready_if_stale(&self, error: ApiError) -> ApiError {
+        let is_not_found = matches!(
             error.code,
             ErrorCode::UnknownTopic
                 | ErrorCode::UnknownPartition
                 | ErrorCode::UnknownBroker
                 | ErrorCode::UnknownGroup
         );
-        if denies { told(error, self.doubt().as_ref()) } else { error }
+        if is_not_found { qualify_not_found(error, self.stale_metadata().as_ref()) } else { error }
     }
 
     /// Unconditionally converts a not-found error into `NotReady`, with the reason why the metadata may be
     /// stale.
-    pub(crate) fn as_far_as_known(&self, error: &ApiError) -> ApiError {
-        self.why_in_doubt().about(error)
+    pub(crate) fn stale_metadata_error(&self, error: &ApiError) -> ApiError {
+        self.staleness_reason().to_not_ready(error)
     }
 }

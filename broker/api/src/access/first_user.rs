@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use engine::metadata::command::{Expected, SecuredText};
+use engine::metadata::command::{SecurityEntryWrite, WritePrecondition};
 use engine::runtime::Tasks;
 use engine::security::{
-    ADMIN, ANY, Entry, Key, ROLE, ResourceKind, Right, Rule, User, key_at, rule_at, user_at,
+    ADMIN_ROLE, AclOperation, AclRule, ApiKey, ROLE_PREFIX, ResourceKind, SecurityEntry, User, WILDCARD,
+    acl_path, api_key_path, user_path,
 };
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -15,49 +16,49 @@ use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::SecretText;
 use crate::access::Access;
-use crate::access::rights::{check_login, has_administrator};
-use crate::access::rule_check::check_rule;
-use crate::access::upgrade::RISEN_WITHIN;
-use crate::access::users::{put, unknown};
+use crate::access::rights::{check_not_revoked, has_administrator};
+use crate::access::rule_check::validate_acl;
+use crate::access::upgrade::LEVEL_RAISE_TIMEOUT;
+use crate::access::users::{put_entry, unknown_user};
 
 /// Interval between scans for connections whose credentials are no longer valid.
-const LOGINS_CHECKED_EVERY: Duration = Duration::from_secs(3);
+const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Backoff between attempts to create the initial administrator.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// ID of the bootstrap API key, which is used to set the initial administrator's password.
-const FIRST: &str = "first";
+const BOOTSTRAP_KEY_ID: &str = "first";
 
 /// The ACLs that grant `role` every permission. Internal topics need their own ACL, because `*` does not
 /// match them.
-fn all_rules(role: &str) -> impl Iterator<Item = Rule> {
-    let who = format!("{ROLE}{role}");
-    let things = ResourceKind::EVERY.into_iter().map(|kind| (kind, ANY));
-    things.chain([(ResourceKind::Topic, INTERNAL_PREFIX)]).map(move |(kind, name)| Rule {
-        who: who.clone(),
+fn full_access_acls(role: &str) -> impl Iterator<Item = AclRule> {
+    let principal = format!("{ROLE_PREFIX}{role}");
+    let resources = ResourceKind::ALL.into_iter().map(|kind| (kind, WILDCARD));
+    resources.chain([(ResourceKind::Topic, INTERNAL_PREFIX)]).map(move |(kind, name)| AclRule {
+        principal: principal.clone(),
         kind,
         name: name.to_owned(),
-        prefix: name != ANY,
-        right: Right::All,
+        prefix: name != WILDCARD,
+        permission: AclOperation::All,
         allow: true,
-        host: ANY.to_owned(),
+        host: WILDCARD.to_owned(),
     })
 }
 
 impl Access {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
     /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
-    pub(crate) fn serve_users(&self, tasks: &Tasks) {
-        tasks.spawn("ended-logins", 0, self.clone().end_logins(tasks.clone()));
+    pub(crate) fn spawn_user_tasks(&self, tasks: &Tasks) {
+        tasks.spawn("ended-logins", 0, self.clone().close_expired_connections(tasks.clone()));
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("first-user", 0, async move {
             loop {
-                let made = tokio::select! {
+                let result = tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    made = api.make_first_user() => made,
+                    result = api.create_initial_admin() => result,
                 };
-                match made {
-                    Ok(()) => return api.tell_of_idle_rules(),
+                match result {
+                    Ok(()) => return api.warn_about_ineffective_acls(),
                     Err(error) => {
                         tracing::debug!(%error, "failed to create the initial administrator; retrying")
                     }
@@ -65,7 +66,7 @@ impl Access {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(AGAIN_AFTER) => {}
+                    () = tokio::time::sleep(RETRY_BACKOFF) => {}
                 }
             }
         });
@@ -73,76 +74,88 @@ impl Access {
 
     /// Logs a warning for each ACL that has no effect. Older versions accepted such ACLs, and an operator may
     /// believe that they protect something.
-    fn tell_of_idle_rules(&self) {
-        for rule in self.vault().rules.values() {
-            if let Err(error) = check_rule(rule) {
+    fn warn_about_ineffective_acls(&self) {
+        for rule in self.security().acls.values() {
+            if let Err(error) = validate_acl(rule) {
                 tracing::warn!(%rule, why = %format_args!("{error:#}"), "ACL has no effect");
             }
         }
     }
 
     /// Periodically closes connections whose credentials have expired or were revoked.
-    async fn end_logins(self, tasks: Tasks) {
+    async fn close_expired_connections(self, tasks: Tasks) {
         let stop = tasks.token();
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOGINS_CHECKED_EVERY) => {}
+                () = tokio::time::sleep(CREDENTIAL_CHECK_INTERVAL) => {}
             }
-            let (vault, now_ms) = (self.vault(), self.now_ms());
-            self.connections.open().check(|login| check_login(&vault, login, now_ms).is_ok());
+            let (security, now_ms) = (self.security(), self.now_ms());
+            self.connections
+                .registry()
+                .close_invalid(|login| check_not_revoked(&security, login, now_ms).is_ok());
         }
     }
 
-    async fn make_first_user(&self) -> Result<(), ApiError> {
-        self.parts().metadata.joined().await;
-        let deadline = Instant::now() + RISEN_WITHIN;
-        self.parts().metadata.refresh(deadline).await?;
-        self.knows_security(deadline).await?;
-        let vault = self.vault();
-        let rules: Vec<Rule> = all_rules(ADMIN).collect();
-        let missing = rules.iter().filter(|rule| !vault.rules.values().any(|known| **known == **rule));
-        let mut changes: Vec<SecuredText> =
-            missing.map(|rule| put(rule_at(rule), &Entry::Rule(rule.clone()), Expected::Anything)).collect();
-        if has_administrator(&self.vault_after(&changes)) {
-            return if changes.is_empty() { Ok(()) } else { self.secure(changes, deadline).await };
+    async fn create_initial_admin(&self) -> Result<(), ApiError> {
+        self.deps().metadata.wait_until_joined().await;
+        let deadline = Instant::now() + LEVEL_RAISE_TIMEOUT;
+        self.deps().metadata.refresh(deadline).await?;
+        self.require_security_support(deadline).await?;
+        let security = self.security();
+        let rules: Vec<AclRule> = full_access_acls(ADMIN_ROLE).collect();
+        let missing =
+            rules.iter().filter(|rule| !security.acls.values().any(|existing| **existing == **rule));
+        let mut changes: Vec<SecurityEntryWrite> = missing
+            .map(|rule| put_entry(acl_path(rule), &SecurityEntry::Rule(rule.clone()), WritePrecondition::Any))
+            .collect();
+        if has_administrator(&self.security_after(&changes)) {
+            return if changes.is_empty() {
+                Ok(())
+            } else {
+                self.commit_security_changes(changes, deadline).await
+            };
         }
-        let admin = self.parts().config.admin.clone();
-        let name = if admin.name.is_empty() { ADMIN.to_owned() } else { admin.name };
+        let admin = self.deps().config.admin.clone();
+        let name = if admin.name.is_empty() { ADMIN_ROLE.to_owned() } else { admin.name };
         // The user may already exist without the admin role.
-        let known = self.parts().metadata.image().secured.get(&user_at(&name)).cloned();
-        let expected = known.map_or(Expected::Nothing, Expected::Is);
-        let mut user = vault.users.get(&name).map(|user| User::clone(user)).unwrap_or_else(|| User {
+        let existing = self.deps().metadata.image().security_entries.get(&user_path(&name)).cloned();
+        let expected = existing.map_or(WritePrecondition::Absent, WritePrecondition::Equals);
+        let mut user = security.users.get(&name).map(|user| User::clone(user)).unwrap_or_else(|| User {
             stamp: 0,
             verifiers: Vec::new(),
             roles: Vec::new(),
             created_ms: self.now_ms(),
         });
-        user.stamp = self.stamp();
-        if !user.roles.iter().any(|role| role == ADMIN) {
-            user.roles.push(ADMIN.to_owned());
+        user.stamp = self.new_password_stamp();
+        if !user.roles.iter().any(|role| role == ADMIN_ROLE) {
+            user.roles.push(ADMIN_ROLE.to_owned());
         }
         if admin.password.is_set() {
-            user.verifiers = self.verifiers(SecretText(admin.password.reveal().to_owned())).await;
-            changes.push(put(user_at(&name), &Entry::User(user), expected));
-            return match self.secure(changes, deadline).await {
+            user.verifiers = self.derive_verifiers(SecretText(admin.password.reveal().to_owned())).await;
+            changes.push(put_entry(user_path(&name), &SecurityEntry::User(user), expected));
+            return match self.commit_security_changes(changes, deadline).await {
                 // Another broker created the user first.
                 Err(error) if error.code == ErrorCode::UserExists => Ok(()),
-                made => made,
+                result => result,
             };
         }
-        if self.controller() != Some(self.me) {
+        if self.controller() != Some(self.broker_id) {
             // Only the controller creates and logs the bootstrap key.
-            return if vault.users.contains_key(&name) { Ok(()) } else { Err(unknown(&name)) };
+            return if security.users.contains_key(&name) { Ok(()) } else { Err(unknown_user(&name)) };
         }
-        let (text, key) = self.new_key(FIRST, &name);
-        changes.push(put(user_at(&name), &Entry::User(user), expected));
-        changes.push(put(key_at(FIRST), &Entry::Key(Key { is_first: true, ..key }), Expected::Anything));
-        self.secure(changes, deadline).await?;
+        let (token, key) = self.generate_api_key(BOOTSTRAP_KEY_ID, &name);
+        changes.push(put_entry(user_path(&name), &SecurityEntry::User(user), expected));
+        changes.push(put_entry(
+            api_key_path(BOOTSTRAP_KEY_ID),
+            &SecurityEntry::Key(ApiKey { is_bootstrap: true, ..key }),
+            WritePrecondition::Any,
+        ));
+        self.commit_security_changes(changes, deadline).await?;
         tracing::warn!(
             "the cluster has no administrator yet; set a password for user {name:?} with this token: {}",
-            text.0
+            token.0
         );
         Ok(())
     }

@@ -5,39 +5,42 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use engine::metadata::secret_text::SecretText;
-use engine::security::{Vault, differences};
+use engine::security::{SecurityState, diff_entries};
 
-type Texts = Arc<BTreeMap<String, SecretText>>;
+type RawEntries = Arc<BTreeMap<String, SecretText>>;
 
 /// The most recently parsed security state, together with the raw entries that it was parsed from.
-pub(crate) struct Guard {
-    read: ArcSwap<(Texts, Arc<Vault>)>,
+pub(crate) struct SecurityCache {
+    cached: ArcSwap<(RawEntries, Arc<SecurityState>)>,
     /// Held while a change is parsed, so that concurrent callers wait instead of repeating the work.
-    reads: Mutex<()>,
+    refresh_lock: Mutex<()>,
 }
 
-impl Default for Guard {
+impl Default for SecurityCache {
     fn default() -> Self {
-        Self { read: ArcSwap::from_pointee((Texts::default(), Arc::default())), reads: Mutex::default() }
+        Self {
+            cached: ArcSwap::from_pointee((RawEntries::default(), Arc::default())),
+            refresh_lock: Mutex::default(),
+        }
     }
 }
 
-impl Guard {
+impl SecurityCache {
     /// Returns the security state for `entries`, parsing only the entries that changed since the last call.
-    pub(crate) fn read(&self, texts: &Texts) -> Arc<Vault> {
-        let known = || {
-            let known = self.read.load();
-            Arc::ptr_eq(&known.0, texts).then(|| known.1.clone())
+    pub(crate) fn get(&self, entries: &RawEntries) -> Arc<SecurityState> {
+        let lookup = || {
+            let current = self.cached.load();
+            Arc::ptr_eq(&current.0, entries).then(|| current.1.clone())
         };
-        if let Some(vault) = known() {
-            return vault;
+        if let Some(security) = lookup() {
+            return security;
         }
-        let _turn = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
-        known().unwrap_or_else(|| {
-            let before = self.read.load();
-            let vault = Arc::new(before.1.with(differences(&before.0, texts)));
-            self.read.store(Arc::new((texts.clone(), vault.clone())));
-            vault
+        let _guard = self.refresh_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        lookup().unwrap_or_else(|| {
+            let before = self.cached.load();
+            let security = Arc::new(before.1.with_changes(diff_entries(&before.0, entries)));
+            self.cached.store(Arc::new((entries.clone(), security.clone())));
+            security
         })
     }
 }

@@ -12,36 +12,36 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::access::connections::counted_as;
+use crate::access::connections::address_limit_key;
 
 /// Maximum number of throttle entries, and of remembered successful (address, user) pairs.
-const KNOWN_MAX: usize = 10_000;
+const MAX_ENTRIES: usize = 10_000;
 /// Number of shared counters for failed logins that do not fit into the table.
 const OVERFLOW_SLOTS: u64 = 1 << 16;
 /// Minimum time between two scans of a full table for expired entries.
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before responding to the first failed login. It doubles with each further failure, up to
 /// `MAX_FAILURE_DELAY`.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const INITIAL_FAILURE_DELAY: Duration = Duration::from_millis(50);
+const MAX_FAILURE_DELAY: Duration = Duration::from_secs(5);
 /// Maximum length of a user name, in characters.
-const NAME_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
+const MAX_NAME_CHARS: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// A key that failed logins are counted against.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Debtor {
+enum ThrottleKey {
     /// One user, from one address.
-    AddressFor(IpAddr, String),
+    AddressAndUser(IpAddr, String),
     Address(IpAddr),
     User(String),
 }
 
-impl Debtor {
+impl ThrottleKey {
     /// Returns the number of failures allowed without waiting, and the time it takes for one failure to
     /// expire.
     const fn allowance(&self) -> (u32, Duration) {
         match self {
-            Self::AddressFor(..) => (10, Duration::from_secs(1)),
+            Self::AddressAndUser(..) => (10, Duration::from_secs(1)),
             Self::Address(_) => (100, Duration::from_millis(200)),
             Self::User(_) => (100, Duration::from_millis(100)),
         }
@@ -57,15 +57,15 @@ impl Debtor {
 
 /// Tracks failed logins and computes how long further attempts must wait.
 #[derive(Default)]
-pub(crate) struct Guesses(Mutex<Inner>);
+pub(crate) struct LoginThrottle(Mutex<ThrottleState>);
 
 #[derive(Default)]
-struct Inner {
+struct ThrottleState {
     /// For each key, the time at which all of its failures will have expired.
-    debts: BTreeMap<Debtor, Instant>,
+    expiries: BTreeMap<ThrottleKey, Instant>,
     /// The (address, user) pairs with a successful login. They are exempt from the per-user limit, which
     /// other addresses can exhaust.
-    right: BTreeSet<(IpAddr, String)>,
+    succeeded: BTreeSet<(IpAddr, String)>,
     /// Entries that did not fit into `expiries`, by [`ThrottleKey::overflow_slot`]. A collision can only
     /// throttle more, never less.
     overflow: BTreeMap<u64, Instant>,
@@ -73,87 +73,88 @@ struct Inner {
     purged_at: Option<Instant>,
 }
 
-impl Inner {
+impl ThrottleState {
     /// The time at which all failed logins of `key` have expired, at least `now`.
-    fn expiry(&self, debtor: &Debtor, now: Instant) -> Instant {
-        let recorded = [self.debts.get(debtor), self.overflow.get(&debtor.overflow_slot())];
+    fn expiry(&self, key: &ThrottleKey, now: Instant) -> Instant {
+        let recorded = [self.expiries.get(key), self.overflow.get(&key.overflow_slot())];
         recorded.into_iter().flatten().copied().fold(now, Instant::max)
     }
 
     /// Stores a new expiry. A full table neither drops it nor evicts another: either would let a flood of names disable the throttle.
-    fn record(&mut self, debtor: Debtor, expiry: Instant, now: Instant) {
-        if self.debts.len() >= KNOWN_MAX && self.purged_at.is_none_or(|at| now >= at + PURGE_INTERVAL) {
+    fn record(&mut self, key: ThrottleKey, expiry: Instant, now: Instant) {
+        if self.expiries.len() >= MAX_ENTRIES && self.purged_at.is_none_or(|at| now >= at + PURGE_INTERVAL) {
             self.purged_at = Some(now);
-            self.debts.retain(|_, until| *until > now);
+            self.expiries.retain(|_, until| *until > now);
         }
-        if self.debts.len() < KNOWN_MAX || self.debts.contains_key(&debtor) {
-            self.debts.insert(debtor, expiry);
+        if self.expiries.len() < MAX_ENTRIES || self.expiries.contains_key(&key) {
+            self.expiries.insert(key, expiry);
             return;
         }
         // Capped, so that the other users of a slot are not delayed for long after the failures stop.
-        let (free, each) = debtor.allowance();
-        let slot = self.overflow.entry(debtor.overflow_slot()).or_insert(now);
-        *slot = expiry.min(now + each * free).max(*slot);
+        let (burst, interval) = key.allowance();
+        let slot = self.overflow.entry(key.overflow_slot()).or_insert(now);
+        *slot = expiry.min(now + interval * burst).max(*slot);
     }
 }
 
-fn cut(user: &str) -> String {
-    user.chars().take(NAME_MAX).collect()
+fn truncate_name(user: &str) -> String {
+    user.chars().take(MAX_NAME_CHARS).collect()
 }
 
-impl Guesses {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+impl LoginThrottle {
+    fn state(&self) -> MutexGuard<'_, ThrottleState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long a login attempt for `user` from `host` must wait.
-    pub(crate) fn wait(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
-        let Some(host) = host.map(counted_as) else { return Duration::ZERO };
-        let (inner, at) = (self.inner(), (host, cut(user)));
-        let mut debtors = vec![Debtor::AddressFor(host, at.1.clone()), Debtor::Address(host)];
-        if !inner.right.contains(&at) {
-            debtors.push(Debtor::User(at.1));
+    pub(crate) fn required_wait(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
+        let Some(host) = host.map(address_limit_key) else { return Duration::ZERO };
+        let (state, pair) = (self.state(), (host, truncate_name(user)));
+        let mut keys = vec![ThrottleKey::AddressAndUser(host, pair.1.clone()), ThrottleKey::Address(host)];
+        if !state.succeeded.contains(&pair) {
+            keys.push(ThrottleKey::User(pair.1));
         }
-        let wait = |debtor: &Debtor| {
-            let (free, each) = debtor.allowance();
-            let owed = inner.expiry(debtor, now) - now;
+        let wait = |key: &ThrottleKey| {
+            let (burst, interval) = key.allowance();
+            let backlog = state.expiry(key, now) - now;
             // The allowance must have capacity for one more failure.
-            (owed + each).saturating_sub(each * free)
+            (backlog + interval).saturating_sub(interval * burst)
         };
-        debtors.iter().map(wait).max().unwrap_or_default()
+        keys.iter().map(wait).max().unwrap_or_default()
     }
 
     /// Records a failed login and returns how long to delay the response. A failure without a user name is
     /// not counted against the address-wide or per-user limit.
-    pub(crate) fn wrong(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
-        let Some(host) = host.map(counted_as) else { return Duration::ZERO };
-        let (user, mut inner) = (cut(user), self.inner());
-        let mut debtors = vec![Debtor::AddressFor(host, user.clone())];
+    pub(crate) fn record_failure(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
+        let Some(host) = host.map(address_limit_key) else { return Duration::ZERO };
+        let (user, mut state) = (truncate_name(user), self.state());
+        let mut keys = vec![ThrottleKey::AddressAndUser(host, user.clone())];
         if !user.is_empty() {
-            debtors.extend([Debtor::Address(host), Debtor::User(user)]);
+            keys.extend([ThrottleKey::Address(host), ThrottleKey::User(user)]);
         }
-        let mut pause = PAUSE;
-        for debtor in debtors {
-            let (_, each) = debtor.allowance();
-            let is_own = matches!(debtor, Debtor::AddressFor(..));
-            let until = inner.expiry(&debtor, now) + each;
-            if is_own {
-                let before = (until - now - each).as_millis().div_ceil(each.as_millis());
-                pause = PAUSE * 2_u32.saturating_pow(u32::try_from(before).unwrap_or(u32::MAX).min(20));
+        let mut delay = INITIAL_FAILURE_DELAY;
+        for key in keys {
+            let (_, interval) = key.allowance();
+            let is_pair_key = matches!(key, ThrottleKey::AddressAndUser(..));
+            let until = state.expiry(&key, now) + interval;
+            if is_pair_key {
+                let earlier_failures = (until - now - interval).as_millis().div_ceil(interval.as_millis());
+                delay = INITIAL_FAILURE_DELAY
+                    * 2_u32.saturating_pow(u32::try_from(earlier_failures).unwrap_or(u32::MAX).min(20));
             }
-            inner.record(debtor, until, now);
+            state.record(key, until, now);
         }
-        pause.min(PAUSE_MAX)
+        delay.min(MAX_FAILURE_DELAY)
     }
 
     /// Records a successful login.
-    pub(crate) fn right(&self, host: Option<IpAddr>, user: &str) {
-        let Some(host) = host.map(counted_as) else { return };
-        let mut inner = self.inner();
-        if inner.right.len() >= KNOWN_MAX {
-            inner.right.clear();
+    pub(crate) fn record_success(&self, host: Option<IpAddr>, user: &str) {
+        let Some(host) = host.map(address_limit_key) else { return };
+        let mut state = self.state();
+        if state.succeeded.len() >= MAX_ENTRIES {
+            state.succeeded.clear();
         }
-        inner.right.insert((host, cut(user)));
+        state.succeeded.insert((host, truncate_name(user)));
     }
 }
 
@@ -161,71 +162,74 @@ impl Guesses {
 mod tests {
     use super::*;
 
-    const HERE: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)));
+    const CLIENT_ADDRESS: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)));
 
     #[test]
-    fn guesses_at_one_user_become_few_and_others_do_not_wait_for_them() {
-        let (guesses, begun) = (Guesses::default(), Instant::now());
-        let mut tried = 0;
+    fn repeated_failures_throttle_only_that_address_and_user() {
+        let (throttle, start) = (LoginThrottle::default(), Instant::now());
+        let mut attempts = 0;
         for millis in 0..60_000 {
-            let now = begun + Duration::from_millis(millis);
-            while guesses.wait(HERE, "alice", now).is_zero() {
-                guesses.wrong(HERE, "alice", now);
-                tried += 1;
+            let now = start + Duration::from_millis(millis);
+            while throttle.required_wait(CLIENT_ADDRESS, "alice", now).is_zero() {
+                throttle.record_failure(CLIENT_ADDRESS, "alice", now);
+                attempts += 1;
             }
         }
-        assert!((60..=70).contains(&tried), "{tried} attempts in one minute");
-        let now = begun + Duration::from_millis(59_500);
-        assert!(!guesses.wait(HERE, "alice", now).is_zero());
-        assert!(guesses.wait(HERE, "bob", now).is_zero());
-        let there = Some(IpAddr::from([10, 0, 0, 2]));
-        assert!(guesses.wait(there, "alice", now).is_zero());
+        assert!((60..=70).contains(&attempts), "{attempts} attempts in one minute");
+        let now = start + Duration::from_millis(59_500);
+        assert!(!throttle.required_wait(CLIENT_ADDRESS, "alice", now).is_zero());
+        assert!(throttle.required_wait(CLIENT_ADDRESS, "bob", now).is_zero());
+        let other_address = Some(IpAddr::from([10, 0, 0, 2]));
+        assert!(throttle.required_wait(other_address, "alice", now).is_zero());
     }
 
     #[test]
-    fn a_program_with_an_old_password_slows_only_itself() {
-        let (guesses, mut now) = (Guesses::default(), Instant::now());
+    fn sequential_failures_are_delayed_but_never_locked_out() {
+        let (throttle, mut now) = (LoginThrottle::default(), Instant::now());
         let end = now + Duration::from_secs(300);
-        let mut tried = 0;
+        let mut attempts = 0;
         while now < end {
-            assert!(guesses.wait(HERE, "shop", now).is_zero(), "throttled after {tried} attempts");
-            now += guesses.wrong(HERE, "shop", now);
-            tried += 1;
+            assert!(
+                throttle.required_wait(CLIENT_ADDRESS, "shop", now).is_zero(),
+                "throttled after {attempts} attempts"
+            );
+            now += throttle.record_failure(CLIENT_ADDRESS, "shop", now);
+            attempts += 1;
         }
-        assert!(tried < 400, "{tried}");
+        assert!(attempts < 400, "{attempts}");
     }
 
     #[test]
-    fn whoever_guesses_from_everywhere_waits_and_the_user_where_it_was_right_does_not() {
-        let (guesses, now) = (Guesses::default(), Instant::now());
-        guesses.right(HERE, "alice");
+    fn distributed_failures_do_not_throttle_a_previously_successful_address() {
+        let (throttle, now) = (LoginThrottle::default(), Instant::now());
+        throttle.record_success(CLIENT_ADDRESS, "alice");
         for number in 0..200_u8 {
-            guesses.wrong(Some(IpAddr::from([10, 0, 1, number])), "alice", now);
+            throttle.record_failure(Some(IpAddr::from([10, 0, 1, number])), "alice", now);
         }
-        assert!(!guesses.wait(Some(IpAddr::from([10, 0, 2, 1])), "alice", now).is_zero());
-        assert!(guesses.wait(HERE, "alice", now).is_zero());
+        assert!(!throttle.required_wait(Some(IpAddr::from([10, 0, 2, 1])), "alice", now).is_zero());
+        assert!(throttle.required_wait(CLIENT_ADDRESS, "alice", now).is_zero());
     }
 
     #[test]
     fn failed_logins_are_throttled_while_the_table_is_full() {
-        let (guesses, now) = (Guesses::default(), Instant::now());
+        let (throttle, now) = (LoginThrottle::default(), Instant::now());
         for number in 0..5_000_u32 {
             let host = std::net::Ipv4Addr::from_bits(0x0b00_0000 + number);
-            guesses.wrong(Some(host.into()), &format!("user-{number}"), now);
+            throttle.record_failure(Some(host.into()), &format!("user-{number}"), now);
         }
-        assert_eq!(guesses.inner().debts.len(), KNOWN_MAX);
+        assert_eq!(throttle.state().expiries.len(), MAX_ENTRIES);
         for _ in 0..10 {
-            guesses.wrong(HERE, "alice", now);
+            throttle.record_failure(CLIENT_ADDRESS, "alice", now);
         }
-        assert!(!guesses.wait(HERE, "alice", now).is_zero());
-        assert!(guesses.wait(HERE, "bob", now).is_zero(), "other users still log in");
+        assert!(!throttle.required_wait(CLIENT_ADDRESS, "alice", now).is_zero());
+        assert!(throttle.required_wait(CLIENT_ADDRESS, "bob", now).is_zero(), "other users still log in");
 
         // Free space in the table does not reset the count.
         let later = now + Duration::from_secs(2);
         for _ in 0..2 {
-            guesses.wrong(HERE, "alice", later);
+            throttle.record_failure(CLIENT_ADDRESS, "alice", later);
         }
-        assert!(guesses.inner().debts.len() < KNOWN_MAX);
-        assert!(!guesses.wait(HERE, "alice", later).is_zero());
+        assert!(throttle.state().expiries.len() < MAX_ENTRIES);
+        assert!(!throttle.required_wait(CLIENT_ADDRESS, "alice", later).is_zero());
     }
 }

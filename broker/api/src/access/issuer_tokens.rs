@@ -7,91 +7,102 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest;
-use engine::security::Issuer;
-use engine::security::{Bearer, NoToken};
+use engine::security::OidcIssuer;
+use engine::security::{TokenError, TokenIdentity};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::context::{Login, Proof};
+use crate::access::context::{AuthMethod, AuthenticatedUser};
 
 /// Maximum number of validated tokens to cache. Clients send a token with every request.
-const CHECKED_MAX: usize = 10_000;
+const MAX_CACHED_TOKENS: usize = 10_000;
 /// Maximum time that a request waits for a JWKS refresh.
-const KEYS_WITHIN: Duration = Duration::from_secs(15);
+const JWKS_REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The OIDC issuer's keys, the tokens validated with them, and the progress of JWKS refreshes.
 #[derive(Default)]
-pub(crate) struct IssuerTokens {
-    pub(crate) trusted: Mutex<Option<Trusted>>,
+pub(crate) struct OidcValidator {
+    pub(crate) trusted: Mutex<Option<TrustedIssuer>>,
     /// Notified when a token is signed with a key that is not in the JWKS.
     pub(crate) unknown_key: Notify,
-    pub(crate) looks: watch::Sender<Looks>,
+    pub(crate) refreshes: watch::Sender<JwksRefreshProgress>,
 }
 
-pub(crate) struct Trusted {
-    pub(crate) issuer: Arc<Issuer>,
-    pub(crate) checked: BTreeMap<Vec<u8>, Arc<Login>>,
+pub(crate) struct TrustedIssuer {
+    pub(crate) issuer: Arc<OidcIssuer>,
+    pub(crate) validated: BTreeMap<Vec<u8>, Arc<AuthenticatedUser>>,
 }
 
 /// Counts of started and finished JWKS refreshes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Looks {
-    pub(crate) begun: u64,
-    pub(crate) ended: u64,
+pub(crate) struct JwksRefreshProgress {
+    pub(crate) started: u64,
+    pub(crate) finished: u64,
     /// True if the most recent refresh succeeded.
-    pub(crate) has_found: bool,
+    pub(crate) last_succeeded: bool,
 }
 
-impl IssuerTokens {
-    pub(crate) fn trusted(&self) -> MutexGuard<'_, Option<Trusted>> {
+impl OidcValidator {
+    pub(crate) fn trusted(&self) -> MutexGuard<'_, Option<TrustedIssuer>> {
         self.trusted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Validates a token against the issuer's keys. The outer error means that no keys have been loaded yet.
-    pub(crate) fn read(&self, text: &str, now_ms: i64) -> Result<Result<Arc<Login>, NoToken>, ApiError> {
-        let digest = digest::digest(&digest::SHA256, text.as_bytes()).as_ref().to_vec();
-        let ended = |login: &Login| login.until_ms.is_some_and(|until_ms| until_ms <= now_ms);
-        let (issuer, known) = {
+    pub(crate) fn validate(
+        &self,
+        token: &str,
+        now_ms: i64,
+    ) -> Result<Result<Arc<AuthenticatedUser>, TokenError>, ApiError> {
+        let digest = digest::digest(&digest::SHA256, token.as_bytes()).as_ref().to_vec();
+        let is_expired =
+            |user: &AuthenticatedUser| user.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms);
+        let (issuer, cached) = {
             let trusted = self.trusted();
-            let trusted = trusted.as_ref().ok_or_else(no_keys)?;
-            (trusted.issuer.clone(), trusted.checked.get(&digest).cloned())
+            let trusted = trusted.as_ref().ok_or_else(jwks_unavailable)?;
+            (trusted.issuer.clone(), trusted.validated.get(&digest).cloned())
         };
-        if let Some(login) = known {
-            return Ok(if ended(&login) { Err(NoToken::Ended) } else { Ok(login) });
+        if let Some(user) = cached {
+            return Ok(if is_expired(&user) { Err(TokenError::Expired) } else { Ok(user) });
         }
         // Verify outside the lock, because the signature check is the most expensive step.
-        let read = issuer.read(text, now_ms).map(|Bearer { user, roles, until_ms }| {
-            Arc::new(Login { name: user, proof: Proof::Token, until_ms: Some(until_ms), roles })
+        let result = issuer.validate(token, now_ms).map(|TokenIdentity { user: name, roles, expires_ms }| {
+            Arc::new(AuthenticatedUser {
+                name,
+                auth_method: AuthMethod::OidcToken,
+                expires_ms: Some(expires_ms),
+                roles,
+            })
         });
         let mut trusted = self.trusted();
-        if let Ok(login) = &read
+        if let Ok(user) = &result
             && let Some(trusted) = trusted.as_mut().filter(|trusted| Arc::ptr_eq(&trusted.issuer, &issuer))
         {
-            if trusted.checked.len() >= CHECKED_MAX {
-                trusted.checked.retain(|_, login| !ended(login));
+            if trusted.validated.len() >= MAX_CACHED_TOKENS {
+                trusted.validated.retain(|_, user| !is_expired(user));
             }
-            if trusted.checked.len() < CHECKED_MAX {
-                trusted.checked.insert(digest, login.clone());
+            if trusted.validated.len() < MAX_CACHED_TOKENS {
+                trusted.validated.insert(digest, user.clone());
             }
         }
-        Ok(read)
+        Ok(result)
     }
 
     /// Requests a JWKS refresh and waits for it. Returns true if it succeeded.
-    pub(crate) async fn look_again(&self) -> bool {
-        let mut looks = self.looks.subscribe();
+    pub(crate) async fn refresh_jwks(&self) -> bool {
+        let mut refreshes = self.refreshes.subscribe();
         // Wait for the next refresh, because one that has already started may miss the new key.
-        let next = looks.borrow().begun + 1;
+        let next = refreshes.borrow().started + 1;
         self.unknown_key.notify_one();
-        let looked = timeout(KEYS_WITHIN, looks.wait_for(|looks| looks.ended >= next)).await;
-        matches!(looked, Ok(Ok(looks)) if looks.has_found)
+        let outcome =
+            timeout(JWKS_REFRESH_TIMEOUT, refreshes.wait_for(|refreshes| refreshes.finished >= next)).await;
+        matches!(outcome, Ok(Ok(refreshes)) if refreshes.last_succeeded)
     }
 }
 
 /// The error returned while tokens cannot be validated because the JWKS is unavailable.
-pub(crate) fn no_keys() -> ApiError {
+pub(crate) fn jwks_unavailable() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "the OIDC issuer's signing keys (JWKS) are not available yet")
         .hint("retry shortly; if the error persists, check the broker log for why the keys cannot be fetched")
         .retry_after_ms(1_000)

@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use engine::metadata::command::Expected;
+use engine::metadata::command::WritePrecondition;
 use engine::metadata::secret_text::SecretText;
-use engine::security::{Entry, KEY, Key, key_at, key_digest};
+use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_digest};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
 use crate::access::Access;
-use crate::access::rights::CLUSTER;
-use crate::access::users::{put, remove, unknown};
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::users::{put_entry, remove_entry, unknown_user};
 use crate::invalid;
-use crate::{Operation, Principal, Proof, RequestContext};
+use crate::{AuthMethod, Operation, Principal, RequestContext};
 
 /// Maximum number of unexpired API keys per user.
-const KEYS_MAX: usize = 1_000;
+const MAX_KEYS_PER_USER: usize = 1_000;
 /// Maximum length of an API key's note, in bytes.
 const NOTE_BYTES_MAX: usize = 1_000;
 
 /// The non-secret attributes of an API key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyDescription {
+pub struct ApiKeyDescription {
     /// The key's ID, which is used to delete it.
     pub id: String,
     /// The user that the key authenticates as.
@@ -39,11 +39,11 @@ pub struct KeyDescription {
 
 /// A request to create an API key.
 #[derive(Debug, Clone, Default)]
-pub struct CreateKeyRequest {
+pub struct CreateApiKeyRequest {
     /// The user that the key authenticates as.
     pub user: String,
     /// The key's lifetime, or `None` if it never expires.
-    pub lasts: Option<Duration>,
+    pub ttl: Option<Duration>,
     /// A free-form note from the key's owner.
     pub note: String,
 }
@@ -51,9 +51,11 @@ pub struct CreateKeyRequest {
 impl RequestContext {
     /// True if the caller is `user` and did not authenticate with an API key. A leaked key must not be able
     /// to create more credentials.
-    pub(crate) fn is_self(&self, user: &str) -> bool {
+    pub(crate) fn may_manage_own_credentials(&self, user: &str) -> bool {
         match &self.principal {
-            Principal::User(login) => login.name == user && !matches!(login.proof, Proof::Key(_)),
+            Principal::User(login) => {
+                login.name == user && !matches!(login.auth_method, AuthMethod::ApiKey(_))
+            }
             Principal::Anonymous | Principal::Broker => false,
         }
     }
@@ -64,42 +66,45 @@ impl Access {
     ///
     /// # Errors
     /// `UnknownUser`.
-    pub fn create_key(
+    pub fn create_api_key(
         &self,
         context: &RequestContext,
-        request: CreateKeyRequest,
-    ) -> BoxFuture<'_, Result<(KeyDescription, SecretText), ApiError>> {
+        request: CreateApiKeyRequest,
+    ) -> BoxFuture<'_, Result<(ApiKeyDescription, SecretText), ApiError>> {
         let deadline = context.deadline;
-        let is_own = context.is_self(&request.user);
-        let names: &[&str] = if is_own { &[] } else { &[CLUSTER] };
+        let is_own = context.may_manage_own_credentials(&request.user);
+        let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::CreateKey, names);
-        let id = self.parts().seams.random.uuid().simple().to_string().chars().take(12).collect::<String>();
-        let about = [key_at(&id)];
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
-            let (vault, now_ms) = (self.vault(), self.now_ms());
-            if !vault.users.contains_key(&request.user) {
-                return Err(unknown(&request.user));
+        let id = self.deps().env.random.uuid().simple().to_string().chars().take(12).collect::<String>();
+        let audited = [api_key_path(&id)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+            let (security, now_ms) = (self.security(), self.now_ms());
+            if !security.users.contains_key(&request.user) {
+                return Err(unknown_user(&request.user));
             }
             if request.note.len() > NOTE_BYTES_MAX {
                 return Err(invalid("the API token's note is longer than 1,000 bytes", "shorten the note"));
             }
-            let own = vault.keys.iter().filter(|(_, key)| key.user == request.user);
-            let (ended, good): (Vec<_>, Vec<_>) =
-                own.partition(|(_, key)| key.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms));
-            if good.len() >= KEYS_MAX {
+            let user_keys = security.api_keys.iter().filter(|(_, key)| key.user == request.user);
+            let (expired, valid): (Vec<_>, Vec<_>) =
+                user_keys.partition(|(_, key)| key.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms));
+            if valid.len() >= MAX_KEYS_PER_USER {
                 return Err(invalid(
                     "the user has reached the limit of 1,000 API tokens",
                     "delete unused tokens",
                 ));
             }
-            let (text, key) = self.new_key(&id, &request.user);
-            let lasts = request.lasts.map(|lasts| i64::try_from(lasts.as_millis()).unwrap_or(i64::MAX));
-            let expires_ms = lasts.map(|lasts| self.now_ms().saturating_add(lasts));
-            let key = Key { expires_ms, note: request.note, ..key };
-            let made = put(key_at(&id), &Entry::Key(key.clone()), Expected::Nothing);
-            let gone = ended.into_iter().map(|(id, _)| remove(key_at(id), Expected::Anything));
-            self.secure(std::iter::once(made).chain(gone).collect(), deadline).await?;
-            Ok((described(&id, &key), text))
+            let (secret, key) = self.generate_api_key(&id, &request.user);
+            let ttl = request.ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
+            let expires_ms = ttl.map(|ttl| self.now_ms().saturating_add(ttl));
+            let key = ApiKey { expires_ms, note: request.note, ..key };
+            let insertion =
+                put_entry(api_key_path(&id), &SecurityEntry::Key(key.clone()), WritePrecondition::Absent);
+            let removals =
+                expired.into_iter().map(|(id, _)| remove_entry(api_key_path(id), WritePrecondition::Any));
+            self.commit_security_changes(std::iter::once(insertion).chain(removals).collect(), deadline)
+                .await?;
+            Ok((describe_key(&id, &key), secret))
         })
     }
 
@@ -107,15 +112,23 @@ impl Access {
     ///
     /// # Errors
     /// `UnknownUser` if the key does not exist.
-    pub fn delete_key(&self, context: &RequestContext, id: String) -> BoxFuture<'_, Result<(), ApiError>> {
+    pub fn delete_api_key(
+        &self,
+        context: &RequestContext,
+        id: String,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let owner = self.vault().keys.get(&id).map(|key| key.user.clone());
+        let owner = self.security().api_keys.get(&id).map(|key| key.user.clone());
         let is_own = owner.is_some_and(|owner| context.principal.name() == owner);
-        let names: &[&str] = if is_own { &[] } else { &[CLUSTER] };
+        let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::DeleteKey, names);
-        let about = [key_at(&id)];
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
-            self.secure(vec![remove(key_at(&id), Expected::Something)], deadline).await
+        let audited = [api_key_path(&id)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+            self.commit_security_changes(
+                vec![remove_entry(api_key_path(&id), WritePrecondition::Present)],
+                deadline,
+            )
+            .await
         })
     }
 
@@ -123,27 +136,27 @@ impl Access {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn list_keys(&self, context: &RequestContext) -> Result<Vec<KeyDescription>, ApiError> {
-        self.admit(context, Operation::ListKeys, &[CLUSTER])?;
-        Ok(self.vault().keys.iter().map(|(id, key)| described(id, key)).collect())
+    pub fn list_api_keys(&self, context: &RequestContext) -> Result<Vec<ApiKeyDescription>, ApiError> {
+        self.admit(context, Operation::ListKeys, &[CLUSTER_RESOURCE])?;
+        Ok(self.security().api_keys.iter().map(|(id, key)| describe_key(id, key)).collect())
     }
 
-    pub(crate) fn new_key(&self, id: &str, user: &str) -> (SecretText, Key) {
-        let text = format!("{KEY}{id}_{}", BASE64.encode(self.secret_bytes()));
-        let key = Key {
+    pub(crate) fn generate_api_key(&self, id: &str, user: &str) -> (SecretText, ApiKey) {
+        let secret = format!("{API_KEY_PREFIX}{id}_{}", BASE64.encode(self.random_secret()));
+        let key = ApiKey {
             user: user.to_owned(),
-            digest: key_digest(&text),
+            digest: key_digest(&secret),
             created_ms: self.now_ms(),
             expires_ms: None,
             note: String::new(),
-            is_first: false,
+            is_bootstrap: false,
         };
-        (SecretText(text), key)
+        (SecretText(secret), key)
     }
 }
 
-fn described(id: &str, key: &Key) -> KeyDescription {
-    KeyDescription {
+fn describe_key(id: &str, key: &ApiKey) -> ApiKeyDescription {
+    ApiKeyDescription {
         id: id.to_owned(),
         user: key.user.clone(),
         created_ms: key.created_ms,

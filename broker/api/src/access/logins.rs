@@ -8,37 +8,37 @@ use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::guesses::Guesses;
-use crate::access::issuer_tokens::IssuerTokens;
+use crate::access::guesses::LoginThrottle;
+use crate::access::issuer_tokens::OidcValidator;
 
 /// Maximum number of passwords that are hashed concurrently. Each hash takes milliseconds of CPU time.
-const CHECKED_AT_ONCE: usize = 2;
+const MAX_CONCURRENT_HASHES: usize = 2;
 /// Maximum number of verified passwords to cache.
-const KNOWN_MAX: usize = 10_000;
+const MAX_CACHED_PASSWORDS: usize = 10_000;
 
 /// This broker's authentication state: credential caches, the login throttle and the password hashing
 /// permits.
-pub(crate) struct Logins {
-    known: Mutex<Known>,
-    pub(crate) guesses: Guesses,
-    pub(crate) turns: Semaphore,
-    pub(crate) tokens: IssuerTokens,
+pub(crate) struct AuthenticationState {
+    passwords: Mutex<PasswordCache>,
+    pub(crate) throttle: LoginThrottle,
+    pub(crate) hash_permits: Semaphore,
+    pub(crate) oidc: OidcValidator,
 }
 
 #[derive(Default)]
-struct Known {
+struct PasswordCache {
     /// Maps the digest of a user name and password to the password's stamp.
     stamps: BTreeMap<Vec<u8>, u64>,
-    order: VecDeque<Vec<u8>>,
+    insertion_order: VecDeque<Vec<u8>>,
 }
 
-impl Default for Logins {
+impl Default for AuthenticationState {
     fn default() -> Self {
         Self {
-            known: Mutex::default(),
-            guesses: Guesses::default(),
-            turns: Semaphore::new(CHECKED_AT_ONCE),
-            tokens: IssuerTokens::default(),
+            passwords: Mutex::default(),
+            throttle: LoginThrottle::default(),
+            hash_permits: Semaphore::new(MAX_CONCURRENT_HASHES),
+            oidc: OidcValidator::default(),
         }
     }
 }
@@ -47,24 +47,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Logins {
-    pub(crate) fn knows(&self, digest: &[u8], stamp: u64) -> bool {
-        lock(&self.known).stamps.get(digest) == Some(&stamp)
+impl AuthenticationState {
+    pub(crate) fn is_password_cached(&self, digest: &[u8], stamp: u64) -> bool {
+        lock(&self.passwords).stamps.get(digest) == Some(&stamp)
     }
 
-    pub(crate) fn learn(&self, digest: Vec<u8>, stamp: u64) {
-        let mut known = lock(&self.known);
-        if known.stamps.insert(digest.clone(), stamp).is_none() {
-            known.order.push_back(digest);
+    pub(crate) fn cache_password(&self, digest: Vec<u8>, stamp: u64) {
+        let mut passwords = lock(&self.passwords);
+        if passwords.stamps.insert(digest.clone(), stamp).is_none() {
+            passwords.insertion_order.push_back(digest);
         }
-        if known.order.len() > KNOWN_MAX
-            && let Some(oldest) = known.order.pop_front()
+        if passwords.insertion_order.len() > MAX_CACHED_PASSWORDS
+            && let Some(oldest) = passwords.insertion_order.pop_front()
         {
-            known.stamps.remove(&oldest);
+            passwords.stamps.remove(&oldest);
         }
     }
 }
 
-pub(crate) fn failed(message: &str) -> ApiError {
+pub(crate) fn login_failed(message: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, message)
 }

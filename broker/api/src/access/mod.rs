@@ -34,9 +34,9 @@ use std::time::Duration;
 use engine::config::EngineConfig;
 use engine::metadata::Metadata;
 use engine::metadata::command::{Command, CommandReply};
-use engine::partition::Partitions;
-use engine::raft::Groups;
-use engine::runtime::{Seams, Tls};
+use engine::partition::PartitionManager;
+use engine::raft::RaftGroups;
+use engine::runtime::{Env, Tls};
 use prometheus_client::registry::Registry;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -44,30 +44,30 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::connections::Connections;
-use crate::access::guard::Guard;
-use crate::access::logins::Logins;
-use crate::access::spans::Spans;
-use crate::access::trail::AuditLog;
-use crate::access::troubles::Troubles;
-use crate::access::usage::Usage;
+use crate::access::connections::ConnectionLimiter;
+use crate::access::guard::SecurityCache;
+use crate::access::logins::AuthenticationState;
+use crate::access::spans::SpanRecorder;
+use crate::access::trail::AuditBuffer;
+use crate::access::troubles::RecentDenials;
+use crate::access::usage::QuotaUsage;
 use crate::metrics::ApiMetrics;
 
 /// Timeout for a metadata change if the caller did not specify one.
-pub const METADATA_DEADLINE: Duration = Duration::from_secs(10);
+pub const DEFAULT_METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The broker components that the API is built from.
-pub struct ApiParts {
+pub struct ApiDependencies {
     /// Injected dependencies on the environment, such as the clock, the network and randomness.
-    pub seams: Seams,
+    pub env: Env,
     /// The broker's configuration.
     pub config: Arc<EngineConfig>,
     /// Cluster metadata: topics, brokers and leaders.
     pub metadata: Metadata,
     /// Replicas on this broker.
-    pub partitions: Partitions,
+    pub partitions: PartitionManager,
     /// Raft groups on this broker.
-    pub groups: Groups,
+    pub groups: RaftGroups,
     /// Write-ahead log.
     pub wal: raft_store::Wal,
     /// The TLS configuration, or `None` if TLS is disabled.
@@ -77,7 +77,7 @@ pub struct ApiParts {
     /// This crate's metrics, registered with `registry`.
     pub metrics: ApiMetrics,
     /// Records spans for traced requests.
-    pub spans: Spans,
+    pub spans: SpanRecorder,
 }
 
 /// The lowest API layer, which authenticates, authorizes and admits requests. Cheap to clone.
@@ -86,17 +86,17 @@ pub struct Access(Arc<AccessState>);
 
 /// The state shared by all clones of [`Access`].
 pub struct AccessState {
-    parts: ApiParts,
-    pub(crate) me: BrokerId,
-    pub(crate) connections: Connections,
-    pub(crate) guard: Guard,
-    pub(crate) logins: Logins,
-    pub(crate) usage: Usage,
-    pub(crate) trail: AuditLog,
-    pub(crate) troubles: Troubles,
+    deps: ApiDependencies,
+    pub(crate) broker_id: BrokerId,
+    pub(crate) connections: ConnectionLimiter,
+    pub(crate) security_cache: SecurityCache,
+    pub(crate) auth_state: AuthenticationState,
+    pub(crate) quota_usage: QuotaUsage,
+    pub(crate) audit_log: AuditBuffer,
+    pub(crate) recent_denials: RecentDenials,
     /// Serializes changes to users, ACLs and API keys. Otherwise two concurrent changes could each remove the
     /// administrator that the other relies on.
-    pub(crate) securing: Mutex<()>,
+    pub(crate) security_update_lock: Mutex<()>,
     pub(crate) started: Instant,
     /// Cancelled when shutdown begins.
     stopping: CancellationToken,
@@ -113,41 +113,41 @@ impl Deref for Access {
 }
 
 impl Access {
-    pub(crate) fn new(parts: ApiParts) -> Self {
-        let EngineConfig { limits, security, .. } = &*parts.config;
+    pub(crate) fn new(deps: ApiDependencies) -> Self {
+        let EngineConfig { limits, security, .. } = &*deps.config;
         Self(Arc::new(AccessState {
-            me: BrokerId(parts.config.node.id),
-            connections: Connections::new(limits, security, parts.metrics.clone()),
-            guard: Guard::default(),
-            logins: Logins::default(),
-            usage: Usage::default(),
-            trail: AuditLog::default(),
-            troubles: Troubles::default(),
-            securing: Mutex::default(),
+            broker_id: BrokerId(deps.config.node.id),
+            connections: ConnectionLimiter::new(limits, security, deps.metrics.clone()),
+            security_cache: SecurityCache::default(),
+            auth_state: AuthenticationState::default(),
+            quota_usage: QuotaUsage::default(),
+            audit_log: AuditBuffer::default(),
+            recent_denials: RecentDenials::default(),
+            security_update_lock: Mutex::default(),
             started: Instant::now(),
             stopping: CancellationToken::new(),
             is_leaving: AtomicBool::new(false),
-            parts,
+            deps,
         }))
     }
 
     /// The connection limiter, shared by all frontends.
-    pub fn connections(&self) -> &Connections {
+    pub fn connections(&self) -> &ConnectionLimiter {
         &self.connections
     }
 
     /// The span recorder for traced requests.
-    pub fn spans(&self) -> &Spans {
-        &self.parts.spans
+    pub fn spans(&self) -> &SpanRecorder {
+        &self.deps.spans
     }
 
     /// This broker's metrics.
     pub fn metrics(&self) -> &ApiMetrics {
-        &self.parts.metrics
+        &self.deps.metrics
     }
 
     /// Makes the broker report that it is not ready, while it continues to serve clients.
-    pub fn turn_clients_away(&self) {
+    pub fn mark_not_ready(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
@@ -174,25 +174,29 @@ impl Access {
     }
 
     /// Proposes a metadata change. On success, this broker's metadata image already includes the change.
-    pub(crate) async fn change(&self, command: Command, deadline: Instant) -> Result<CommandReply, ApiError> {
-        self.parts.metadata.propose(command, deadline.saturating_duration_since(Instant::now())).await
+    pub(crate) async fn propose_metadata(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<CommandReply, ApiError> {
+        self.deps.metadata.propose(command, deadline.saturating_duration_since(Instant::now())).await
     }
 
     /// The leader of the metadata group, provided that this broker can reach both it and a majority of the
     /// voters.
     pub(crate) fn controller(&self) -> Option<BrokerId> {
-        let metadata = &self.parts().metadata;
+        let metadata = &self.deps().metadata;
         let leader = metadata.controller()?;
         let quorum = metadata.quorum();
-        (quorum.lost_for.is_none() && !quorum.silent.contains(&leader)).then_some(leader)
+        (quorum.lost_for.is_none() && !quorum.unreachable.contains(&leader)).then_some(leader)
     }
 
     /// The current cluster time, as Unix time in milliseconds.
     pub fn now_ms(&self) -> i64 {
-        self.parts.groups.peers().time().now_ms()
+        self.deps.groups.peers().time().now_ms()
     }
 
-    pub(crate) fn parts(&self) -> &ApiParts {
-        &self.parts
+    pub(crate) fn deps(&self) -> &ApiDependencies {
+        &self.deps
     }
 }

@@ -1,6 +1,6 @@
 //! The table of all client operations, with the permission and resource type that each requires.
 
-use engine::security::{ResourceKind, Right};
+use engine::security::{AclOperation, ResourceKind};
 
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident: $right:ident $resource:ident,)+) => {
@@ -22,9 +22,9 @@ macro_rules! operations {
 
             /// The permission that the operation requires on its resource.
             #[must_use]
-            pub const fn right(self) -> Right {
+            pub const fn right(self) -> AclOperation {
                 match self {
-                    $(Self::$name => Right::$right,)+
+                    $(Self::$name => AclOperation::$right,)+
                 }
             }
 
@@ -258,14 +258,15 @@ operations! {
 impl Operation {
     /// True if the operation is recorded in the audit log, because it changes what other clients see or may
     /// do.
-    pub(crate) fn is_change(self) -> bool {
-        let changes = matches!(self.right(), Right::Create | Right::Delete | Right::Alter);
-        changes || matches!(self, Self::ResetOffsets | Self::CancelScheduled)
+    pub(crate) fn is_audited(self) -> bool {
+        let modifies =
+            matches!(self.right(), AclOperation::Create | AclOperation::Delete | AclOperation::Alter);
+        modifies || matches!(self, Self::ResetOffsets | Self::CancelScheduled)
     }
 
     /// True if the audit entry captures all state that the operation changes, so that equal states before and
     /// after mean a no-op.
-    pub(crate) const fn changes_state(self) -> bool {
+    pub(crate) const fn has_audited_state(self) -> bool {
         matches!(
             self,
             Self::CreateTopic
@@ -280,7 +281,7 @@ impl Operation {
 
     /// True if request quotas do not apply. A throttled consumer must not also lose its partitions, and
     /// quotas must always remain changeable.
-    pub(crate) const fn is_uncounted(self) -> bool {
+    pub(crate) const fn is_quota_exempt(self) -> bool {
         let keeps_membership = matches!(
             self,
             Self::Heartbeat
@@ -295,23 +296,23 @@ impl Operation {
         let is_part_of_another = matches!(self, Self::NameTopics);
         keeps_membership
             || is_part_of_another
-            || self.is_about_oneself()
+            || self.is_self_query()
             || matches!(self, Self::SetQuota | Self::ChangeRates | Self::DeleteQuota | Self::ListQuotas)
     }
 
     /// True if the operation only concerns the caller, and so requires no permission.
-    pub(crate) const fn is_about_oneself(self) -> bool {
+    pub(crate) const fn is_self_query(self) -> bool {
         matches!(self, Self::WhoAmI | Self::ListOwnRights)
     }
 
     /// The operation's name in the audit log, such as `create_topic`.
     pub(crate) fn name(self) -> String {
         let mut name = String::new();
-        for letter in format!("{self:?}").chars() {
-            if letter.is_uppercase() && !name.is_empty() {
+        for character in format!("{self:?}").chars() {
+            if character.is_uppercase() && !name.is_empty() {
                 name.push('_');
             }
-            name.push(letter.to_ascii_lowercase());
+            name.push(character.to_ascii_lowercase());
         }
         name
     }

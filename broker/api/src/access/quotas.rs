@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine::metadata::command::Expected;
-use engine::security::{Entry, Meter, Quota, QuotaKind, ResourceKind, quota_at};
+use engine::metadata::command::WritePrecondition;
+use engine::security::{Quota, QuotaKind, QuotaMetric, ResourceKind, SecurityEntry, quota_path};
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use wire::api_error::ApiError;
 
 use crate::access::Access;
-use crate::access::rights::CLUSTER;
-use crate::access::rule_check::check_thing;
-use crate::access::usage::Key;
-use crate::access::usage::exceeded;
-use crate::access::users::{put, remove};
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::rule_check::validate_resource_name;
+use crate::access::usage::QuotaKey;
+use crate::access::usage::quota_exceeded;
+use crate::access::users::{put_entry, remove_entry};
 use crate::invalid;
 use crate::{Operation, Principal, RequestContext};
 
@@ -22,9 +22,14 @@ const NAME_BYTES_MAX: usize = 249;
 
 impl Access {
     /// The rate limits that apply to a request, each with the key that its usage is tracked under.
-    fn rates(&self, context: &RequestContext, meter: Meter, topic: Option<&str>) -> Vec<(Key, u64)> {
-        let vault = self.vault();
-        if vault.quotas.is_empty() || context.principal == Principal::Broker {
+    fn applicable_rates(
+        &self,
+        context: &RequestContext,
+        metric: QuotaMetric,
+        topic: Option<&str>,
+    ) -> Vec<(QuotaKey, u64)> {
+        let security = self.security();
+        if security.quotas.is_empty() || context.principal == Principal::Broker {
             return Vec::new();
         }
         let names = [
@@ -33,8 +38,8 @@ impl Access {
             (QuotaKind::Topic, topic.unwrap_or_default()),
         ];
         let rate = |(kind, name): (QuotaKind, &str)| {
-            let rate = vault.quotas.resolve(kind, name, |quota| quota.rate(meter))?;
-            Some(((kind, meter, name.to_owned()), rate))
+            let rate = security.quotas.resolve(kind, name, |quota| quota.rate(metric))?;
+            Some(((kind, metric, name.to_owned()), rate))
         };
         names.into_iter().filter_map(rate).collect()
     }
@@ -44,48 +49,54 @@ impl Access {
     /// # Errors
     /// `QuotaExceeded`, with a retry delay, if one of the quotas is exhausted. Nothing is charged in that
     /// case. Never fails if the context has a `throttle_delay`, which receives the delay instead.
-    pub(crate) fn draw(
+    pub(crate) fn charge_quota(
         &self,
         context: &RequestContext,
-        meter: Meter,
+        metric: QuotaMetric,
         topic: Option<&str>,
         amount: usize,
     ) -> Result<(), ApiError> {
-        let rates = self.rates(context, meter, topic);
+        let rates = self.applicable_rates(context, metric, topic);
         if rates.is_empty() {
             return Ok(());
         }
         let amount = u64::try_from(amount).unwrap_or(u64::MAX);
-        let told = |(wait, (kind, meter, name)): (Duration, Key)| {
-            let what = match meter {
-                Meter::Produced => "produced bytes",
-                Meter::Fetched => "fetched bytes",
-                Meter::Requests => "requests",
+        let report_exceeded = |(wait, (kind, metric, name)): (Duration, QuotaKey)| {
+            let unit = match metric {
+                QuotaMetric::Produced => "produced bytes",
+                QuotaMetric::Fetched => "fetched bytes",
+                QuotaMetric::Requests => "requests",
             };
-            let error = exceeded(kind, &name, what, wait);
-            self.note_trouble(context, (ResourceKind::Topic, topic.unwrap_or_default()), &error);
+            let error = quota_exceeded(kind, &name, unit, wait);
+            self.record_rejection(context, (ResourceKind::Topic, topic.unwrap_or_default()), &error);
             error
         };
-        if let Some(debt) = &context.debt {
-            if let Some((wait, key)) = self.usage.owe(&rates, amount) {
-                told((wait, key));
-                let mut owed = debt.of();
-                *owed = wait.max(*owed);
+        if let Some(throttle_delay) = &context.throttle_delay {
+            if let Some((wait, key)) = self.quota_usage.consume_with_overdraft(&rates, amount) {
+                report_exceeded((wait, key));
+                let mut delay = throttle_delay.lock();
+                *delay = wait.max(*delay);
             }
             return Ok(());
         }
-        self.usage.take(&rates, amount).map_err(told)
+        self.quota_usage.try_consume(&rates, amount).map_err(report_exceeded)
     }
 
     /// Charges for data that has already been read. Never fails: any excess delays subsequent reads.
-    pub(crate) fn drawn(&self, context: &RequestContext, meter: Meter, topic: &str, amount: usize) {
-        if context.debt.is_some() {
-            let _ = self.draw(context, meter, Some(topic), amount);
+    pub(crate) fn charge_quota_after_read(
+        &self,
+        context: &RequestContext,
+        metric: QuotaMetric,
+        topic: &str,
+        amount: usize,
+    ) {
+        if context.throttle_delay.is_some() {
+            let _ = self.charge_quota(context, metric, Some(topic), amount);
             return;
         }
-        let rates = self.rates(context, meter, Some(topic));
+        let rates = self.applicable_rates(context, metric, Some(topic));
         if !rates.is_empty() {
-            self.usage.charge(&rates, u64::try_from(amount).unwrap_or(u64::MAX));
+            self.quota_usage.charge(&rates, u64::try_from(amount).unwrap_or(u64::MAX));
         }
     }
 
@@ -95,17 +106,21 @@ impl Access {
     /// `InvalidRequest`.
     pub fn set_quota(&self, context: &RequestContext, quota: Quota) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let at = quota_at(quota.kind, &quota.name);
-        let admitted = self.admit(context, Operation::SetQuota, &[CLUSTER]);
-        self.serve(admitted.map(|pass| pass.about(self, [at.clone()])), async move {
-            check_quota(&quota)?;
-            if quota.is_idle() {
+        let path = quota_path(quota.kind, &quota.name);
+        let admitted = self.admit(context, Operation::SetQuota, &[CLUSTER_RESOURCE]);
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
+            validate_quota(&quota)?;
+            if quota.has_no_limits() {
                 return Err(invalid(
                     "the quota has no limits",
                     "set a limit on bytes, requests or connections",
                 ));
             }
-            self.secure(vec![put(at, &Entry::Quota(quota), Expected::Anything)], deadline).await
+            self.commit_security_changes(
+                vec![put_entry(path, &SecurityEntry::Quota(quota), WritePrecondition::Any)],
+                deadline,
+            )
+            .await
         })
     }
 
@@ -114,30 +129,30 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidRequest`.
-    pub fn change_rates(
+    pub fn alter_quota_rates(
         &self,
         context: &RequestContext,
         (kind, name): (QuotaKind, String),
-        rates: BTreeMap<Meter, Option<u64>>,
+        rates: BTreeMap<QuotaMetric, Option<u64>>,
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let at = quota_at(kind, &name);
-        let admitted = self.admit(context, Operation::ChangeRates, &[CLUSTER]);
-        let edit = move |known| {
-            let mut quota = match known {
-                Some(Entry::Quota(quota)) => quota,
+        let path = quota_path(kind, &name);
+        let admitted = self.admit(context, Operation::ChangeRates, &[CLUSTER_RESOURCE]);
+        let edit = move |existing| {
+            let mut quota = match existing {
+                Some(SecurityEntry::Quota(quota)) => quota,
                 _ => Quota::new(kind, name.clone()),
             };
-            rates.iter().for_each(|(meter, rate)| quota.set_rate(*meter, *rate));
-            check_quota(&quota)?;
-            Ok((!quota.is_idle()).then_some(Entry::Quota(quota)))
+            rates.iter().for_each(|(metric, rate)| quota.set_rate(*metric, *rate));
+            validate_quota(&quota)?;
+            Ok((!quota.has_no_limits()).then_some(SecurityEntry::Quota(quota)))
         };
         if dry_run {
             return ready(admitted.and_then(|_| edit(None).map(drop))).boxed();
         }
-        self.serve(admitted.map(|pass| pass.about(self, [at.clone()])), async move {
-            self.edit(&at, edit, deadline).await.map(drop)
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
+            self.edit_security_entry(&path, edit, deadline).await.map(drop)
         })
     }
 
@@ -152,10 +167,10 @@ impl Access {
         name: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let at = quota_at(kind, &name);
-        let admitted = self.admit(context, Operation::DeleteQuota, &[CLUSTER]);
-        self.serve(admitted.map(|pass| pass.about(self, [at.clone()])), async move {
-            self.secure(vec![remove(at, Expected::Something)], deadline).await
+        let path = quota_path(kind, &name);
+        let admitted = self.admit(context, Operation::DeleteQuota, &[CLUSTER_RESOURCE]);
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
+            self.commit_security_changes(vec![remove_entry(path, WritePrecondition::Present)], deadline).await
         })
     }
 
@@ -164,13 +179,13 @@ impl Access {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_quotas(&self, context: &RequestContext) -> Result<Vec<Quota>, ApiError> {
-        self.admit(context, Operation::ListQuotas, &[CLUSTER])?;
-        Ok(self.vault().quotas.all().cloned().collect())
+        self.admit(context, Operation::ListQuotas, &[CLUSTER_RESOURCE])?;
+        Ok(self.security().quotas.all().cloned().collect())
     }
 }
 
 /// Validates a quota's name and limits.
-fn check_quota(quota: &Quota) -> Result<(), ApiError> {
+fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
     if !(1..=NAME_BYTES_MAX).contains(&quota.name.len()) {
         return Err(invalid(
             "invalid quota name: must be 1 to 249 bytes long",
@@ -178,7 +193,7 @@ fn check_quota(quota: &Quota) -> Result<(), ApiError> {
         ));
     }
     if quota.kind == QuotaKind::Topic {
-        check_thing((ResourceKind::Topic, &quota.name), false)?;
+        validate_resource_name((ResourceKind::Topic, &quota.name), false)?;
     }
     let limits = [quota.produced, quota.fetched, quota.requests, quota.connections.map(u64::from)];
     if limits.contains(&Some(0)) {

@@ -1,7 +1,7 @@
 //! Validation of new ACLs. An ACL that can never match is rejected, because it would give a false sense of
 //! protection.
 
-use engine::security::{ANY, ROLE, ResourceKind, Right, Rule};
+use engine::security::{AclOperation, AclRule, ROLE_PREFIX, ResourceKind, WILDCARD};
 use wire::api_error::ApiError;
 use wire::topic_name::{self, INTERNAL_PREFIX};
 use wire::topic_pattern::TopicPattern;
@@ -15,14 +15,14 @@ const NAME_BYTES_MAX: usize = 249;
 const USER_BYTES_MAX: usize = 249;
 
 /// Validates a user or role name: it must be printable and must not contain ACL syntax.
-pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
-    let is_fine = (1..=USER_BYTES_MAX).contains(&name.len())
+pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {
+    let is_valid = (1..=USER_BYTES_MAX).contains(&name.len())
         && !name.chars().any(char::is_control)
         && name.trim() == name
-        && name != ANY
+        && name != WILDCARD
         && !name.contains(':')
         && !name.contains('/');
-    if is_fine {
+    if is_valid {
         return Ok(());
     }
     Err(invalid(
@@ -32,26 +32,26 @@ pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
 }
 
 /// Validates a new ACL.
-pub(crate) fn check_rule(rule: &Rule) -> Result<(), ApiError> {
-    match rule.who.strip_prefix(ROLE) {
-        Some(role) => check_name(role)?,
-        None if rule.who == ANY => {}
-        None => check_name(&rule.who)?,
+pub(crate) fn validate_acl(rule: &AclRule) -> Result<(), ApiError> {
+    match rule.principal.strip_prefix(ROLE_PREFIX) {
+        Some(role) => validate_principal_name(role)?,
+        None if rule.principal == WILDCARD => {}
+        None => validate_principal_name(&rule.principal)?,
     }
-    check_thing((rule.kind, &rule.name), rule.prefix)?;
-    check_right(rule)?;
-    rule.check().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
+    validate_resource_name((rule.kind, &rule.name), rule.prefix)?;
+    validate_permission(rule)?;
+    rule.validate_host().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
 }
 
 /// Rejects uses of Kafka-specific permissions that would have a different meaning in this broker.
-fn check_right(rule: &Rule) -> Result<(), ApiError> {
-    let (is_supported, why, hint) = match rule.right {
-        Right::DescribeConfigs | Right::AlterConfigs => (
+fn validate_permission(rule: &AclRule) -> Result<(), ApiError> {
+    let (is_supported, message, hint) = match rule.permission {
+        AclOperation::DescribeConfigs | AclOperation::AlterConfigs => (
             matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::Cluster),
             "access to settings can be allowed on a topic, a group or the cluster, and cannot be denied separately",
             "use the describe or alter permission, which applies to the whole resource",
         ),
-        Right::IdempotentWrite => (
+        AclOperation::IdempotentWrite => (
             rule.kind == ResourceKind::Cluster,
             "idempotent-write can only be allowed on the cluster and cannot be denied, because the \
                  write permission includes it",
@@ -59,12 +59,15 @@ fn check_right(rule: &Rule) -> Result<(), ApiError> {
         ),
         _ => return Ok(()),
     };
-    if rule.allow && is_supported { Ok(()) } else { Err(invalid(why, hint)) }
+    if rule.allow && is_supported { Ok(()) } else { Err(invalid(message, hint)) }
 }
 
 /// Fails if no resource of this kind can have this name or, if `is_prefix` is set, a name with this prefix.
-pub(crate) fn check_thing((kind, name): (ResourceKind, &str), is_prefix: bool) -> Result<(), ApiError> {
-    if name == ANY || kind == ResourceKind::Cluster {
+pub(crate) fn validate_resource_name(
+    (kind, name): (ResourceKind, &str),
+    is_prefix: bool,
+) -> Result<(), ApiError> {
+    if name == WILDCARD || kind == ResourceKind::Cluster {
         return Ok(());
     }
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
@@ -77,41 +80,43 @@ pub(crate) fn check_thing((kind, name): (ResourceKind, &str), is_prefix: bool) -
     // A group name may legally look like a pattern, but this is rare, and a prefix ACL can still match such a
     // group.
     if TopicPattern::is_pattern(name) && (is_topic || !is_prefix && TopicPattern::parse(name).is_ok()) {
-        return Err(no_pattern(kind, name));
+        return Err(pattern_not_supported(kind, name));
     }
     if !is_topic {
         return Ok(());
     }
     // Prepend a character before validating, because internal topics and prefixes such as "." are valid in
     // ACLs but not as topic names.
-    let begins = is_prefix || name.starts_with(INTERNAL_PREFIX);
-    let whole = if begins { format!("x{}", name.trim_start_matches('_')) } else { name.to_owned() };
-    topic_name::validate(whole.get(..NAME_BYTES_MAX).unwrap_or(&whole))
+    let needs_padding = is_prefix || name.starts_with(INTERNAL_PREFIX);
+    let candidate =
+        if needs_padding { format!("x{}", name.trim_start_matches('_')) } else { name.to_owned() };
+    topic_name::validate(candidate.get(..NAME_BYTES_MAX).unwrap_or(&candidate))
 }
 
-fn no_pattern(kind: ResourceKind, name: &str) -> ApiError {
-    let begin: String = name.chars().take_while(|sign| !"*>".contains(*sign)).collect();
-    let shown: String = name.chars().take(60).collect();
-    let hint = if begin.is_empty() {
+fn pattern_not_supported(kind: ResourceKind, name: &str) -> ApiError {
+    let prefix: String = name.chars().take_while(|character| !"*>".contains(*character)).collect();
+    let truncated: String = name.chars().take(60).collect();
+    let hint = if prefix.is_empty() {
         format!("specify one {} or a name prefix, or use * alone to match all", kind.name())
     } else {
-        format!("did you mean the prefix {begin:?}?")
+        format!("did you mean the prefix {prefix:?}?")
     };
-    invalid(&format!("ACLs do not support patterns such as {shown:?}"), &hint)
+    invalid(&format!("ACLs do not support patterns such as {truncated:?}"), &hint)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn fault(who: &str, kind: ResourceKind, name: &str, prefix: bool) -> Option<String> {
-        let (who, name, host) = (who.into(), name.into(), ANY.into());
-        let rule = Rule { who, kind, name, prefix, right: Right::Read, allow: false, host };
-        check_rule(&rule).err().map(|error| format!("{error}: {}", error.hint))
+    fn validation_error(principal: &str, kind: ResourceKind, name: &str, prefix: bool) -> Option<String> {
+        let (principal, name, host) = (principal.into(), name.into(), WILDCARD.into());
+        let rule =
+            AclRule { principal, kind, name, prefix, permission: AclOperation::Read, allow: false, host };
+        validate_acl(&rule).err().map(|error| format!("{error}: {}", error.hint))
     }
 
     #[test]
-    fn a_rule_that_can_match_nothing_is_refused() {
+    fn acl_that_can_never_match_is_rejected() {
         use ResourceKind::{Cluster, Group, Subscription, Topic, TransactionalId};
         for (kind, name, prefix) in [
             (Topic, "shop.salaries", false),
@@ -127,7 +132,7 @@ mod tests {
             (TransactionalId, "a/b:7", false),
             (Cluster, "*", false),
         ] {
-            assert_eq!(fault("reader", kind, name, prefix), None, "{kind:?} {name} {prefix}");
+            assert_eq!(validation_error("reader", kind, name, prefix), None, "{kind:?} {name} {prefix}");
         }
         for (kind, name, prefix) in [
             (Topic, "shop.>", false),
@@ -141,30 +146,30 @@ mod tests {
             (Group, "shop.>", false),
             (Subscription, "shop.*", false),
         ] {
-            assert!(fault("reader", kind, name, prefix).is_some(), "{kind:?} {name} {prefix}");
+            assert!(validation_error("reader", kind, name, prefix).is_some(), "{kind:?} {name} {prefix}");
         }
-        let told = fault("reader", Topic, "shop.>", false).unwrap();
-        assert!(told.contains("did you mean the prefix \"shop.\"?"), "{told}");
-        assert!(fault("role:*", Topic, "t", false).is_some(), "* is not a valid role name");
-        assert_eq!(fault("*", Topic, "t", false), None);
+        let message = validation_error("reader", Topic, "shop.>", false).unwrap();
+        assert!(message.contains("did you mean the prefix \"shop.\"?"), "{message}");
+        assert!(validation_error("role:*", Topic, "t", false).is_some(), "* is not a valid role name");
+        assert_eq!(validation_error("*", Topic, "t", false), None);
     }
 
     #[test]
-    fn a_right_that_only_kafka_has_never_becomes_a_larger_one() {
-        let is_taken = |right, kind, allow| {
-            let (who, name, host) = ("reader".into(), ANY.into(), ANY.into());
-            check_rule(&Rule { who, kind, name, prefix: false, right, allow, host }).is_ok()
+    fn kafka_specific_permissions_are_accepted_only_where_supported() {
+        let is_accepted = |permission, kind, allow| {
+            let (principal, name, host) = ("reader".into(), WILDCARD.into(), WILDCARD.into());
+            validate_acl(&AclRule { principal, kind, name, prefix: false, permission, allow, host }).is_ok()
         };
-        for right in Right::OF_KAFKA {
-            let taken = ResourceKind::EVERY.into_iter().filter(|kind| is_taken(right, *kind, true));
-            let supported: &[ResourceKind] = match right {
-                Right::IdempotentWrite => &[ResourceKind::Cluster],
+        for permission in AclOperation::KAFKA_SPECIFIC {
+            let accepted = ResourceKind::ALL.into_iter().filter(|kind| is_accepted(permission, *kind, true));
+            let supported: &[ResourceKind] = match permission {
+                AclOperation::IdempotentWrite => &[ResourceKind::Cluster],
                 _ => &[ResourceKind::Cluster, ResourceKind::Topic, ResourceKind::Group],
             };
-            assert_eq!(taken.collect::<Vec<_>>(), supported, "{right:?}");
+            assert_eq!(accepted.collect::<Vec<_>>(), supported, "{permission:?}");
             assert!(
-                !supported.iter().any(|kind| is_taken(right, *kind, false)),
-                "{right:?} cannot be denied alone"
+                !supported.iter().any(|kind| is_accepted(permission, *kind, false)),
+                "{permission:?} cannot be denied alone"
             );
         }
     }

@@ -25,22 +25,22 @@ pub struct Span {
     /// The span ID. Never 0.
     pub id: u64,
     /// Start time, as Unix time in nanoseconds.
-    pub began_ns: u64,
+    pub start_ns: u64,
     /// The span's duration.
-    pub took: Duration,
+    pub duration: Duration,
     /// The span's attributes.
-    pub facts: SpanFacts,
+    pub attributes: SpanAttributes,
 }
 
 /// The attributes that describe a span.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SpanFacts {
+pub struct SpanAttributes {
     /// The operation that the span covers.
-    pub deed: Deed,
+    pub operation: SpanOperation,
     /// The topic.
     pub topic: String,
     /// The partition and the offset, each only if the span covers exactly one.
-    pub place: Option<(u32, Option<u64>)>,
+    pub position: Option<(u32, Option<u64>)>,
     /// Number of records that the span covers.
     pub records: usize,
     /// The queue name, or empty if no queue is involved.
@@ -48,27 +48,27 @@ pub struct SpanFacts {
     /// HTTP status of the webhook response, or 0 if there was none.
     pub status: u16,
     /// A one-word error type, or empty on success.
-    pub fault: String,
+    pub error_type: String,
 }
 
 /// The broker operation that a span covers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Deed {
+pub enum SpanOperation {
     /// Appending records to a partition.
     #[default]
     Write,
     /// Sending records to a webhook endpoint.
     Push,
     /// Delivering records to a queue worker.
-    HandOut,
+    Deliver,
 }
 
 /// Records spans for export. Cheap to clone, and a no-op if no collector is configured.
 #[derive(Clone, Default)]
-pub struct Spans(Option<Arc<Open>>);
+pub struct SpanRecorder(Option<Arc<SpanSink>>);
 
-struct Open {
-    to: mpsc::Sender<Span>,
+struct SpanSink {
+    sender: mpsc::Sender<Span>,
     random: Random,
     clock: Clock,
     dropped: Counter,
@@ -76,64 +76,68 @@ struct Open {
 
 /// A span that has started but not ended.
 #[derive(Debug, Clone, Copy)]
-pub struct Begun {
+pub struct ActiveSpan {
     parent: TraceParent,
     id: u64,
-    at: Instant,
-    began_ns: u64,
+    started_at: Instant,
+    start_ns: u64,
 }
 
-impl Spans {
+impl SpanRecorder {
     /// Creates a recorder that buffers up to `capacity` spans, and counts the spans that overflow in
     /// `dropped`.
     #[must_use]
-    pub fn open(
+    pub fn new(
         (random, clock): (Random, Clock),
-        room: usize,
+        capacity: usize,
         dropped: Counter,
     ) -> (Self, mpsc::Receiver<Span>) {
-        let (to, spans) = mpsc::channel(room);
-        (Self(Some(Arc::new(Open { to, random, clock, dropped }))), spans)
+        let (sender, receiver) = mpsc::channel(capacity);
+        (Self(Some(Arc::new(SpanSink { sender, random, clock, dropped }))), receiver)
     }
 
     /// Starts a span. Returns `None` if tracing is disabled or the trace is missing or not sampled. `trace`
     /// is called only if tracing is enabled.
     #[must_use]
-    pub fn begin(&self, trace: impl FnOnce() -> Option<TraceParent>) -> Option<Begun> {
-        let open = self.0.as_ref()?;
+    pub fn begin(&self, trace: impl FnOnce() -> Option<TraceParent>) -> Option<ActiveSpan> {
+        let sink = self.0.as_ref()?;
         let parent = trace().filter(|trace| trace.is_sampled())?;
-        let began_ns = u64::try_from(open.clock.now_ms()).unwrap_or_default().saturating_mul(1_000_000);
-        Some(Begun { parent, id: open.random.nonzero_u64(), at: Instant::now(), began_ns })
+        let start_ns = u64::try_from(sink.clock.now_ms()).unwrap_or_default().saturating_mul(1_000_000);
+        Some(ActiveSpan { parent, id: sink.random.nonzero_u64(), started_at: Instant::now(), start_ns })
     }
 
     /// Ends a span and queues it for export.
-    pub fn end(&self, begun: Begun, facts: SpanFacts) {
-        let (Some(open), Begun { parent, id, at, began_ns }) = (&self.0, begun) else { return };
-        if open.to.try_send(Span { parent, id, began_ns, took: at.elapsed(), facts }).is_err() {
-            open.dropped.inc();
+    pub fn end(&self, active: ActiveSpan, attributes: SpanAttributes) {
+        let (Some(sink), ActiveSpan { parent, id, started_at, start_ns }) = (&self.0, active) else { return };
+        if sink
+            .sender
+            .try_send(Span { parent, id, start_ns, duration: started_at.elapsed(), attributes })
+            .is_err()
+        {
+            sink.dropped.inc();
         }
     }
 }
 
-impl Begun {
+impl ActiveSpan {
     /// The trace context for children of this span.
     #[must_use]
-    pub fn place(&self) -> TraceParent {
+    pub fn child_context(&self) -> TraceParent {
         TraceParent { parent_id: self.id, ..self.parent }
     }
 }
 
 /// The value of a record header, if it is present and valid UTF-8. The name is matched case-insensitively.
 #[must_use]
-pub fn header<'a>(headers: &'a [(String, Bytes)], name: &str) -> Option<&'a str> {
-    let found = headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+pub fn header_text<'a>(headers: &'a [(String, Bytes)], name: &str) -> Option<&'a str> {
+    let found = headers.iter().find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
     found.and_then(|(_, value)| std::str::from_utf8(value).ok())
 }
 
 /// The trace context in a record's `traceparent` header.
 #[must_use]
-pub fn trace_of(headers: &[(String, Bytes)]) -> Option<TraceParent> {
-    header(headers, TRACEPARENT)?.parse().ok()
+pub fn trace_from_headers(headers: &[(String, Bytes)]) -> Option<TraceParent> {
+    header_text(headers, TRACEPARENT)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -143,20 +147,26 @@ mod tests {
     const SAMPLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn only_sampled_traces_are_told_and_what_has_no_room_is_counted() {
+    fn only_sampled_spans_are_exported_and_overflow_is_counted() {
         let dropped = Counter::default();
-        let (spans, mut told) = Spans::open((Random::from_seed(1), Clock::system()), 1, dropped.clone());
-        let traced = |text: &str| spans.begin(|| trace_of(&[("Traceparent".into(), text.to_owned().into())]));
+        let (spans, mut exported) =
+            SpanRecorder::new((Random::from_seed(1), Clock::system()), 1, dropped.clone());
+        let traced = |text: &str| {
+            spans.begin(|| trace_from_headers(&[("Traceparent".into(), text.to_owned().into())]))
+        };
         assert!(traced(&SAMPLED.replace("-01", "-00")).is_none() && traced("nonsense").is_none());
-        let begun = traced(SAMPLED).unwrap();
-        assert_eq!(begun.place().trace_id, begun.parent.trace_id);
+        let active = traced(SAMPLED).unwrap();
+        assert_eq!(active.child_context().trace_id, active.parent.trace_id);
         for _ in 0..3 {
-            spans.end(begun, SpanFacts::default());
+            spans.end(active, SpanAttributes::default());
         }
-        let span = told.try_recv().unwrap();
-        assert_eq!((span.parent.parent_id, span.id), (0x00f0_67aa_0ba9_02b7, begun.place().parent_id));
+        let span = exported.try_recv().unwrap();
+        assert_eq!(
+            (span.parent.parent_id, span.id),
+            (0x00f0_67aa_0ba9_02b7, active.child_context().parent_id)
+        );
         assert_eq!(dropped.get(), 2);
-        let off = Spans::default();
-        assert!(off.begin(|| panic!("must not be called when tracing is disabled")).is_none());
+        let disabled = SpanRecorder::default();
+        assert!(disabled.begin(|| panic!("must not be called when tracing is disabled")).is_none());
     }
 }

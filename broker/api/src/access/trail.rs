@@ -12,25 +12,25 @@ use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::access::connections::counted_as;
+use crate::access::connections::address_limit_key;
 use crate::{Operation, RequestContext};
 
 /// Minimum time before the repetitions of an event are written as a summary entry.
-const REFUSALS_TOLD_EVERY: Duration = Duration::from_secs(60);
-const LOGINS_TOLD_EVERY: Duration = Duration::from_secs(3_600);
+const DENIAL_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
+const LOGIN_SUMMARY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum number of distinct logins or denials that are tracked for deduplication, in total and per address.
-const REMEMBERED_MAX: usize = 10_000;
-const OF_ADDRESS_MAX: usize = 200;
+const MAX_TRACKED_EVENTS: usize = 10_000;
+const MAX_TRACKED_PER_ADDRESS: usize = 200;
 /// Maximum number of buffered entries. Further entries are dropped and counted.
-const WAITING_MAX: usize = 50_000;
+const MAX_PENDING_ENTRIES: usize = 50_000;
 /// A write batch is closed once it reaches this many entries or this many bytes.
-const WRITTEN_AT_ONCE: usize = 500;
-const BYTES_AT_ONCE: usize = 1 << 20;
+const MAX_BATCH_ENTRIES: usize = 500;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The outcome of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
+pub(crate) enum AuditOutcome {
     /// The operation succeeded.
     Done,
     /// Authentication or authorization failed.
@@ -43,29 +43,30 @@ pub(crate) enum Outcome {
 
 /// The user who performed an audited operation, and where the request came from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Actor {
+pub(crate) struct AuditActor {
     /// The user name, or empty if the client was not authenticated.
     pub(crate) user: String,
     pub(crate) host: Option<IpAddr>,
     /// Name of the listener.
-    pub(crate) door: String,
+    #[serde(rename = "door")]
+    pub(crate) listener: String,
     /// The client ID.
     pub(crate) client: String,
 }
 
-impl Actor {
+impl AuditActor {
     /// Creates the actor for a login attempt, from the user name that the client claims.
-    pub(crate) fn who_says(user: &str, host: Option<IpAddr>, client: &str) -> Self {
+    pub(crate) fn from_login_attempt(user: &str, host: Option<IpAddr>, client: &str) -> Self {
         let user = user.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
         let host = host.map(|host| host.to_canonical());
-        Self { user, host, door: String::new(), client: client.to_owned() }
+        Self { user, host, listener: String::new(), client: client.to_owned() }
     }
 
-    pub(crate) fn of(context: &RequestContext) -> Self {
+    pub(crate) fn from_context(context: &RequestContext) -> Self {
         Self {
             user: context.principal.name().to_owned(),
             host: context.host.map(|host| host.to_canonical()),
-            door: context.listener.to_string(),
+            listener: context.listener.to_string(),
             client: context.client_id.to_string(),
         }
     }
@@ -73,14 +74,14 @@ impl Actor {
 
 /// One entry of the audit log, stored as JSON.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Entry {
+pub(crate) struct AuditEntry {
     pub(crate) time_ms: i64,
     #[serde(flatten)]
-    pub(crate) actor: Actor,
+    pub(crate) actor: AuditActor,
     pub(crate) operation: String,
     pub(crate) resource: &'static str,
     pub(crate) names: Vec<String>,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: AuditOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
     #[serde(skip_serializing_if = "Value::is_null")]
@@ -92,8 +93,8 @@ pub(crate) struct Entry {
     pub(crate) times: u64,
 }
 
-impl Entry {
-    fn sameness(&self) -> Sameness {
+impl AuditEntry {
+    fn dedup_key(&self) -> DedupKey {
         (self.actor.clone(), self.operation.clone(), self.names.clone(), self.outcome)
     }
 }
@@ -103,155 +104,160 @@ fn is_one(times: &u64) -> bool {
 }
 
 /// The fields that identify repetitions of the same login or denial.
-type Sameness = (Actor, String, Vec<String>, Outcome);
+type DedupKey = (AuditActor, String, Vec<String>, AuditOutcome);
 
-struct Again {
+struct RepeatedEvent {
     since: Instant,
-    last: Entry,
-    more: u64,
+    last: AuditEntry,
+    repeats: u64,
 }
 
 /// Buffers audit entries until the audit writer takes them.
 #[derive(Default)]
-pub(crate) struct AuditLog {
-    inner: Mutex<Inner>,
-    pub(crate) news: Notify,
+pub(crate) struct AuditBuffer {
+    state: Mutex<BufferState>,
+    pub(crate) entry_added: Notify,
 }
 
 /// A serialized audit entry: its Unix time in milliseconds, and its JSON text.
-pub(crate) type Written = (i64, String);
+pub(crate) type EncodedAuditEntry = (i64, String);
 
 /// An audit entry that is waiting to be written.
-pub(crate) struct Waiting {
-    pub(crate) entry: Written,
+pub(crate) struct PendingAuditEntry {
+    pub(crate) entry: EncodedAuditEntry,
     /// Notifies the waiting request once the entry has been written.
-    pub(crate) written: Option<oneshot::Sender<()>>,
+    pub(crate) on_written: Option<oneshot::Sender<()>>,
 }
 
 /// Recently seen events, tracked for deduplication.
 #[derive(Default)]
-struct Known {
-    again: BTreeMap<Sameness, Again>,
+struct RecentEvents {
+    events: BTreeMap<DedupKey, RepeatedEvent>,
     /// Number of tracked events per client address.
-    of_host: BTreeMap<Option<IpAddr>, usize>,
+    count_by_host: BTreeMap<Option<IpAddr>, usize>,
 }
 
-impl Known {
+impl RecentEvents {
     /// Removes the events first seen at least `min_age` ago, and returns summary entries for those that were
     /// repeated.
-    fn old(&mut self, than: Duration) -> Vec<Waiting> {
-        let old = self.again.extract_if(.., |_, again| again.since.elapsed() >= than);
-        let old: Vec<Again> = old.map(|(_, again)| again).collect();
-        let mut told = Vec::new();
-        for Again { last, more, .. } in old {
-            let host = last.actor.host.map(counted_as);
-            match self.of_host.get_mut(&host) {
+    fn take_expired(&mut self, min_age: Duration) -> Vec<PendingAuditEntry> {
+        let expired = self.events.extract_if(.., |_, event| event.since.elapsed() >= min_age);
+        let expired: Vec<RepeatedEvent> = expired.map(|(_, event)| event).collect();
+        let mut summaries = Vec::new();
+        for RepeatedEvent { last, repeats, .. } in expired {
+            let host = last.actor.host.map(address_limit_key);
+            match self.count_by_host.get_mut(&host) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.of_host.remove(&host),
+                _ => _ = self.count_by_host.remove(&host),
             }
-            if more > 0 {
-                told.push(Waiting { entry: text(&Entry { times: more, ..last }), written: None });
+            if repeats > 0 {
+                summaries.push(PendingAuditEntry {
+                    entry: encode_entry(&AuditEntry { times: repeats, ..last }),
+                    on_written: None,
+                });
             }
         }
-        told
+        summaries
     }
 }
 
 #[derive(Default)]
-struct Inner {
-    waiting: VecDeque<Waiting>,
-    logins: Known,
-    refusals: Known,
+struct BufferState {
+    pending: VecDeque<PendingAuditEntry>,
+    logins: RecentEvents,
+    denials: RecentEvents,
     /// Number of entries dropped because the buffer was full.
     lost: u64,
 }
 
-impl AuditLog {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+impl AuditBuffer {
+    fn lock(&self) -> MutexGuard<'_, BufferState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, entry: &Entry, written: Option<oneshot::Sender<()>>) {
-        let waiting = Waiting { entry: text(entry), written };
-        let mut inner = self.lock();
-        if inner.waiting.len() < WAITING_MAX {
-            inner.waiting.push_back(waiting);
+    pub(crate) fn add(&self, entry: &AuditEntry, on_written: Option<oneshot::Sender<()>>) {
+        let pending = PendingAuditEntry { entry: encode_entry(entry), on_written };
+        let mut state = self.lock();
+        if state.pending.len() < MAX_PENDING_ENTRIES {
+            state.pending.push_back(pending);
         } else {
-            inner.lost += 1;
+            state.lost += 1;
         }
-        drop(inner);
-        self.news.notify_one();
+        drop(state);
+        self.entry_added.notify_one();
     }
 
     /// Adds an entry for an event that may repeat often. Beyond a per-address limit, distinct events are
     /// merged into one aggregate entry, so that an attacker who invents events cannot crowd out those of
     /// other clients.
-    pub(crate) fn add_once(&self, mut entry: Entry) {
-        let mut inner = self.lock();
-        let Inner { logins, refusals, .. } = &mut *inner;
-        let known = if entry.outcome == Outcome::Done { logins } else { refusals };
-        if !known.again.contains_key(&entry.sameness()) {
-            let host = entry.actor.host.map(counted_as);
-            let is_full = known.again.len() >= REMEMBERED_MAX;
-            if is_full || known.of_host.get(&host).copied().unwrap_or_default() >= OF_ADDRESS_MAX {
-                let actor = Actor { host: host.filter(|_| !is_full), ..Actor::default() };
-                entry = Entry { actor, operation: "others".to_owned(), names: Vec::new(), ..entry };
+    pub(crate) fn add_deduplicated(&self, mut entry: AuditEntry) {
+        let mut state = self.lock();
+        let BufferState { logins, denials, .. } = &mut *state;
+        let recent = if entry.outcome == AuditOutcome::Done { logins } else { denials };
+        if !recent.events.contains_key(&entry.dedup_key()) {
+            let host = entry.actor.host.map(address_limit_key);
+            let is_full = recent.events.len() >= MAX_TRACKED_EVENTS;
+            if is_full
+                || recent.count_by_host.get(&host).copied().unwrap_or_default() >= MAX_TRACKED_PER_ADDRESS
+            {
+                let actor = AuditActor { host: host.filter(|_| !is_full), ..AuditActor::default() };
+                entry = AuditEntry { actor, operation: "others".to_owned(), names: Vec::new(), ..entry };
             }
         }
-        let key = entry.sameness();
-        if let Some(again) = known.again.get_mut(&key) {
-            (again.last, again.more) = (entry, again.more + 1);
+        let key = entry.dedup_key();
+        if let Some(event) = recent.events.get_mut(&key) {
+            (event.last, event.repeats) = (entry, event.repeats + 1);
             return;
         }
-        *known.of_host.entry(entry.actor.host.map(counted_as)).or_default() += 1;
-        known.again.insert(key, Again { since: Instant::now(), last: entry.clone(), more: 0 });
-        drop(inner);
+        *recent.count_by_host.entry(entry.actor.host.map(address_limit_key)).or_default() += 1;
+        recent.events.insert(key, RepeatedEvent { since: Instant::now(), last: entry.clone(), repeats: 0 });
+        drop(state);
         self.add(&entry, None);
     }
 
     /// Queues summaries for repeated events whose interval has elapsed, and stops tracking all events that
     /// old. If `is_final` is set, does so regardless of age.
-    pub(crate) fn look(&self, is_last: bool) {
-        let after = |usual| if is_last { Duration::ZERO } else { usual };
-        let mut inner = self.lock();
-        let mut told = inner.logins.old(after(LOGINS_TOLD_EVERY));
-        told.extend(inner.refusals.old(after(REFUSALS_TOLD_EVERY)));
-        inner.waiting.extend(told);
+    pub(crate) fn flush_summaries(&self, is_final: bool) {
+        let age_limit = |interval| if is_final { Duration::ZERO } else { interval };
+        let mut state = self.lock();
+        let mut summaries = state.logins.take_expired(age_limit(LOGIN_SUMMARY_INTERVAL));
+        summaries.extend(state.denials.take_expired(age_limit(DENIAL_SUMMARY_INTERVAL)));
+        state.pending.extend(summaries);
     }
 
     /// Takes the next batch of entries to write, and the number of entries dropped since the last call.
-    pub(crate) fn take(&self) -> (Vec<Waiting>, u64) {
-        let mut inner = self.lock();
-        let (mut next, mut bytes) = (Vec::new(), 0);
-        while next.len() < WRITTEN_AT_ONCE && bytes < BYTES_AT_ONCE {
-            let Some(waiting) = inner.waiting.pop_front() else { break };
-            bytes += waiting.entry.1.len();
-            next.push(waiting);
+    pub(crate) fn take_batch(&self) -> (Vec<PendingAuditEntry>, u64) {
+        let mut state = self.lock();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < MAX_BATCH_ENTRIES && bytes < MAX_BATCH_BYTES {
+            let Some(pending) = state.pending.pop_front() else { break };
+            bytes += pending.entry.1.len();
+            batch.push(pending);
         }
-        (next, std::mem::take(&mut inner.lost))
+        (batch, std::mem::take(&mut state.lost))
     }
 }
 
 /// Returned when a request is admitted. Holds the change to audit, if the request is audited.
 #[derive(Default)]
-pub(crate) struct AuditNote(pub(crate) Option<Box<Note>>);
+pub(crate) struct AuditTicket(pub(crate) Option<Box<AuditedChange>>);
 
 /// A change that is about to be made, with the state before it.
-pub(crate) struct Note {
-    pub(crate) actor: Actor,
+pub(crate) struct AuditedChange {
+    pub(crate) actor: AuditActor,
     pub(crate) operation: Operation,
     pub(crate) names: Vec<String>,
     pub(crate) before: Value,
 }
 
-impl AuditNote {
+impl AuditTicket {
     /// True if the request is not audited.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 }
 
-fn text(entry: &Entry) -> Written {
+fn encode_entry(entry: &AuditEntry) -> EncodedAuditEntry {
     // Serializing plain values cannot fail.
     (entry.time_ms, serde_json::to_string(entry).unwrap_or_default())
 }

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use engine::metadata::command::{Command, Expected};
+use engine::metadata::command::{Command, WritePrecondition};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::security::{Entry, KEYS_OWN};
+use engine::security::{PER_USER_KEYS_PATH, SecurityEntry};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -14,16 +14,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
 use crate::access::Access;
-use crate::access::rights::CLUSTER;
-use crate::access::users::put;
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::users::put_entry;
 use crate::{Operation, RequestContext};
 
 /// Time to wait for an empty cluster to raise its feature level automatically to the level that its brokers
 /// support.
-pub(crate) const RISEN_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for refreshing the metadata to find out whether the feature level was raised.
-pub(crate) const NEWS_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const LEVEL_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster's feature level before and after a request to raise it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,9 +82,9 @@ pub struct UpgradeStatus {
     /// The versions of all brokers.
     pub brokers: Vec<BrokerVersion>,
     /// The features that finalizing would enable, each with its level.
-    pub gains: Vec<(u32, &'static str)>,
+    pub new_features: Vec<(u32, &'static str)>,
     /// The oldest release that brokers can be downgraded to, or `None` if no downgrade is possible.
-    pub back_to: Option<&'static str>,
+    pub oldest_downgrade: Option<&'static str>,
     /// The age of this information, if a majority of the metadata voters cannot confirm it.
     pub stale: Option<Duration>,
 }
@@ -95,16 +95,16 @@ impl Access {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn upgrade_status(&self, context: &RequestContext) -> Result<UpgradeStatus, ApiError> {
-        self.admit(context, Operation::UpgradeStatus, &[CLUSTER])?;
-        let (image, levels) = (self.parts().metadata.image(), self.parts().metadata.levels());
+        self.admit(context, Operation::UpgradeStatus, &[CLUSTER_RESOURCE])?;
+        let (image, levels) = (self.deps().metadata.image(), self.deps().metadata.supported_levels());
         let describe = |id: BrokerId| BrokerVersion {
             id,
             version: image.broker(id).map(|entry| entry.version.clone()).unwrap_or_default(),
             feature_level: levels.get(&id).copied(),
         };
-        let brokers = level::brokers(&image).into_iter().map(describe).collect();
+        let brokers = level::all_brokers(&image).into_iter().map(describe).collect();
         let stale = self.stale_for();
-        Ok(UpgradeStatus { stale, ..UpgradeStatus::of(image.feature_level, brokers) })
+        Ok(UpgradeStatus { stale, ..UpgradeStatus::new(image.feature_level, brokers) })
     }
 
     /// Raises the cluster's feature level to the highest level that all brokers support.
@@ -117,15 +117,21 @@ impl Access {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<FeatureLevels, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::FinalizeUpgrade, &[CLUSTER]), async move {
-            let before = self.parts().metadata.image().feature_level;
+        self.run_admitted(self.admit(context, Operation::FinalizeUpgrade, &[CLUSTER_RESOURCE]), async move {
+            let before = self.deps().metadata.image().feature_level;
             let after = self.level_to_finalize()?;
             if after > before && !dry_run {
-                if (level::SECURED..level::KEYS_OF_USERS).contains(&before) && after >= level::KEYS_OF_USERS {
-                    let since = put(KEYS_OWN.to_owned(), &Entry::KeysOwn(self.now_ms()), Expected::Anything);
-                    self.change(Command::Secure(vec![since]), deadline).await?;
+                if (level::SECURITY..level::PER_USER_IDEMPOTENCY).contains(&before)
+                    && after >= level::PER_USER_IDEMPOTENCY
+                {
+                    let since = put_entry(
+                        PER_USER_KEYS_PATH.to_owned(),
+                        &SecurityEntry::PerUserKeysSince(self.now_ms()),
+                        WritePrecondition::Any,
+                    );
+                    self.propose_metadata(Command::UpdateSecurity(vec![since]), deadline).await?;
                 }
-                self.change(Command::RaiseLevel { level: after }, deadline).await?;
+                self.propose_metadata(Command::RaiseLevel { level: after }, deadline).await?;
             }
             Ok(FeatureLevels { before, after })
         })
@@ -135,59 +141,61 @@ impl Access {
     ///
     /// # Errors
     /// `NotSupported`.
-    pub(crate) async fn knows_level(
+    pub(crate) async fn require_feature_level(
         &self,
         level: u32,
-        lacks: &str,
+        message: &str,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let metadata = &self.parts().metadata;
-        let knows = |image: &MetadataImage| image.feature_level >= level;
+        let metadata = &self.deps().metadata;
+        let has_level = |image: &MetadataImage| image.feature_level >= level;
         // Another broker may have just finalized the upgrade, so refresh first. Without a majority, the local
         // image decides.
-        let news = deadline.min(Instant::now() + NEWS_WITHIN);
-        if knows(&metadata.image()) || (metadata.refresh(news).await.is_ok() && knows(&metadata.image())) {
+        let refresh_deadline = deadline.min(Instant::now() + LEVEL_REFRESH_TIMEOUT);
+        if has_level(&metadata.image())
+            || (metadata.refresh(refresh_deadline).await.is_ok() && has_level(&metadata.image()))
+        {
             return Ok(());
         }
         if level::is_unused(&metadata.image()) {
             // An empty cluster raises its level automatically, so wait for that.
-            let (until, mut images) = (deadline.min(Instant::now() + RISEN_WITHIN), metadata.watch());
-            if matches!(timeout_at(until, images.wait_for(|image| knows(image))).await, Ok(Ok(_))) {
+            let (until, mut images) = (deadline.min(Instant::now() + LEVEL_RAISE_TIMEOUT), metadata.watch());
+            if matches!(timeout_at(until, images.wait_for(|image| has_level(image))).await, Ok(Ok(_))) {
                 return Ok(());
             }
         }
-        Err(ApiError::new(ErrorCode::NotSupported, lacks)
+        Err(ApiError::new(ErrorCode::NotSupported, message)
             .reason("some brokers run an older version, or the upgrade has not been finalized")
             .hint("check the upgrade status, then finalize the upgrade"))
     }
 
     /// The feature level that finalizing would set, or the current level if a broker blocks finalization.
-    pub(crate) fn feature_level_known(&self) -> u32 {
-        self.level_to_finalize().unwrap_or_else(|_| self.parts().metadata.image().feature_level)
+    pub(crate) fn supported_feature_level(&self) -> u32 {
+        self.level_to_finalize().unwrap_or_else(|_| self.deps().metadata.image().feature_level)
     }
 
     fn level_to_finalize(&self) -> Result<u32, ApiError> {
-        let metadata = &self.parts().metadata;
-        let (image, levels) = (metadata.image(), metadata.levels());
-        let present = image.feature_level;
+        let metadata = &self.deps().metadata;
+        let (image, levels) = (metadata.image(), metadata.supported_levels());
+        let current = image.feature_level;
         let level_of = |broker| levels.get(&broker).copied();
-        let common = level::common(&image, level_of).map_err(|away| {
-            in_the_way("these brokers are down and may restart with an older version", &away)
+        let common = level::common_level(&image, level_of).map_err(|down| {
+            finalize_blocked("these brokers are down and may restart with an older version", &down)
         })?;
-        let behind = level::behind(&image, level_of);
-        if common <= present && !behind.is_empty() {
-            return Err(in_the_way("these brokers run an older version", &behind));
+        let outdated = level::outdated_brokers(&image, level_of);
+        if common <= current && !outdated.is_empty() {
+            return Err(finalize_blocked("these brokers run an older version", &outdated));
         }
-        Ok(common.max(present))
+        Ok(common.max(current))
     }
 }
 
 impl UpgradeStatus {
-    fn of(feature_level: u32, brokers: Vec<BrokerVersion>) -> Self {
-        let known = || brokers.iter().map(|broker| broker.feature_level);
-        let newest = known().flatten().max().unwrap_or(feature_level);
+    fn new(feature_level: u32, brokers: Vec<BrokerVersion>) -> Self {
+        let levels = || brokers.iter().map(|broker| broker.feature_level);
+        let newest = levels().flatten().max().unwrap_or(feature_level);
         // A broker that is down is assumed to support only the current level.
-        let common = known().map(|level| level.unwrap_or(feature_level)).min().unwrap_or(feature_level);
+        let common = levels().map(|level| level.unwrap_or(feature_level)).min().unwrap_or(feature_level);
         let (phase, next) = if newest <= feature_level {
             (UpgradePhase::None, feature_level)
         } else if common <= feature_level {
@@ -200,17 +208,17 @@ impl UpgradeStatus {
             feature_level,
             feature_level_next: next,
             brokers,
-            gains: level::gains(feature_level, next).collect(),
-            back_to: level::oldest_let_in(feature_level),
+            new_features: level::features_between(feature_level, next).collect(),
+            oldest_downgrade: level::oldest_compatible_release(feature_level),
             stale: None,
         }
     }
 }
 
-fn in_the_way(what: &str, brokers: &[BrokerId]) -> ApiError {
+fn finalize_blocked(reason: &str, brokers: &[BrokerId]) -> ApiError {
     let names: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
     ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet")
-        .reason(format!("{what}: {}", names.join(", ")))
+        .reason(format!("{reason}: {}", names.join(", ")))
         .hint("start every broker with the new version, then finalize the upgrade")
 }
 
@@ -218,17 +226,17 @@ fn in_the_way(what: &str, brokers: &[BrokerId]) -> ApiError {
 mod tests {
     use super::*;
 
-    fn status(present: u32, levels: &[Option<u32>]) -> UpgradeStatus {
+    fn status(current: u32, levels: &[Option<u32>]) -> UpgradeStatus {
         let broker = |(id, level): (u32, &Option<u32>)| BrokerVersion {
             id: BrokerId(id),
             version: "0.1.0".to_owned(),
             feature_level: *level,
         };
-        UpgradeStatus::of(present, (1..).zip(levels).map(broker).collect())
+        UpgradeStatus::new(current, (1..).zip(levels).map(broker).collect())
     }
 
     #[test]
-    fn an_upgrade_is_ready_once_every_broker_knows_more_than_the_cluster_uses() {
+    fn upgrade_is_ready_once_all_brokers_support_a_higher_level() {
         let cases = [
             (&[Some(1), Some(1)][..], UpgradePhase::None, 1),
             (&[Some(1), None], UpgradePhase::None, 1),
@@ -240,12 +248,15 @@ mod tests {
             (&[Some(11), Some(10)], UpgradePhase::Ready, 10),
         ];
         for (levels, phase, next) in cases {
-            let found = status(1, levels);
-            assert_eq!((found.phase, found.feature_level_next), (phase, next), "{levels:?}");
-            assert_eq!(found.gains.last().map(|(level, _)| *level), (next > 1).then_some(next));
-            assert_eq!(found.back_to, Some("0.1.0"));
+            let actual = status(1, levels);
+            assert_eq!((actual.phase, actual.feature_level_next), (phase, next), "{levels:?}");
+            assert_eq!(actual.new_features.last().map(|(level, _)| *level), (next > 1).then_some(next));
+            assert_eq!(actual.oldest_downgrade, Some("0.1.0"));
         }
         let finalized = status(11, &[Some(11), Some(11)]);
-        assert_eq!((finalized.phase, finalized.back_to, finalized.gains), (UpgradePhase::None, None, vec![]));
+        assert_eq!(
+            (finalized.phase, finalized.oldest_downgrade, finalized.new_features),
+            (UpgradePhase::None, None, vec![])
+        );
     }
 }

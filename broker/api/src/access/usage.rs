@@ -4,101 +4,110 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use engine::security::{Balance, Meter, QuotaKind};
+use engine::security::{QuotaKind, QuotaMetric, TokenBucket};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// Maximum number of tracked token buckets. At the limit, buckets that have refilled completely are evicted.
-const KNOWN_MAX: usize = 100_000;
+const MAX_BUCKETS: usize = 100_000;
 /// Maximum retry delay reported to clients, because the quota may be raised in the meantime.
-const TOLD_MAX: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(10);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a token bucket: the entity type, the metric and the entity name.
-pub(crate) type Key = (QuotaKind, Meter, String);
+pub(crate) type QuotaKey = (QuotaKind, QuotaMetric, String);
 
 /// The token buckets that track recent quota usage.
-pub(crate) struct Usage {
-    inner: Mutex<Inner>,
+pub(crate) struct QuotaUsage {
+    state: Mutex<UsageState>,
     started: Instant,
 }
 
 #[derive(Default)]
-struct Inner {
-    balances: BTreeMap<Key, Balance>,
+struct UsageState {
+    buckets: BTreeMap<QuotaKey, TokenBucket>,
     /// Time of the last eviction scan, relative to `started`.
-    looked: Duration,
+    last_eviction: Duration,
 }
 
-impl Default for Usage {
+impl Default for QuotaUsage {
     fn default() -> Self {
-        Self { inner: Mutex::default(), started: Instant::now() }
+        Self { state: Mutex::default(), started: Instant::now() }
     }
 }
 
 /// The delay that a request incurred by exceeding its quotas. The frontend holds back the response for this
 /// long.
 #[derive(Debug, Default)]
-pub struct Debt(Mutex<Duration>);
+pub struct ThrottleDelay(Mutex<Duration>);
 
-impl Debt {
-    pub(crate) fn of(&self) -> MutexGuard<'_, Duration> {
+impl ThrottleDelay {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Duration> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the delay and resets it to zero.
-    pub fn settle(&self) -> Duration {
-        std::mem::take(&mut *self.of())
+    pub fn take(&self) -> Duration {
+        std::mem::take(&mut *self.lock())
     }
 }
 
-impl Usage {
+impl QuotaUsage {
     /// Charges `amount` to all buckets. If one is exhausted, charges none and returns the time to wait and
     /// that bucket's key.
-    pub(crate) fn take(&self, of: &[(Key, u64)], amount: u64) -> Result<(), (Duration, Key)> {
-        self.draw(of, amount, false).map(drop)
+    pub(crate) fn try_consume(
+        &self,
+        limits: &[(QuotaKey, u64)],
+        amount: u64,
+    ) -> Result<(), (Duration, QuotaKey)> {
+        self.consume(limits, amount, false).map(drop)
     }
 
     /// Charges `amount` even to exhausted buckets. If any is exhausted afterwards, returns the longest time
     /// to wait and that bucket's key.
-    pub(crate) fn owe(&self, of: &[(Key, u64)], amount: u64) -> Option<(Duration, Key)> {
-        self.draw(of, amount, true).unwrap_or_else(Some)
+    pub(crate) fn consume_with_overdraft(
+        &self,
+        limits: &[(QuotaKey, u64)],
+        amount: u64,
+    ) -> Option<(Duration, QuotaKey)> {
+        self.consume(limits, amount, true).unwrap_or_else(Some)
     }
 
-    fn draw(
+    fn consume(
         &self,
-        of: &[(Key, u64)],
+        limits: &[(QuotaKey, u64)],
         amount: u64,
-        may_owe: bool,
-    ) -> Result<Option<(Duration, Key)>, (Duration, Key)> {
+        allow_overdraft: bool,
+    ) -> Result<Option<(Duration, QuotaKey)>, (Duration, QuotaKey)> {
         let now = self.started.elapsed();
-        let mut usage = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let usage = &mut *usage;
-        let balances = &mut usage.balances;
-        if balances.len() >= KNOWN_MAX && now >= usage.looked + LOOK_AGAIN {
-            usage.looked = now;
-            balances.retain(|_, balance| !balance.is_full(now));
+        let buckets = &mut usage.buckets;
+        if buckets.len() >= MAX_BUCKETS && now >= usage.last_eviction + EVICTION_INTERVAL {
+            usage.last_eviction = now;
+            buckets.retain(|_, bucket| !bucket.is_full(now));
         }
         // If the table is still full, new names share one overflow bucket.
-        let is_full = balances.len() >= KNOWN_MAX;
-        let place = |key: &Key, balances: &BTreeMap<Key, Balance>| {
-            if is_full && !balances.contains_key(key) { (key.0, key.1, String::new()) } else { key.clone() }
+        let is_full = buckets.len() >= MAX_BUCKETS;
+        let bucket_key = |key: &QuotaKey, buckets: &BTreeMap<QuotaKey, TokenBucket>| {
+            if is_full && !buckets.contains_key(key) { (key.0, key.1, String::new()) } else { key.clone() }
         };
-        let places: Vec<(Key, u64)> = of.iter().map(|(key, rate)| (place(key, balances), *rate)).collect();
-        for ((place, rate), (key, _)) in places.iter().zip(of) {
-            let balance = balances.entry(place.clone()).or_insert_with(|| Balance::new(*rate, now));
-            if let Err(wait) = balance.take(*rate, 0, now)
-                && !may_owe
+        let bucket_keys: Vec<(QuotaKey, u64)> =
+            limits.iter().map(|(key, rate)| (bucket_key(key, buckets), *rate)).collect();
+        for ((bucket_key, rate), (key, _)) in bucket_keys.iter().zip(limits) {
+            let bucket = buckets.entry(bucket_key.clone()).or_insert_with(|| TokenBucket::new(*rate, now));
+            if let Err(wait) = bucket.try_consume(*rate, 0, now)
+                && !allow_overdraft
             {
                 return Err((wait, key.clone()));
             }
         }
         let mut longest = None;
-        for ((place, _), (key, _)) in places.iter().zip(of) {
-            if let Some(balance) = balances.get_mut(place) {
-                balance.charge(amount);
-                let wait = balance.wait();
+        for ((bucket_key, _), (key, _)) in bucket_keys.iter().zip(limits) {
+            if let Some(bucket) = buckets.get_mut(bucket_key) {
+                bucket.charge(amount);
+                let wait = bucket.wait_time();
                 if wait > longest.as_ref().map_or(Duration::ZERO, |(longest, _)| *longest) {
                     longest = Some((wait, key.clone()));
                 }
@@ -108,22 +117,22 @@ impl Usage {
     }
 
     /// Charges for usage that has already occurred.
-    pub(crate) fn charge(&self, of: &[(Key, u64)], amount: u64) {
-        let mut usage = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        for (key, _) in of {
+    pub(crate) fn charge(&self, limits: &[(QuotaKey, u64)], amount: u64) {
+        let mut usage = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        for (key, _) in limits {
             // A name that did not fit into the table is charged to the shared overflow bucket.
             let shared = (key.0, key.1, String::new());
-            let key = if usage.balances.contains_key(key) { key } else { &shared };
-            if let Some(balance) = usage.balances.get_mut(key) {
-                balance.charge(amount);
+            let key = if usage.buckets.contains_key(key) { key } else { &shared };
+            if let Some(bucket) = usage.buckets.get_mut(key) {
+                bucket.charge(amount);
             }
         }
     }
 }
 
-pub(crate) fn exceeded(kind: QuotaKind, name: &str, what: &str, wait: Duration) -> ApiError {
-    let wait_ms = u32::try_from(wait.min(TOLD_MAX).as_millis()).unwrap_or(u32::MAX).max(1);
-    let message = format!("{} {name:?} has exceeded its quota for {what}", kind.name());
+pub(crate) fn quota_exceeded(kind: QuotaKind, name: &str, unit: &str, wait: Duration) -> ApiError {
+    let wait_ms = u32::try_from(wait.min(MAX_RETRY_AFTER).as_millis()).unwrap_or(u32::MAX).max(1);
+    let message = format!("{} {name:?} has exceeded its quota for {unit}", kind.name());
     ApiError::new(ErrorCode::QuotaExceeded, message).retry_after_ms(wait_ms)
 }
 
@@ -133,14 +142,14 @@ mod tests {
 
     #[test]
     fn reads_are_charged_when_the_table_is_full() {
-        let usage = Usage::default();
-        let limit = |name: String| [((QuotaKind::Client, Meter::Fetched, name), 1)];
-        for number in 0..KNOWN_MAX {
-            usage.take(&limit(number.to_string()), 1_000_000).unwrap();
+        let usage = QuotaUsage::default();
+        let limit = |name: String| [((QuotaKind::Client, QuotaMetric::Fetched, name), 1)];
+        for number in 0..MAX_BUCKETS {
+            usage.try_consume(&limit(number.to_string()), 1_000_000).unwrap();
         }
         let late = limit("late".to_owned());
-        usage.take(&late, 0).unwrap();
+        usage.try_consume(&late, 0).unwrap();
         usage.charge(&late, 1_000_000);
-        assert!(usage.take(&late, 0).is_err());
+        assert!(usage.try_consume(&late, 0).is_err());
     }
 }

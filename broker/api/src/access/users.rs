@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::command::{Command, Expected, SecuredText};
+use engine::metadata::command::{Command, SecurityEntryWrite, WritePrecondition};
 use engine::metadata::level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
-    Decision, Entry, ROLE, ResourceKind, Right, Rule, SEAL, Seal, User, Vault, key_at, rule_at, rule_id,
-    user_at,
+    AclOperation, AclRule, AuthorizationDecision, ROLE_PREFIX, ResourceKind, SIGNING_KEY_PATH, SecurityEntry,
+    SecurityState, SigningKey, User, acl_id, acl_path, api_key_path, user_path,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -16,16 +16,16 @@ use wire::error_code::ErrorCode;
 use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 
 use crate::access::Access;
-use crate::access::rights::{CLUSTER, decide, decide_anywhere, has_administrator};
-use crate::access::rule_check::{check_name, check_rule, check_thing};
+use crate::access::rights::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
+use crate::access::rule_check::{validate_acl, validate_principal_name, validate_resource_name};
 use crate::invalid;
-use crate::{Login, Operation, Principal, Proof, RequestContext};
+use crate::{AuthMethod, AuthenticatedUser, Operation, Principal, RequestContext};
 
 const PASSWORD_BYTES_MAX: usize = 1_024;
 /// Maximum number of attempts to update an entry that is being modified concurrently.
-const ATTEMPTS: usize = 10;
+const MAX_UPDATE_ATTEMPTS: usize = 10;
 /// Maximum number of ACLs that one request can change.
-const RULES_MAX: usize = 1_000;
+const MAX_ACLS_PER_REQUEST: usize = 1_000;
 
 /// The non-secret attributes of a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct UserDescription {
     /// False if the user has no password and authenticates by other means.
     pub has_password: bool,
     /// The hash algorithm and iteration count of each of the user's SCRAM credentials.
-    pub passwords: Vec<(Hash, u32)>,
+    pub scram_credentials: Vec<(Hash, u32)>,
 }
 
 /// A request to create or update a user.
@@ -57,36 +57,40 @@ pub struct PutUserRequest {
 
 /// A request to evaluate the ACLs for a user and a resource.
 #[derive(Debug, Clone)]
-pub struct CheckRightRequest {
+pub struct CheckPermissionRequest {
     /// The user.
     pub user: String,
     /// The permission to check.
-    pub right: Right,
+    pub permission: AclOperation,
     /// The resource type.
     pub kind: ResourceKind,
     /// The resource name.
     pub name: String,
 }
 
-fn check_password(password: &SecretText) -> Result<(), ApiError> {
+fn validate_password(password: &SecretText) -> Result<(), ApiError> {
     if (1..=PASSWORD_BYTES_MAX).contains(&password.0.len()) {
         return Ok(());
     }
     Err(invalid("invalid password: must be 1 to 1,024 bytes long", "choose a different password"))
 }
 
-fn text_of(entry: &Entry) -> SecretText {
+fn serialize_entry(entry: &SecurityEntry) -> SecretText {
     let text = serde_json::to_string(entry);
     assert!(text.is_ok(), "serializing a security entry cannot fail");
     SecretText(text.unwrap_or_default())
 }
 
-pub(crate) fn put(at: String, entry: &Entry, expected: Expected) -> SecuredText {
-    SecuredText { at, text: Some(text_of(entry)), expected }
+pub(crate) fn put_entry(
+    path: String,
+    entry: &SecurityEntry,
+    expected: WritePrecondition,
+) -> SecurityEntryWrite {
+    SecurityEntryWrite { key: path, text: Some(serialize_entry(entry)), expected }
 }
 
-pub(crate) fn remove(at: String, expected: Expected) -> SecuredText {
-    SecuredText { at, text: None, expected }
+pub(crate) fn remove_entry(path: String, expected: WritePrecondition) -> SecurityEntryWrite {
+    SecurityEntryWrite { key: path, text: None, expected }
 }
 
 /// The changes to apply to a user.
@@ -109,9 +113,9 @@ impl Access {
         request: PutUserRequest,
     ) -> BoxFuture<'_, Result<UserDescription, ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit(context, Operation::PutUser, &[CLUSTER]);
-        let about = [user_at(&request.name)];
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
+        let admitted = self.admit(context, Operation::PutUser, &[CLUSTER_RESOURCE]);
+        let audited = [user_path(&request.name)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let PutUserRequest { name, password, roles, exists } = request;
             self.save_user(UserChange { name, roles: Some(roles), password, exists }, deadline).await
         })
@@ -129,11 +133,11 @@ impl Access {
         password: SecretText,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let is_own = context.is_self(&name);
-        let names: &[&str] = if is_own { &[] } else { &[CLUSTER] };
+        let is_own = context.may_manage_own_credentials(&name);
+        let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::ChangePassword, names);
-        let about = [user_at(&name)];
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
+        let audited = [user_path(&name)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let change = UserChange { name, roles: None, password: Some(password), exists: true };
             self.save_user(change, deadline).await.map(drop)
         })
@@ -142,27 +146,27 @@ impl Access {
     /// Applies `change` to a user, preserving concurrent changes to the other fields.
     async fn save_user(&self, change: UserChange, deadline: Instant) -> Result<UserDescription, ApiError> {
         let UserChange { name, roles, password, exists } = change;
-        check_name(&name)?;
-        roles.iter().flatten().try_for_each(|role| check_name(role))?;
+        validate_principal_name(&name)?;
+        roles.iter().flatten().try_for_each(|role| validate_principal_name(role))?;
         let password = match password {
             Some(password) => {
-                check_password(&password)?;
-                Some((self.stamp(), self.verifiers(password).await))
+                validate_password(&password)?;
+                Some((self.new_password_stamp(), self.derive_verifiers(password).await))
             }
             None => None,
         };
-        let edit = |known| {
-            let mut user = match (known, exists) {
-                (Some(Entry::User(user)), true) => user,
+        let edit = |existing| {
+            let mut user = match (existing, exists) {
+                (Some(SecurityEntry::User(user)), true) => user,
                 (None, false) => {
-                    let (stamp, created_ms) = (self.stamp(), self.now_ms());
+                    let (stamp, created_ms) = (self.new_password_stamp(), self.now_ms());
                     User { stamp, verifiers: Vec::new(), roles: Vec::new(), created_ms }
                 }
                 (_, false) => {
                     let message = format!("user {name:?} already exists");
                     return Err(ApiError::new(ErrorCode::UserExists, message));
                 }
-                (_, true) => return Err(unknown(&name)),
+                (_, true) => return Err(unknown_user(&name)),
             };
             if let Some(roles) = &roles {
                 user.roles.clone_from(roles);
@@ -170,42 +174,49 @@ impl Access {
             if let Some((stamp, verifiers)) = &password {
                 (user.stamp, user.verifiers) = (*stamp, verifiers.clone());
             }
-            Ok(Some(Entry::User(user)))
+            Ok(Some(SecurityEntry::User(user)))
         };
-        match self.edit(&user_at(&name), edit, deadline).await? {
-            Some(Entry::User(user)) => Ok(description(&name, &user)),
-            _ => Err(unknown(&name)),
+        match self.edit_security_entry(&user_path(&name), edit, deadline).await? {
+            Some(SecurityEntry::User(user)) => Ok(describe_user(&name, &user)),
+            _ => Err(unknown_user(&name)),
         }
     }
 
     /// Replaces the entry at `path` with the result of `edit`, using compare-and-swap and retrying on
     /// conflict. `None` means that the entry is absent.
-    pub(crate) async fn edit(
+    pub(crate) async fn edit_security_entry(
         &self,
-        at: &str,
-        edit: impl Fn(Option<Entry>) -> Result<Option<Entry>, ApiError> + Send + Sync,
+        path: &str,
+        edit: impl Fn(Option<SecurityEntry>) -> Result<Option<SecurityEntry>, ApiError> + Send + Sync,
         deadline: Instant,
-    ) -> Result<Option<Entry>, ApiError> {
-        for _ in 0..ATTEMPTS {
-            let known = self.parts().metadata.image().secured.get(at).cloned();
-            let entry: Option<Entry> = known.as_ref().and_then(|text| serde_json::from_str(&text.0).ok());
+    ) -> Result<Option<SecurityEntry>, ApiError> {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let existing = self.deps().metadata.image().security_entries.get(path).cloned();
+            let entry: Option<SecurityEntry> =
+                existing.as_ref().and_then(|text| serde_json::from_str(&text.0).ok());
             let edited = edit(entry.clone())?;
             if edited == entry {
                 return Ok(edited);
             }
-            let expected = known.map_or(Expected::Nothing, Expected::Is);
-            let text = edited.as_ref().map(text_of);
-            match self.secure(vec![SecuredText { at: at.to_owned(), text, expected }], deadline).await {
+            let expected = existing.map_or(WritePrecondition::Absent, WritePrecondition::Equals);
+            let text = edited.as_ref().map(serialize_entry);
+            match self
+                .commit_security_changes(
+                    vec![SecurityEntryWrite { key: path.to_owned(), text, expected }],
+                    deadline,
+                )
+                .await
+            {
                 // The entry was modified concurrently.
                 Err(error) if error.code == ErrorCode::UserExists => {
-                    self.parts().metadata.refresh(deadline).await?;
+                    self.deps().metadata.refresh(deadline).await?;
                 }
                 saved => return saved.map(|()| edited),
             }
         }
         Err(ApiError::new(
             ErrorCode::Conflict,
-            format!("failed to update {at:?}: too many concurrent modifications"),
+            format!("failed to update {path:?}: too many concurrent modifications"),
         ))
     }
 
@@ -216,24 +227,24 @@ impl Access {
     /// `UnknownUser`.
     pub fn delete_user(&self, context: &RequestContext, name: String) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit(context, Operation::DeleteUser, &[CLUSTER]);
-        let about = [user_at(&name)];
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
-            if !self.vault().users.contains_key(&name) {
-                return Err(unknown(&name));
+        let admitted = self.admit(context, Operation::DeleteUser, &[CLUSTER_RESOURCE]);
+        let audited = [user_path(&name)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+            if !self.security().users.contains_key(&name) {
+                return Err(unknown_user(&name));
             }
-            self.secure(self.removal_of(&name), deadline).await
+            self.commit_security_changes(self.user_deletion_changes(&name), deadline).await
         })
     }
 
     /// The changes that delete a user, their API keys and their ACLs.
-    pub(crate) fn removal_of(&self, name: &str) -> Vec<SecuredText> {
-        let vault = self.vault();
-        let keys = vault.keys.iter().filter(|(_, key)| key.user == name);
-        let keys = keys.map(|(id, _)| remove(key_at(id), Expected::Anything));
-        let rules = vault.rules.values().filter(|rule| rule.who == name);
-        let rules = rules.map(|rule| remove(rule_at(rule), Expected::Anything));
-        let user = remove(user_at(name), Expected::Something);
+    pub(crate) fn user_deletion_changes(&self, name: &str) -> Vec<SecurityEntryWrite> {
+        let security = self.security();
+        let keys = security.api_keys.iter().filter(|(_, key)| key.user == name);
+        let keys = keys.map(|(id, _)| remove_entry(api_key_path(id), WritePrecondition::Any));
+        let rules = security.acls.values().filter(|rule| rule.principal == name);
+        let rules = rules.map(|rule| remove_entry(acl_path(rule), WritePrecondition::Any));
+        let user = remove_entry(user_path(name), WritePrecondition::Present);
         std::iter::once(user).chain(keys).chain(rules).collect()
     }
 
@@ -242,25 +253,25 @@ impl Access {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_users(&self, context: &RequestContext) -> Result<Vec<UserDescription>, ApiError> {
-        self.admit(context, Operation::ListUsers, &[CLUSTER])?;
-        Ok(self.vault().users.iter().map(|(name, user)| description(name, user)).collect())
+        self.admit(context, Operation::ListUsers, &[CLUSTER_RESOURCE])?;
+        Ok(self.security().users.iter().map(|(name, user)| describe_user(name, user)).collect())
     }
 
     /// Adds or removes ACLs. Returns those that were actually added or removed, with their IDs.
     ///
     /// # Errors
     /// `InvalidRequest`.
-    pub fn change_rules(
+    pub fn alter_acls(
         &self,
         context: &RequestContext,
-        rules: Vec<Rule>,
+        rules: Vec<AclRule>,
         add: bool,
-    ) -> BoxFuture<'_, Result<Vec<(String, Rule)>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<(String, AclRule)>, ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit(context, Operation::ChangeRules, &[CLUSTER]);
-        let about: Vec<String> = rules.iter().take(RULES_MAX).map(rule_at).collect();
-        self.serve(admitted.map(|pass| pass.about(self, about)), async move {
-            if !(1..=RULES_MAX).contains(&rules.len()) {
+        let admitted = self.admit(context, Operation::ChangeRules, &[CLUSTER_RESOURCE]);
+        let audited: Vec<String> = rules.iter().take(MAX_ACLS_PER_REQUEST).map(acl_path).collect();
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+            if !(1..=MAX_ACLS_PER_REQUEST).contains(&rules.len()) {
                 return Err(invalid(
                     "a request must contain 1 to 1,000 ACLs",
                     "split larger changes into several requests",
@@ -268,31 +279,32 @@ impl Access {
             }
             // Validate only additions, so that ACLs accepted by older versions can still be removed.
             if add {
-                rules.iter().try_for_each(check_rule)?;
-                if rules.iter().any(|rule| Right::OF_KAFKA.contains(&rule.right)) {
-                    let lacks = "the cluster does not support Kafka-specific permissions yet";
-                    self.knows_level(level::RIGHTS_OF_KAFKA, lacks, deadline).await?;
+                rules.iter().try_for_each(validate_acl)?;
+                if rules.iter().any(|rule| AclOperation::KAFKA_SPECIFIC.contains(&rule.permission)) {
+                    let message = "the cluster does not support Kafka-specific permissions yet";
+                    self.require_feature_level(level::KAFKA_ACL_OPERATIONS, message, deadline).await?;
                 }
-                let is_for_settings =
-                    |rule: &&Rule| matches!(rule.right, Right::DescribeConfigs | Right::AlterConfigs);
+                let is_for_settings = |rule: &&AclRule| {
+                    matches!(rule.permission, AclOperation::DescribeConfigs | AclOperation::AlterConfigs)
+                };
                 if rules.iter().filter(is_for_settings).any(|rule| rule.kind != ResourceKind::Topic) {
-                    let lacks =
+                    let message =
                         "the cluster does not support ACLs for the settings of brokers and groups yet";
-                    self.knows_level(level::CONFIG_ACLS, lacks, deadline).await?;
+                    self.require_feature_level(level::CONFIG_ACLS, message, deadline).await?;
                 }
             }
-            let vault = self.vault();
-            let named: BTreeMap<String, Rule> =
-                rules.into_iter().map(|rule| (rule_id(&rule), rule)).collect();
-            let changed = named.into_iter().filter(|(id, _)| vault.rules.contains_key(id) != add);
-            let changed: Vec<(String, Rule)> = changed.collect();
-            let change = |(_, rule): &(String, Rule)| SecuredText {
-                at: rule_at(rule),
-                text: add.then(|| text_of(&Entry::Rule(rule.clone()))),
-                expected: Expected::Anything,
+            let security = self.security();
+            let by_id: BTreeMap<String, AclRule> =
+                rules.into_iter().map(|rule| (acl_id(&rule), rule)).collect();
+            let changed = by_id.into_iter().filter(|(id, _)| security.acls.contains_key(id) != add);
+            let changed: Vec<(String, AclRule)> = changed.collect();
+            let change = |(_, rule): &(String, AclRule)| SecurityEntryWrite {
+                key: acl_path(rule),
+                text: add.then(|| serialize_entry(&SecurityEntry::Rule(rule.clone()))),
+                expected: WritePrecondition::Any,
             };
             if !changed.is_empty() {
-                self.secure(changed.iter().map(change).collect(), deadline).await?;
+                self.commit_security_changes(changed.iter().map(change).collect(), deadline).await?;
             }
             Ok(changed)
         })
@@ -302,11 +314,11 @@ impl Access {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn list_rules(&self, context: &RequestContext) -> Result<Vec<(String, Rule)>, ApiError> {
-        self.admit(context, Operation::ListRules, &[CLUSTER])?;
-        let vault = self.vault();
-        let rules = vault.rules.iter().map(|(id, rule)| (id.clone(), Rule::clone(rule)));
-        let mut rules: Vec<(String, Rule)> = rules.collect();
+    pub fn list_acls(&self, context: &RequestContext) -> Result<Vec<(String, AclRule)>, ApiError> {
+        self.admit(context, Operation::ListRules, &[CLUSTER_RESOURCE])?;
+        let security = self.security();
+        let rules = security.acls.iter().map(|(id, rule)| (id.clone(), AclRule::clone(rule)));
+        let mut rules: Vec<(String, AclRule)> = rules.collect();
         rules.sort_by(|(_, a), (_, b)| a.cmp(b));
         Ok(rules)
     }
@@ -316,19 +328,22 @@ impl Access {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn check_right(
+    pub fn test_permission(
         &self,
         context: &RequestContext,
-        request: &CheckRightRequest,
-    ) -> Result<(Decision, bool), ApiError> {
-        self.admit(context, Operation::CheckRight, &[CLUSTER])?;
-        let CheckRightRequest { user, right, kind, name } = request;
-        check_thing((*kind, name), false)?;
-        let (name_of, proof) = (user.clone(), Proof::Certificate);
-        let login = Login { name: name_of, proof, until_ms: None, roles: Vec::new() };
-        let asked = RequestContext { principal: Principal::User(login.into()), ..context.clone() };
-        let vault = self.vault();
-        Ok((decide(&vault, &asked, (*right, *kind), name), vault.users.contains_key(user)))
+        request: &CheckPermissionRequest,
+    ) -> Result<(AuthorizationDecision, bool), ApiError> {
+        self.admit(context, Operation::CheckRight, &[CLUSTER_RESOURCE])?;
+        let CheckPermissionRequest { user, permission, kind, name } = request;
+        validate_resource_name((*kind, name), false)?;
+        let (user_name, auth_method) = (user.clone(), AuthMethod::Certificate);
+        let login = AuthenticatedUser { name: user_name, auth_method, expires_ms: None, roles: Vec::new() };
+        let user_context = RequestContext { principal: Principal::User(login.into()), ..context.clone() };
+        let security = self.security();
+        Ok((
+            evaluate_acls(&security, &user_context, (*permission, *kind), name),
+            security.users.contains_key(user),
+        ))
     }
 
     /// Describes the caller. The name is empty if the caller is not authenticated.
@@ -338,57 +353,64 @@ impl Access {
     pub fn who_am_i(&self, context: &RequestContext) -> Result<UserDescription, ApiError> {
         self.admit(context, Operation::WhoAmI, &[])?;
         let name = context.principal.name();
-        let mut found = self.vault().users.get(name).map(|user| description(name, user)).unwrap_or_default();
-        name.clone_into(&mut found.name);
+        let mut caller =
+            self.security().users.get(name).map(|user| describe_user(name, user)).unwrap_or_default();
+        name.clone_into(&mut caller.name);
         if let Principal::User(login) = &context.principal {
-            found.roles.extend(login.roles.iter().map(|role| role.trim_start_matches(ROLE).to_owned()));
+            caller
+                .roles
+                .extend(login.roles.iter().map(|role| role.trim_start_matches(ROLE_PREFIX).to_owned()));
         }
-        Ok(found)
+        Ok(caller)
     }
 
     /// The caller's permissions on a resource or, if `name` is empty, on at least one resource of this kind.
     ///
     /// # Errors
     /// `LoginExpired`.
-    pub fn own_rights(
+    pub fn list_own_permissions(
         &self,
         context: &RequestContext,
         kind: ResourceKind,
         name: &str,
-    ) -> Result<Vec<Right>, ApiError> {
+    ) -> Result<Vec<AclOperation>, ApiError> {
         self.admit(context, Operation::ListOwnRights, &[])?;
-        let vault = self.vault();
-        let may = |right: &Right| {
-            !self.is_secured()
+        let security = self.security();
+        let is_granted = |permission: &AclOperation| {
+            !self.is_security_enabled()
                 || if name.is_empty() {
-                    decide_anywhere(&vault, context, (*right, kind))
+                    is_allowed_on_any(&security, context, (*permission, kind))
                 } else {
-                    decide(&vault, context, (*right, kind), name).allowed
+                    evaluate_acls(&security, context, (*permission, kind), name).allowed
                 }
         };
-        Ok(Right::EVERY.into_iter().filter(|right| *right != Right::All).filter(may).collect())
+        Ok(AclOperation::NATIVE
+            .into_iter()
+            .filter(|permission| *permission != AclOperation::All)
+            .filter(is_granted)
+            .collect())
     }
 
     /// Fails unless the caller may read this broker's metrics.
     ///
     /// # Errors
     /// `LoginRequired`, `Denied`.
-    pub fn may_read_metrics(&self, context: &RequestContext) -> Result<(), ApiError> {
-        self.admit(context, Operation::ReadMetrics, &[CLUSTER]).map(drop)
+    pub fn authorize_metrics(&self, context: &RequestContext) -> Result<(), ApiError> {
+        self.admit(context, Operation::ReadMetrics, &[CLUSTER_RESOURCE]).map(drop)
     }
 
-    pub(crate) fn secret_bytes(&self) -> [u8; 32] {
-        self.parts().seams.random.bytes()
+    pub(crate) fn random_secret(&self) -> [u8; 32] {
+        self.deps().env.random.bytes()
     }
 
-    pub(crate) fn stamp(&self) -> u64 {
-        self.parts().seams.random.uuid().as_u64_pair().1
+    pub(crate) fn new_password_stamp(&self) -> u64 {
+        self.deps().env.random.uuid().as_u64_pair().1
     }
 
     /// Derives a SCRAM verifier from the password for each hash algorithm.
-    pub(crate) async fn verifiers(&self, password: SecretText) -> Vec<Verifier> {
-        let salts = [Hash::Sha256, Hash::Sha512].map(|hash| (hash, self.secret_bytes()));
-        let make = move || {
+    pub(crate) async fn derive_verifiers(&self, password: SecretText) -> Vec<Verifier> {
+        let salts = [Hash::Sha256, Hash::Sha512].map(|hash| (hash, self.random_secret()));
+        let derive = move || {
             salts.map(|(hash, salt)| {
                 Verifier::new(
                     hash,
@@ -398,39 +420,47 @@ impl Access {
                 )
             })
         };
-        self.parts().seams.io.run(make).await.into()
+        self.deps().env.io.run(derive).await.into()
     }
 
     /// Commits changes to the security entries, first creating the session signing key if it does not exist.
-    pub(crate) async fn secure(&self, changes: Vec<SecuredText>, deadline: Instant) -> Result<(), ApiError> {
-        self.knows_security(deadline).await?;
-        if self.vault().seal.is_none() {
-            let seal = put(SEAL.to_owned(), &Entry::Seal(Seal::new(self.secret_bytes())), Expected::Nothing);
-            match self.change(Command::Secure(vec![seal]), deadline).await {
+    pub(crate) async fn commit_security_changes(
+        &self,
+        changes: Vec<SecurityEntryWrite>,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        self.require_security_support(deadline).await?;
+        if self.security().signing_key.is_none() {
+            let signing_key = put_entry(
+                SIGNING_KEY_PATH.to_owned(),
+                &SecurityEntry::SigningKey(SigningKey::new(self.random_secret())),
+                WritePrecondition::Absent,
+            );
+            match self.propose_metadata(Command::UpdateSecurity(vec![signing_key]), deadline).await {
                 // Another broker created the signing key first.
                 Err(error) if error.code == ErrorCode::UserExists => {}
-                made => drop(made?),
+                result => drop(result?),
             }
         }
-        let turn = self.securing.lock().await;
-        self.leaves_administrator(&changes)?;
-        self.change(Command::Secure(changes), deadline).await?;
-        drop(turn);
-        self.parts().metadata.shown_by_all().await;
+        let guard = self.security_update_lock.lock().await;
+        self.check_admin_remains(&changes)?;
+        self.propose_metadata(Command::UpdateSecurity(changes), deadline).await?;
+        drop(guard);
+        self.deps().metadata.wait_for_propagation().await;
         Ok(())
     }
 
     /// The security state that would result from these changes.
-    pub(crate) fn vault_after(&self, changes: &[SecuredText]) -> Vault {
-        self.vault().with(changes.iter().map(|change| (change.at.as_str(), change.text.as_ref())))
+    pub(crate) fn security_after(&self, changes: &[SecurityEntryWrite]) -> SecurityState {
+        self.security().with_changes(changes.iter().map(|change| (change.key.as_str(), change.text.as_ref())))
     }
 
     /// Fails if these changes would remove the cluster's last administrator.
-    pub(crate) fn leaves_administrator(&self, changes: &[SecuredText]) -> Result<(), ApiError> {
-        if !self.is_secured() || !has_administrator(&self.vault()) {
+    pub(crate) fn check_admin_remains(&self, changes: &[SecurityEntryWrite]) -> Result<(), ApiError> {
+        if !self.is_security_enabled() || !has_administrator(&self.security()) {
             return Ok(());
         }
-        if has_administrator(&self.vault_after(changes)) {
+        if has_administrator(&self.security_after(changes)) {
             return Ok(());
         }
         Err(ApiError::new(
@@ -440,22 +470,26 @@ impl Access {
         .hint("first give another user the admin role and a password"))
     }
 
-    pub(crate) async fn knows_security(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.knows_level(level::SECURED, "the cluster does not support users yet", deadline).await
+    pub(crate) async fn require_security_support(&self, deadline: Instant) -> Result<(), ApiError> {
+        self.require_feature_level(level::SECURITY, "the cluster does not support users yet", deadline).await
     }
 }
 
-pub(crate) fn unknown(name: &str) -> ApiError {
-    let shown: String = name.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownUser, format!("user {shown:?} does not exist"))
+pub(crate) fn unknown_user(name: &str) -> ApiError {
+    let truncated: String = name.chars().take(60).collect();
+    ApiError::new(ErrorCode::UnknownUser, format!("user {truncated:?} does not exist"))
 }
 
-fn description(name: &str, user: &User) -> UserDescription {
+fn describe_user(name: &str, user: &User) -> UserDescription {
     UserDescription {
         name: name.to_owned(),
         roles: user.roles.clone(),
         created_ms: user.created_ms,
         has_password: !user.verifiers.is_empty(),
-        passwords: user.verifiers.iter().map(|one| (one.hash, one.iterations)).collect(),
+        scram_credentials: user
+            .verifiers
+            .iter()
+            .map(|verifier| (verifier.hash, verifier.iterations))
+            .collect(),
     }
 }

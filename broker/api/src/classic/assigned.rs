@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
-use engine::group::{Assignor, GroupCommand, Join, Member, Subscription};
+use engine::group::{Assignor, GroupCommand, JoinCommand, Member, Subscription};
 use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -20,16 +20,16 @@ use wire::ids::{GroupId, MemberEpoch, MemberId, PartitionIndex, TopicId, TopicId
 use wire::topic_name;
 
 use crate::classic::check;
-use crate::groups::{ConsumerGroups, group_id, name, optional_name};
+use crate::groups::{ConsumerGroups, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
 /// The member epoch that signals leaving the group.
-const LEAVES: i32 = -1;
+const LEAVE_EPOCH: i32 = -1;
 /// The member epoch with which a static member leaves temporarily.
-const COMES_BACK: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 /// Maximum heartbeat interval during a rebalance, in milliseconds, so that members receive assignment changes
 /// quickly.
-const SOON_MS: u64 = 500;
+const REBALANCE_HEARTBEAT_INTERVAL_MS: u64 = 500;
 
 /// Partitions of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct TopicPartitions {
 
 /// A `ConsumerGroupHeartbeat` request. Fields that are `None` are unchanged since the previous heartbeat.
 #[derive(Debug, Clone, Default)]
-pub struct AssignedMemberRequest {
+pub struct ConsumerHeartbeatRequest {
     /// The group ID.
     pub group: String,
     /// The member ID chosen by the client, or empty to have the broker generate one.
@@ -55,7 +55,7 @@ pub struct AssignedMemberRequest {
     /// The names of the subscribed topics.
     pub topics: Option<Vec<String>>,
     /// A regular expression that selects the subscribed topics, or empty for none.
-    pub expression: Option<String>,
+    pub regex: Option<String>,
     /// The preferred assignor: `uniform` or `range`.
     pub assignor: Option<String>,
     /// The partitions that the member owns. Revoked partitions that are missing from this list are released
@@ -65,7 +65,7 @@ pub struct AssignedMemberRequest {
 
 /// The response to a `ConsumerGroupHeartbeat` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AssignedMember {
+pub struct ConsumerHeartbeatResponse {
     /// The member ID.
     pub member: String,
     /// The member epoch.
@@ -78,11 +78,14 @@ pub struct AssignedMember {
 
 /// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
 /// characters. Any other string that is not a UUID is hashed.
-pub(super) fn member_id(text: &str) -> MemberId {
-    let written = URL_SAFE_NO_PAD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).ok();
-    let id = written.and_then(|bytes| Uuid::from_slice(&bytes).ok()).or_else(|| Uuid::try_parse(text).ok());
+pub(super) fn member_id(client_member_id: &str) -> MemberId {
+    let decoded =
+        URL_SAFE_NO_PAD.decode(client_member_id).or_else(|_| STANDARD_NO_PAD.decode(client_member_id)).ok();
+    let id = decoded
+        .and_then(|bytes| Uuid::from_slice(&bytes).ok())
+        .or_else(|| Uuid::try_parse(client_member_id).ok());
     let hashed = || {
-        let hash = digest(&SHA256, text.as_bytes());
+        let hash = digest(&SHA256, client_member_id.as_bytes());
         hash.as_ref().first_chunk().map(|bytes| Uuid::from_bytes(*bytes)).unwrap_or_default()
     };
     MemberId(id.unwrap_or_else(hashed))
@@ -94,84 +97,86 @@ impl ConsumerGroups {
     /// # Errors
     /// `UnknownMember` or `FencedMemberEpoch`, after which the member must rejoin; `InstanceIdInUse`,
     /// `OtherGroupProtocol`, `UnknownAssignor`, `InvalidTopicPattern`, `GroupLimit`; `NotCoordinator`.
-    pub fn heartbeat_assigned(
+    pub fn consumer_group_heartbeat(
         &self,
         context: &RequestContext,
-        request: AssignedMemberRequest,
-    ) -> BoxFuture<'_, Result<AssignedMember, ApiError>> {
+        request: ConsumerHeartbeatRequest,
+    ) -> BoxFuture<'_, Result<ConsumerHeartbeatResponse, ApiError>> {
         let admitted = self.admit(context, Operation::HeartbeatAssigned, &[&request.group]);
         let topics = request.topics.iter().flatten().map(String::as_str);
-        let subscribed = self.may_subscribe(context, topics, []);
+        let authorized = self.authorize_topics_and_patterns(context, topics, []);
         let context = context.clone();
-        self.serve(admitted.and_then(|pass| subscribed.map(|()| pass)), async move {
+        self.run_admitted(admitted.and_then(|audit| authorized.map(|()| audit)), async move {
             // Below this feature level, the member could consume but never commit.
-            check::level(self, context.deadline).await?;
-            if self.coordinator() != Some(self.me) {
+            check::require_kafka_groups(self, context.deadline).await?;
+            if self.coordinator() != Some(self.broker_id) {
                 return Err(ApiError::new(
                     ErrorCode::NotCoordinator,
                     "this broker is not the group coordinator",
                 ));
             }
-            let group = group_id(&request.group)?;
-            let text = if request.member.is_empty() {
+            let group = parse_group_id(&request.group)?;
+            let client_member_id = if request.member.is_empty() {
                 URL_SAFE_NO_PAD.encode(self.new_member_id().0.as_bytes())
             } else {
                 request.member.clone()
             };
-            let member = member_id(&text);
+            let member = member_id(&client_member_id);
             if request.epoch < 0 {
-                self.expressions.forget(&(group.clone(), member));
-                let keep_place = request.epoch == COMES_BACK;
-                let leave = GroupCommand::Leave { member, keep_place, time_ms: self.now_ms() };
+                self.expressions.remove(&(group.clone(), member));
+                let is_temporary = request.epoch == STATIC_LEAVE_EPOCH;
+                let leave =
+                    GroupCommand::Leave { member, keep_assignment: is_temporary, time_ms: self.now_ms() };
                 self.change_group(&group, leave, context.deadline).await?;
-                let epoch = if keep_place { COMES_BACK } else { LEAVES };
-                return Ok(AssignedMember {
-                    member: text,
+                let epoch = if is_temporary { STATIC_LEAVE_EPOCH } else { LEAVE_EPOCH };
+                return Ok(ConsumerHeartbeatResponse {
+                    member: client_member_id,
                     epoch,
                     heartbeat_interval_ms: 0,
                     assignment: None,
                 });
             }
-            self.subscribe(&context, &group, member, &request).await?;
-            self.release(&group, member, &request, context.deadline).await?;
-            self.hear_member(&group, member, context.deadline).await?;
-            let image = self.parts().metadata.image();
-            self.told(&image, (&group, member), text, &request)
+            self.join_if_changed(&context, &group, member, &request).await?;
+            self.release_revoked(&group, member, &request, context.deadline).await?;
+            self.renew_member_session(&group, member, context.deadline).await?;
+            let image = self.deps().metadata.image();
+            self.heartbeat_response(&image, (&group, member), client_member_id, &request)
         })
     }
 
     /// Joins the group if the member is new or its subscription or assignor has changed.
-    async fn subscribe(
+    async fn join_if_changed(
         &self,
         context: &RequestContext,
         group: &GroupId,
         member: MemberId,
-        request: &AssignedMemberRequest,
+        request: &ConsumerHeartbeatRequest,
     ) -> Result<(), ApiError> {
-        let image = self.parts().metadata.image();
-        let known = image.consumer_groups.member(group, member).map(|(_, member)| member);
-        if request.epoch > 0 && known.is_none() {
+        let image = self.deps().metadata.image();
+        let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
+        if request.epoch > 0 && existing.is_none() {
             return Err(engine::group::GroupError::UnknownMember { member }.into());
         }
-        let expression =
-            self.expressions.told(&image, (group.clone(), member), request.expression.as_deref())?;
-        let subscription = self.wanted((context, &image), known, request, expression.as_deref())?;
+        let regex = self.expressions.update(&image, (group.clone(), member), request.regex.as_deref())?;
+        let subscription =
+            self.requested_subscription((context, &image), existing, request, regex.as_deref())?;
         let assignor = match request.assignor.as_deref().filter(|assignor| !assignor.is_empty()) {
-            None => known.and_then(|known| known.assignor),
+            None => existing.and_then(|existing| existing.assignor),
             Some("uniform") => Some(Assignor::Sticky),
             Some(other) => Some(other.parse()?),
         };
-        let is_same =
-            |known: &Member| known.subscription == subscription && known.assignor == assignor && !known.away;
-        if request.epoch > 0 && known.is_some_and(is_same) {
+        let is_same = |existing: &Member| {
+            existing.subscription == subscription && existing.assignor == assignor && !existing.is_away
+        };
+        if request.epoch > 0 && existing.is_some_and(is_same) {
             return Ok(());
         }
-        let instance = optional_name("group.instance.id", request.instance.clone())?;
-        let timeout = self.parts().config.groups.session_timeout_ms;
-        let join = Join {
+        let instance = validate_optional_name("group.instance.id", request.instance.clone())?;
+        let timeout = self.deps().config.groups.session_timeout_ms;
+        let join = JoinCommand {
             member,
-            instance: instance.or_else(|| known.and_then(|known| known.instance.clone())),
-            client_id: name("client_id", context.client_id.to_string())?,
+            instance: instance.or_else(|| existing.and_then(|existing| existing.instance.clone())),
+            client_id: validate_name("client_id", context.client_id.to_string())?,
             host: context.host.map(|host| host.to_string()).unwrap_or_default(),
             subscription,
             assignor,
@@ -184,95 +189,106 @@ impl ConsumerGroups {
     }
 
     /// The member's subscription, including the topics that currently match its regular expression.
-    fn wanted(
+    fn requested_subscription(
         &self,
         (context, image): (&RequestContext, &MetadataImage),
-        known: Option<&Member>,
-        request: &AssignedMemberRequest,
-        expression: Option<&Regex>,
+        existing: Option<&Member>,
+        request: &ConsumerHeartbeatRequest,
+        regex: Option<&Regex>,
     ) -> Result<Subscription, ApiError> {
-        let mut topics: BTreeSet<String> = match (&request.topics, known, expression) {
+        let mut topics: BTreeSet<String> = match (&request.topics, existing, regex) {
             (Some(topics), ..) => topics.iter().cloned().collect(),
             // Reuse the previous topics only if no regular expression is involved, because its earlier
             // matches may have been deleted.
-            (None, Some(known), None) if request.expression.is_none() => known.subscription.topics.clone(),
+            (None, Some(existing), None) if request.regex.is_none() => existing.subscription.topics.clone(),
             _ => BTreeSet::new(),
         };
         topics.iter().try_for_each(|name| topic_name::validate(name))?;
-        if let Some(expression) = expression {
-            let found = image.names.keys().filter(|name| expression.is_match(name));
-            topics.extend(found.filter(|name| self.sees(context, ResourceKind::Topic, name)).cloned());
+        if let Some(regex) = regex {
+            let matching = image.names.keys().filter(|name| regex.is_match(name));
+            topics.extend(
+                matching.filter(|name| self.may_describe(context, ResourceKind::Topic, name)).cloned(),
+            );
         }
         Ok(Subscription { topics, ..Subscription::default() })
     }
 
     /// Releases the partitions that were revoked from the member and that it no longer reports as owned.
-    async fn release(
+    async fn release_revoked(
         &self,
         group: &GroupId,
         member: MemberId,
-        request: &AssignedMemberRequest,
+        request: &ConsumerHeartbeatRequest,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let Some(owned) = &request.owned else { return Ok(()) };
         let owned: BTreeSet<TopicIdPartition> = owned
             .iter()
-            .flat_map(|of| {
-                of.partitions
+            .flat_map(|owned_topic| {
+                owned_topic
+                    .partitions
                     .iter()
-                    .map(|partition| TopicIdPartition { topic: of.topic, partition: *partition })
+                    .map(|partition| TopicIdPartition { topic: owned_topic.topic, partition: *partition })
             })
             .collect();
-        let image = self.parts().metadata.image();
-        let Some((entry, known)) = image.consumer_groups.member(group, member) else { return Ok(()) };
-        let asked = entry.group.assignment.owned_by(member).filter(|(_, owner)| owner.revoking.is_some());
-        let partitions: Vec<TopicIdPartition> =
-            asked.map(|(at, _)| at).filter(|at| !owned.contains(at)).collect();
+        let image = self.deps().metadata.image();
+        let Some((entry, existing)) = image.consumer_groups.member(group, member) else { return Ok(()) };
+        let revoking =
+            entry.group.assignment.owned_by(member).filter(|(_, owner)| owner.revoke_epoch.is_some());
+        let partitions: Vec<TopicIdPartition> = revoking
+            .map(|(topic_partition, _)| topic_partition)
+            .filter(|topic_partition| !owned.contains(topic_partition))
+            .collect();
         if partitions.is_empty() {
             return Ok(());
         }
         // A member that is joining no longer owns any of its previous partitions.
-        let epoch = if request.epoch == 0 { known.epoch } else { told_epoch(request) };
+        let epoch = if request.epoch == 0 { existing.epoch } else { request_epoch(request) };
         self.change_group(group, GroupCommand::Release { member, epoch, partitions }, deadline).await?;
         Ok(())
     }
 
-    fn told(
+    fn heartbeat_response(
         &self,
         image: &MetadataImage,
         (group, member): (&GroupId, MemberId),
-        text: String,
-        request: &AssignedMemberRequest,
-    ) -> Result<AssignedMember, ApiError> {
+        client_member_id: String,
+        request: &ConsumerHeartbeatRequest,
+    ) -> Result<ConsumerHeartbeatResponse, ApiError> {
         let unknown = || engine::group::GroupError::UnknownMember { member };
-        let (entry, known) = image.consumer_groups.member(group, member).ok_or_else(unknown)?;
+        let (entry, existing) = image.consumer_groups.member(group, member).ok_or_else(unknown)?;
         if request.epoch > 0 {
-            entry.group.fenced(member, told_epoch(request))?;
+            entry.group.validate_member(member, request_epoch(request))?;
         }
-        let is_news = request.epoch == 0 || known.epoch > told_epoch(request) || request.owned.is_some();
-        let interval = self.parts().config.groups.heartbeat_interval_ms;
-        let interval = if entry.group.assignment.is_settled() { interval } else { interval.min(SOON_MS) };
+        let send_assignment =
+            request.epoch == 0 || existing.epoch > request_epoch(request) || request.owned.is_some();
+        let interval = self.deps().config.groups.heartbeat_interval_ms;
+        let interval = if entry.group.assignment.is_stable() {
+            interval
+        } else {
+            interval.min(REBALANCE_HEARTBEAT_INTERVAL_MS)
+        };
         let mut assigned: BTreeMap<TopicId, Vec<PartitionIndex>> = BTreeMap::new();
         // A member of a paused group keeps its partitions but receives an empty assignment.
-        let read = entry
+        let active = entry
             .group
             .assignment
             .owned_by(member)
-            .filter(|(_, owner)| owner.revoking.is_none() && !entry.group.paused);
-        for (at, _) in read {
-            assigned.entry(at.topic).or_default().push(at.partition);
+            .filter(|(_, owner)| owner.revoke_epoch.is_none() && !entry.group.paused);
+        for (topic_partition, _) in active {
+            assigned.entry(topic_partition.topic).or_default().push(topic_partition.partition);
         }
         let assigned = assigned.into_iter().map(|(topic, partitions)| TopicPartitions { topic, partitions });
-        Ok(AssignedMember {
-            member: text,
-            epoch: i32::try_from(known.epoch.0).unwrap_or(i32::MAX),
+        Ok(ConsumerHeartbeatResponse {
+            member: client_member_id,
+            epoch: i32::try_from(existing.epoch.0).unwrap_or(i32::MAX),
             heartbeat_interval_ms: u32::try_from(interval).unwrap_or(u32::MAX),
-            assignment: is_news.then(|| assigned.collect()),
+            assignment: send_assignment.then(|| assigned.collect()),
         })
     }
 }
 
-fn told_epoch(request: &AssignedMemberRequest) -> MemberEpoch {
+fn request_epoch(request: &ConsumerHeartbeatRequest) -> MemberEpoch {
     MemberEpoch(u64::try_from(request.epoch).unwrap_or(0))
 }
 
@@ -281,12 +297,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_text_is_one_member_and_what_kafka_writes_is_what_it_means() {
+    fn member_id_decodes_uuids_and_hashes_other_strings() {
         let id = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0fff);
         assert_eq!(member_id(&URL_SAFE_NO_PAD.encode(id.as_bytes())), MemberId(id));
         assert_eq!(member_id(&STANDARD_NO_PAD.encode(id.as_bytes())), MemberId(id));
         assert_eq!(member_id(&id.to_string()), MemberId(id));
-        let (one, two) = (member_id("consumer-1"), member_id("consumer-2"));
-        assert!(one != two && one == member_id("consumer-1") && !one.0.is_nil());
+        let (first, second) = (member_id("consumer-1"), member_id("consumer-2"));
+        assert!(first != second && first == member_id("consumer-1") && !first.0.is_nil());
     }
 }

@@ -1,7 +1,7 @@
 //! Offset commits from Kafka clients.
 
 use engine::group::Committer;
-use engine::security::{ResourceKind, Right};
+use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -10,7 +10,9 @@ use wire::ids::{GroupId, MemberEpoch};
 use crate::classic::assigned::member_id;
 use crate::classic::check;
 use crate::classic::requests::ClassicMemberIdentity;
-use crate::groups::{By, ConsumerGroups, PARTITIONS_MAX, PartitionCommit, RefusedCommit, group_id};
+use crate::groups::{
+    CommitOrigin, ConsumerGroups, MAX_REQUEST_PARTITIONS, PartitionCommit, RejectedCommit, parse_group_id,
+};
 use crate::{Operation, RequestContext};
 
 /// An offset commit request from a Kafka client.
@@ -20,7 +22,7 @@ pub struct KafkaCommitRequest {
     pub group: String,
     /// The committing member, with its generation or member epoch. `None` for an admin tool or a consumer
     /// with manually assigned partitions.
-    pub by: Option<ClassicMemberIdentity>,
+    pub identity: Option<ClassicMemberIdentity>,
     /// One offset per partition. An offset lower than the committed one is accepted.
     pub offsets: Vec<PartitionCommit>,
 }
@@ -35,58 +37,63 @@ impl ConsumerGroups {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the commit.
-    pub fn commit_as_kafka(
+    pub fn commit_kafka_offsets(
         &self,
         context: &RequestContext,
         mut request: KafkaCommitRequest,
-    ) -> BoxFuture<'_, Result<Vec<RefusedCommit>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let deadline = context.deadline;
         let admitted = self.admit(context, Operation::CommitAsKafka, &[&request.group]);
-        let mut refused = Vec::new();
-        if admitted.is_ok() && self.is_secured() {
-            let may_read = (Right::Read, ResourceKind::Topic);
-            request.offsets.retain(|commit| match self.allow(context, may_read, &[&commit.of.topic]) {
-                Ok(()) => true,
-                Err(error) => {
-                    refused.push(RefusedCommit { of: commit.of.clone(), error });
-                    false
+        let mut rejected = Vec::new();
+        if admitted.is_ok() && self.is_security_enabled() {
+            let read_topic = (AclOperation::Read, ResourceKind::Topic);
+            request.offsets.retain(|commit| {
+                match self.check_permission(context, read_topic, &[&commit.topic_partition.topic]) {
+                    Ok(()) => true,
+                    Err(error) => {
+                        rejected
+                            .push(RejectedCommit { topic_partition: commit.topic_partition.clone(), error });
+                        false
+                    }
                 }
             });
         }
-        self.serve(admitted, async move {
-            check::level(self, deadline).await?;
-            let group = group_id(&request.group)?;
-            self.parts().metadata.coordinator_begun().await;
-            let by = self.committer(&group, request.by.as_ref()).map_err(no_member)?;
+        self.run_admitted(admitted, async move {
+            check::require_kafka_groups(self, deadline).await?;
+            let group = parse_group_id(&request.group)?;
+            self.deps().metadata.wait_for_coordinator_load().await;
+            let committer = self
+                .validate_committer(&group, request.identity.as_ref())
+                .map_err(not_owner_to_unknown_member)?;
             while !request.offsets.is_empty() {
-                let later = request.offsets.split_off(request.offsets.len().min(PARTITIONS_MAX));
-                let now = std::mem::replace(&mut request.offsets, later);
-                let committed = self.commit(&group, By::Kafka(by), now, deadline).await;
-                refused.extend(committed.map_err(no_member)?);
+                let remaining = request.offsets.split_off(request.offsets.len().min(MAX_REQUEST_PARTITIONS));
+                let chunk = std::mem::replace(&mut request.offsets, remaining);
+                let committed = self.commit(&group, CommitOrigin::Kafka(committer), chunk, deadline).await;
+                rejected.extend(committed.map_err(not_owner_to_unknown_member)?);
             }
-            Ok(refused)
+            Ok(rejected)
         })
     }
 
     /// Identifies the committer, and fails if the coordinator does not allow it to commit.
-    pub(crate) fn committer(
+    pub(crate) fn validate_committer(
         &self,
         group: &GroupId,
-        by: Option<&ClassicMemberIdentity>,
+        identity: Option<&ClassicMemberIdentity>,
     ) -> Result<Committer, ApiError> {
-        let metadata = &self.parts().metadata;
-        let Some(by) = by else {
-            metadata.may_commit(group, None)?;
-            return Ok(Committer::Nobody);
+        let metadata = &self.deps().metadata;
+        let Some(identity) = identity else {
+            metadata.check_classic_commit(group, None)?;
+            return Ok(Committer::NonMember);
         };
         let image = metadata.image();
-        let member = member_id(&by.id);
+        let member = member_id(&identity.id);
         if image.consumer_groups.member(group, member).is_some() {
-            let epoch = MemberEpoch(u64::try_from(by.generation).unwrap_or(0));
+            let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
             return Ok(Committer::Member { member, epoch });
         }
-        let member = check::identity(by)?;
-        metadata.may_commit(group, Some(&member))?;
+        let member = check::parse_identity(identity)?;
+        metadata.check_classic_commit(group, Some(&member))?;
         Ok(Committer::Classic { member: member.member, generation: member.generation })
     }
 
@@ -95,23 +102,23 @@ impl ConsumerGroups {
     pub(crate) fn transactional_committer(
         &self,
         group: &GroupId,
-        by: &ClassicMemberIdentity,
+        identity: &ClassicMemberIdentity,
     ) -> Result<Option<Committer>, ApiError> {
-        match self.committer(group, Some(by)) {
+        match self.validate_committer(group, Some(identity)) {
             // The coordinator reports this only after it has accepted the member and its generation.
             Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
             committer => return committer.map(Some),
         }
-        let (member, image) = (check::identity(by)?.member, self.parts().metadata.image());
+        let (member, image) = (check::parse_identity(identity)?.member, self.deps().metadata.image());
         let stored = image.consumer_groups.get(group).and_then(|entry| entry.classic.as_ref());
         let is_stored = stored.is_some_and(|stored| stored.members.contains_key(&member));
-        Ok(is_stored.then_some(Committer::Classic { member, generation: by.generation }))
+        Ok(is_stored.then_some(Committer::Classic { member, generation: identity.generation }))
     }
 }
 
 /// Maps `NotOwner` to `UnknownMember`, which Kafka returns for a commit without a member ID while the group
 /// has members.
-fn no_member(error: ApiError) -> ApiError {
+fn not_owner_to_unknown_member(error: ApiError) -> ApiError {
     if error.code == ErrorCode::NotOwner {
         ApiError { code: ErrorCode::UnknownMember, ..error }
     } else {

@@ -1,19 +1,19 @@
 //! Coordinator lookup, and listing and describing groups in the form that Kafka's admin tools expect.
 
 use engine::group::classic::{ClassicGroup, ClassicPhase};
-use engine::group::{GroupEntry, Phase};
+use engine::group::{GroupEntry, GroupPhase};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
 
-use crate::groups::{ConsumerGroups, group_id};
+use crate::groups::{ConsumerGroups, parse_group_id};
 use crate::{BrokerDescription, Operation, RequestContext};
 
 /// A group's entry in a `ListGroups` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KafkaGroup {
+pub struct KafkaGroupListing {
     /// The group ID.
     pub id: GroupId,
     /// The protocol type of the members, or empty if the group never had any.
@@ -22,7 +22,7 @@ pub struct KafkaGroup {
     pub state: &'static str,
     /// True for `group.protocol=consumer`, where the broker assigns partitions. False for the classic
     /// protocol.
-    pub is_assigned: bool,
+    pub uses_consumer_protocol: bool,
 }
 
 /// The description of a group that uses the classic protocol.
@@ -62,10 +62,11 @@ impl ConsumerGroups {
     }
 
     fn coordinating_broker(&self) -> Result<BrokerDescription, ApiError> {
-        let image = self.parts().metadata.image();
-        let known = self.controller();
-        let broker =
-            known.and_then(|known| self.all_brokers(&image).into_iter().find(|broker| broker.id == known));
+        let image = self.deps().metadata.image();
+        let controller = self.controller();
+        let broker = controller.and_then(|controller| {
+            self.all_brokers(&image).into_iter().find(|broker| broker.id == controller)
+        });
         let message = "no group coordinator is currently available";
         broker.ok_or_else(|| ApiError::new(ErrorCode::NoCoordinator, message).retry_after_ms(100))
     }
@@ -74,21 +75,22 @@ impl ConsumerGroups {
     ///
     /// # Errors
     /// `NotCoordinator`, because only the coordinator lists groups; `CoordinatorLoading`.
-    pub fn list_kafka_groups(&self, context: &RequestContext) -> Result<Vec<KafkaGroup>, ApiError> {
+    pub fn list_kafka_groups(&self, context: &RequestContext) -> Result<Vec<KafkaGroupListing>, ApiError> {
         self.admit(context, Operation::ListKafkaGroups, &[])?;
-        let mut live = self.parts().metadata.classic_phases()?;
-        let image = self.parts().metadata.image();
+        let mut live = self.deps().metadata.classic_phases()?;
+        let image = self.deps().metadata.image();
         let mut groups = Vec::new();
         for (id, entry) in image.consumer_groups.all() {
             let group = match live.remove(id) {
-                Some((phase, protocol_type)) => classic(id, phase, protocol_type),
-                None => at_rest(id, entry),
+                Some((phase, protocol_type)) => classic_listing(id, phase, protocol_type),
+                None => stored_listing(id, entry),
             };
             groups.push(group);
         }
-        groups
-            .extend(live.into_iter().map(|(id, (phase, protocol_type))| classic(&id, phase, protocol_type)));
-        groups.retain(|group| self.sees(context, ResourceKind::Group, &group.id.0));
+        groups.extend(
+            live.into_iter().map(|(id, (phase, protocol_type))| classic_listing(&id, phase, protocol_type)),
+        );
+        groups.retain(|group| self.may_describe(context, ResourceKind::Group, &group.id.0));
         Ok(groups)
     }
 
@@ -103,14 +105,14 @@ impl ConsumerGroups {
         context: &RequestContext,
         group: String,
     ) -> BoxFuture<'_, Result<KafkaGroupDescription, ApiError>> {
-        self.serve(self.admit(context, Operation::DescribeKafkaGroup, &[&group]), async move {
-            let id = group_id(&group)?;
-            self.parts().metadata.coordinator_begun().await;
-            let mut live = self.parts().metadata.classic_groups(std::slice::from_ref(&id))?;
+        self.run_admitted(self.admit(context, Operation::DescribeKafkaGroup, &[&group]), async move {
+            let id = parse_group_id(&group)?;
+            self.deps().metadata.wait_for_coordinator_load().await;
+            let mut live = self.deps().metadata.classic_groups(std::slice::from_ref(&id))?;
             if let Some((phase, group)) = live.remove(&id) {
                 return Ok(KafkaGroupDescription { phase, group });
             }
-            let image = self.parts().metadata.image();
+            let image = self.deps().metadata.image();
             let unknown = || ApiError::from(engine::group::GroupError::UnknownGroup { group: id.clone() });
             let entry = image.consumer_groups.get(&id).ok_or_else(unknown)?;
             if !entry.group.members.is_empty() {
@@ -124,20 +126,25 @@ impl ConsumerGroups {
     }
 }
 
-fn classic(id: &GroupId, phase: ClassicPhase, protocol_type: String) -> KafkaGroup {
-    KafkaGroup { id: id.clone(), protocol_type, state: phase.name(), is_assigned: false }
+fn classic_listing(id: &GroupId, phase: ClassicPhase, protocol_type: String) -> KafkaGroupListing {
+    KafkaGroupListing { id: id.clone(), protocol_type, state: phase.name(), uses_consumer_protocol: false }
 }
 
 /// The listing for a group that has no active classic members, built from the metadata image.
-fn at_rest(id: &GroupId, entry: &GroupEntry) -> KafkaGroup {
-    let is_assigned = !entry.group.members.is_empty();
+fn stored_listing(id: &GroupId, entry: &GroupEntry) -> KafkaGroupListing {
+    let uses_consumer_protocol = !entry.group.members.is_empty();
     let state = match entry.group.phase() {
-        Phase::Empty => "Empty",
-        Phase::Rebalancing => "Reconciling",
-        Phase::Stable => "Stable",
+        GroupPhase::Empty => "Empty",
+        GroupPhase::Rebalancing => "Reconciling",
+        GroupPhase::Stable => "Stable",
     };
-    let known = entry.classic.as_ref().map(|classic| classic.protocol_type.clone());
-    let had_members = is_assigned || entry.group.generation.0 > 0;
-    let protocol_type = if had_members { Some("consumer".to_owned()) } else { known };
-    KafkaGroup { id: id.clone(), protocol_type: protocol_type.unwrap_or_default(), state, is_assigned }
+    let classic_type = entry.classic.as_ref().map(|classic| classic.protocol_type.clone());
+    let had_members = uses_consumer_protocol || entry.group.generation.0 > 0;
+    let protocol_type = if had_members { Some("consumer".to_owned()) } else { classic_type };
+    KafkaGroupListing {
+        id: id.clone(),
+        protocol_type: protocol_type.unwrap_or_default(),
+        state,
+        uses_consumer_protocol,
+    }
 }

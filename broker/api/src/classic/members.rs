@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use engine::group::classic::{Answer, ClassicMember, JoinCall, LeaveCall, SyncCall};
-use engine::metadata::ClassicCall;
+use engine::group::classic::{
+    ClassicJoinRequest, ClassicLeaveRequest, ClassicMember, ClassicResponse, ClassicSyncRequest,
+};
+use engine::metadata::ClassicRequest;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -16,11 +18,11 @@ use crate::classic::requests::{
     JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicRequest,
     SyncedMember,
 };
-use crate::groups::{ConsumerGroups, group_id, name, optional_name};
+use crate::groups::{ConsumerGroups, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
 /// Extra time that a call waits beyond the maximum rebalance timeout before it gives up.
-const GRACE: Duration = Duration::from_secs(10);
+const CALL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Upper limit on a member's rebalance timeout.
 const REBALANCE_TIMEOUT_MAX_MS: u32 = 24 * 3_600 * 1_000;
 
@@ -41,36 +43,36 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<JoinClassicReply, ApiError>> {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
         let host = context.host.map(|host| host.to_string()).unwrap_or_default();
-        self.serve(self.admit(context, Operation::JoinClassic, &[&request.group]), async move {
-            check::level(self, deadline).await?;
-            let group = group_id(&request.group)?;
+        self.run_admitted(self.admit(context, Operation::JoinClassic, &[&request.group]), async move {
+            check::require_kafka_groups(self, deadline).await?;
+            let group = parse_group_id(&request.group)?;
             let session_timeout_ms = check::session_timeout(request.session_timeout_ms)?;
             let rebalance_timeout_ms =
                 u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
             let rebalance_timeout_ms = rebalance_timeout_ms.min(REBALANCE_TIMEOUT_MAX_MS);
             let details = ClassicMember {
-                instance: optional_name("group.instance.id", request.instance.take())?,
-                client_id: name("client_id", client_id)?,
+                instance: validate_optional_name("group.instance.id", request.instance.take())?,
+                client_id: validate_name("client_id", client_id)?,
                 host,
                 session_timeout_ms,
                 rebalance_timeout_ms,
                 joined_ms: self.now_ms(),
-                protocols: check::protocols(&mut request)?,
+                protocols: check::take_protocols(&mut request)?,
                 assignment: Vec::new(),
             };
             let member = Some(request.member.as_str()).filter(|id| !id.is_empty());
-            let call = JoinCall {
-                member: member.map(check::member).transpose()?,
-                fresh: self.new_member_id(),
-                takes_id_first: request.takes_id_first,
-                takes_skip: request.takes_skip,
+            let call = ClassicJoinRequest {
+                member: member.map(check::parse_member_id).transpose()?,
+                new_member_id: self.new_member_id(),
+                requires_known_member_id: request.requires_member_id,
+                supports_skip_assignment: request.supports_skip_assignment,
                 protocol_type: request.protocol_type,
                 details,
             };
-            match self.call_classic(group, ClassicCall::Join(call), REBALANCE_TIMEOUT_MAX_MS).await? {
-                Answer::IdRequired(id) => Ok(JoinClassicReply::IdRequired(id)),
-                Answer::Joined(joined) => Ok(JoinClassicReply::Joined(joined)),
-                _ => Err(odd()),
+            match self.call_classic(group, ClassicRequest::Join(call), REBALANCE_TIMEOUT_MAX_MS).await? {
+                ClassicResponse::MemberIdRequired(id) => Ok(JoinClassicReply::IdRequired(id)),
+                ClassicResponse::Joined(joined) => Ok(JoinClassicReply::Joined(joined)),
+                _ => Err(unexpected_response()),
             }
         })
     }
@@ -88,23 +90,24 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: SyncClassicRequest,
     ) -> BoxFuture<'_, Result<SyncedMember, ApiError>> {
-        self.serve(self.admit(context, Operation::SyncClassic, &[&request.group]), async move {
-            let group = group_id(&request.group)?;
-            let member = check::identity(&request.member)?;
-            let known = |(id, work): (String, Vec<u8>)| check::member(&id).ok().map(|id| (id, work));
-            let call = SyncCall {
+        self.run_admitted(self.admit(context, Operation::SyncClassic, &[&request.group]), async move {
+            let group = parse_group_id(&request.group)?;
+            let member = check::parse_identity(&request.member)?;
+            let parse_assignment =
+                |(id, bytes): (String, Vec<u8>)| check::parse_member_id(&id).ok().map(|id| (id, bytes));
+            let call = ClassicSyncRequest {
                 member: member.member,
                 instance: member.instance,
                 generation: member.generation,
                 protocol_type: request.protocol_type,
                 protocol: request.protocol,
-                assignments: request.assignments.into_iter().filter_map(known).collect(),
+                assignments: request.assignments.into_iter().filter_map(parse_assignment).collect(),
             };
-            match self.call_classic(group, ClassicCall::Sync(call), REBALANCE_TIMEOUT_MAX_MS).await? {
-                Answer::Synced { protocol_type, protocol, assignment } => {
+            match self.call_classic(group, ClassicRequest::Sync(call), REBALANCE_TIMEOUT_MAX_MS).await? {
+                ClassicResponse::Synced { protocol_type, protocol, assignment } => {
                     Ok(SyncedMember { protocol_type, protocol, assignment })
                 }
-                _ => Err(odd()),
+                _ => Err(unexpected_response()),
             }
         })
     }
@@ -120,9 +123,9 @@ impl ConsumerGroups {
         group: String,
         member: ClassicMemberIdentity,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        self.serve(self.admit(context, Operation::HeartbeatClassic, &[&group]), async move {
-            self.parts().metadata.coordinator_begun().await;
-            self.parts().metadata.hear_classic(&group_id(&group)?, &check::identity(&member)?)
+        self.run_admitted(self.admit(context, Operation::HeartbeatClassic, &[&group]), async move {
+            self.deps().metadata.wait_for_coordinator_load().await;
+            self.deps().metadata.classic_heartbeat(&parse_group_id(&group)?, &check::parse_identity(&member)?)
         })
     }
 
@@ -136,18 +139,21 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: LeaveClassicRequest,
     ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
-        self.serve(self.admit(context, Operation::LeaveClassic, &[&request.group]), async move {
-            let group = group_id(&request.group)?;
+        self.run_admitted(self.admit(context, Operation::LeaveClassic, &[&request.group]), async move {
+            let group = parse_group_id(&request.group)?;
             // Map a malformed ID to the nil ID, so that the state machine reports an unknown member at the
             // same position in the results.
-            let id =
-                |id: &str| (!id.is_empty()).then(|| check::member(id).unwrap_or(MemberId(uuid::Uuid::nil())));
-            let leaving =
-                |member: LeavingMember| LeaveCall { member: id(&member.id), instance: member.instance };
+            let id = |id: &str| {
+                (!id.is_empty()).then(|| check::parse_member_id(id).unwrap_or(MemberId(uuid::Uuid::nil())))
+            };
+            let leaving = |member: LeavingMember| ClassicLeaveRequest {
+                member: id(&member.id),
+                instance: member.instance,
+            };
             let calls = request.members.into_iter().map(leaving).collect();
-            match self.call_classic(group, ClassicCall::Leave(calls), 0).await? {
-                Answer::Left(results) => Ok(results),
-                _ => Err(odd()),
+            match self.call_classic(group, ClassicRequest::Leave(calls), 0).await? {
+                ClassicResponse::Left(results) => Ok(results),
+                _ => Err(unexpected_response()),
             }
         })
     }
@@ -157,13 +163,13 @@ impl ConsumerGroups {
     async fn call_classic(
         &self,
         group: GroupId,
-        call: ClassicCall,
+        call: ClassicRequest,
         wait_ms: u32,
-    ) -> Result<Answer, ApiError> {
-        self.parts().metadata.coordinator_begun().await;
-        let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)) + GRACE;
+    ) -> Result<ClassicResponse, ApiError> {
+        self.deps().metadata.wait_for_coordinator_load().await;
+        let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)) + CALL_GRACE_PERIOD;
         tokio::select! {
-            answer = self.parts().metadata.call_classic(group, call, deadline) => answer,
+            response = self.deps().metadata.handle_classic_request(group, call, deadline) => response,
             () = self.stopping() => {
                 Err(ApiError::new(ErrorCode::NotCoordinator, "the broker is shutting down"))
             }
@@ -171,6 +177,6 @@ impl ConsumerGroups {
     }
 }
 
-fn odd() -> ApiError {
+fn unexpected_response() -> ApiError {
     ApiError::new(ErrorCode::Internal, "unexpected response type from the group state machine")
 }

@@ -13,11 +13,11 @@ pub(crate) mod expressions;
 mod members;
 mod requests;
 
-pub use assigned::{AssignedMember, AssignedMemberRequest, TopicPartitions};
+pub use assigned::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
 pub use commit::KafkaCommitRequest;
-pub use describe::{KafkaGroup, KafkaGroupDescription};
+pub use describe::{KafkaGroupDescription, KafkaGroupListing};
 pub use engine::group::classic::{
-    ClassicGroup, ClassicMember, ClassicPhase, ClassicProtocol, Joined, JoinedMember,
+    ClassicGroup, ClassicMember, ClassicPhase, ClassicProtocol, JoinResult, JoinedMember,
 };
 pub use requests::{
     ClassicMemberIdentity, JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember,

@@ -1,6 +1,6 @@
 //! Request and response types of Kafka's classic group protocol.
 
-use engine::group::classic::{ClassicProtocol, Joined};
+use engine::group::classic::{ClassicProtocol, JoinResult};
 use wire::ids::MemberId;
 
 /// A `JoinGroup` request, sent by a new member and by every member at each rebalance.
@@ -14,9 +14,9 @@ pub struct JoinClassicRequest {
     pub instance: Option<String>,
     /// True if the client supports `MEMBER_ID_REQUIRED`, which assigns it an ID before it joins (JoinGroup v4
     /// and later).
-    pub takes_id_first: bool,
+    pub requires_member_id: bool,
     /// True if the client, as group leader, can be told to skip the assignment (JoinGroup v9 and later).
-    pub takes_skip: bool,
+    pub supports_skip_assignment: bool,
     /// Time without a heartbeat after which the member is evicted, in milliseconds.
     pub session_timeout_ms: i32,
     /// Maximum time that a rebalance waits for this member, in milliseconds. If negative, the session timeout
@@ -34,7 +34,7 @@ pub enum JoinClassicReply {
     /// Kafka error 79, `MEMBER_ID_REQUIRED`: the client must join again with this member ID.
     IdRequired(MemberId),
     /// The client has joined the group.
-    Joined(Joined),
+    Joined(JoinResult),
 }
 
 /// The identity that a member presents in its requests.

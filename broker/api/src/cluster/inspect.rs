@@ -6,9 +6,9 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER;
+use crate::access::rights::CLUSTER_RESOURCE;
 use crate::routes::brokers::unknown_broker;
-use crate::{Api, KnownSetting, Operation, Process, RequestContext};
+use crate::{Api, BrokerSetting, Operation, ProcessInfo, RequestContext};
 
 /// Diagnostic information about one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct BrokerInspection {
     /// The broker's `/metrics` response.
     pub metrics: String,
     /// The broker's configuration.
-    pub settings: Vec<KnownSetting>,
+    pub settings: Vec<BrokerSetting>,
     /// The most recent log lines, newest last; empty if the broker does not retain any.
     pub log: String,
 }
@@ -26,7 +26,7 @@ pub struct BrokerInspection {
 impl Api {
     /// Provides the settings and log access that only the host process has. Only the first call has an
     /// effect.
-    pub fn set_process(&self, process: Process) {
+    pub fn set_process_info(&self, process: ProcessInfo) {
         // A broker runs in a single process, so later calls can be ignored.
         let _ = self.0.process.set(process);
     }
@@ -40,8 +40,8 @@ impl Api {
         context: &RequestContext,
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<BrokerInspection, ApiError>> {
-        let admitted = self.admit(context, Operation::InspectBroker, &[CLUSTER]);
-        self.serve(admitted, self.inspect_any(broker, context.deadline))
+        let admitted = self.admit(context, Operation::InspectBroker, &[CLUSTER_RESOURCE]);
+        self.run_admitted(admitted, self.inspect_local_or_remote(broker, context.deadline))
     }
 
     /// Returns the settings of any broker, without secrets.
@@ -52,24 +52,29 @@ impl Api {
         &self,
         context: &RequestContext,
         broker: BrokerId,
-    ) -> BoxFuture<'_, Result<Vec<KnownSetting>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<BrokerSetting>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER]), async move {
-            Ok(self.inspect_any(broker, deadline).await?.settings)
-        })
+        self.run_admitted(
+            self.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER_RESOURCE]),
+            async move { Ok(self.inspect_local_or_remote(broker, deadline).await?.settings) },
+        )
     }
 
-    async fn inspect_any(&self, broker: BrokerId, deadline: Instant) -> Result<BrokerInspection, ApiError> {
-        if broker == self.me {
-            return Ok(self.inspect_here().await);
+    async fn inspect_local_or_remote(
+        &self,
+        broker: BrokerId,
+        deadline: Instant,
+    ) -> Result<BrokerInspection, ApiError> {
+        if broker == self.broker_id {
+            return Ok(self.inspect_local().await);
         }
-        if self.parts().metadata.image().broker(broker).is_none() {
+        if self.deps().metadata.image().broker(broker).is_none() {
             return Err(unknown_broker(broker));
         }
-        self.ask_inspection(broker, deadline).await
+        self.request_inspection(broker, deadline).await
     }
 
-    pub(crate) async fn inspect_here(&self) -> BrokerInspection {
+    pub(crate) async fn inspect_local(&self) -> BrokerInspection {
         let process = self.0.process.get().cloned().unwrap_or_default();
         BrokerInspection {
             health: self.health().await.to_json().to_string(),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::metadata::loads::{Loads, PartitionLoad};
-use engine::partition::Standing;
+use engine::metadata::loads::{ClusterLoad, PartitionLoad};
+use engine::partition::PartitionHealth;
 use engine::raft::PeerError;
 use prost::Message as _;
 use tokio::time::Instant;
@@ -12,19 +12,19 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicPartition};
 use wire::{internal, pb};
 
-use crate::cluster::broker_status::{BrokerStatus, StatusAnswer};
-use crate::cluster::explain::Wanted;
-use crate::cluster::hour::{HourOf, Series};
-use crate::cluster::partitions::transfer_within;
-use crate::routes::relay::{ANSWER_WITHIN, damaged, encode, unread};
+use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
+use crate::cluster::explain::FactsSelection;
+use crate::cluster::hour::{SeriesScope, TimeSeries};
+use crate::cluster::partitions::leader_transfer_timeout;
+use crate::routes::relay::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::{
-    Api, BrokerInspection, DescribePartitionsRequest, KnownSetting, PartitionLeader, RaftPosition,
+    Api, BrokerInspection, BrokerSetting, DescribePartitionsRequest, PartitionLeader, RaftPosition,
     ReplicaDescription, ReplicaRole, TopicTraffic, Traffic, TrafficSample, TransferLeaderRequest,
 };
 
-const DESCRIBE: u8 = 1;
-const TRANSFER: u8 = 2;
-const WORD: u8 = 4;
+const DESCRIBE_PARTITIONS: u8 = 1;
+const TRANSFER_LEADER: u8 = 2;
+const STATUS: u8 = 4;
 const TRAFFIC: u8 = 8;
 const HEALTH: u8 = 9;
 const LOAD: u8 = 16;
@@ -32,52 +32,55 @@ const INSPECT: u8 = 17;
 const COMPACT: u8 = 18;
 const FACTS: u8 = 19;
 const PING: u8 = 20;
-const HOUR: u8 = 21;
+const TIME_SERIES: u8 = 21;
 
 /// Handles an RPC from another broker. Returns `None` if the RPC kind is unknown.
-pub(crate) async fn answer(api: &Api, question: u8, body: Bytes) -> Option<Result<Bytes, String>> {
-    Some(match question {
-        DESCRIBE => {
+pub(crate) async fn handle_request(api: &Api, kind: u8, body: Bytes) -> Option<Result<Bytes, String>> {
+    Some(match kind {
+        DESCRIBE_PARTITIONS => {
             pb::DescribePartitionsRequest::decode(body).map_err(|error| error.to_string()).map(|request| {
-                let replicas =
-                    api.describe_local(&describe_in(request)).into_iter().map(replica_status).collect();
+                let replicas = api
+                    .describe_local(&describe_request_from_proto(request))
+                    .into_iter()
+                    .map(replica_to_proto)
+                    .collect();
                 encode(Ok(pb::DescribePartitionsResponse { replicas }))
             })
         }
-        TRANSFER => transfer_for(api, body).await,
-        WORD => match internal::WordRequest::decode(body) {
-            Ok(request) => Ok(encode(Ok(status_out(api.own_status(request.version).await)))),
+        TRANSFER_LEADER => handle_transfer_leader(api, body).await,
+        STATUS => match internal::WordRequest::decode(body) {
+            Ok(request) => Ok(encode(Ok(status_to_proto(api.local_broker_status(request.version).await)))),
             Err(error) => Err(error.to_string()),
         },
-        TRAFFIC => Ok(encode(Ok(traffic_out(api.traffic_here())))),
+        TRAFFIC => Ok(encode(Ok(traffic_to_proto(api.local_traffic())))),
         HEALTH => {
             let document = api.health().await.to_json().to_string();
             Ok(encode(Ok(internal::HealthResponse { document })))
         }
-        LOAD => Ok(encode(Ok(load_out(api.load_here(), api.me)))),
+        LOAD => Ok(encode(Ok(load_to_proto(api.local_load(), api.broker_id)))),
         COMPACT => match pb::CompactTopicRequest::decode(body) {
             Ok(request) => {
                 let partitions: Vec<_> = request.partitions.into_iter().map(PartitionIndex).collect();
-                let begun = api.compact_here(&request.name, &partitions).await;
-                Ok(encode(begun.map(|partitions| pb::CompactTopicResponse { partitions })))
+                let started = api.compact_local(&request.name, &partitions).await;
+                Ok(encode(started.map(|partitions| pb::CompactTopicResponse { partitions })))
             }
             Err(error) => Err(error.to_string()),
         },
-        INSPECT => Ok(encode(Ok(inspection_out(api.inspect_here().await)))),
+        INSPECT => Ok(encode(Ok(inspection_to_proto(api.inspect_local().await)))),
         FACTS => match internal::FactsRequest::decode(body) {
             Ok(request) => {
-                let facts = api.facts_here(&wanted_in(request)).await.write();
+                let facts = api.local_facts(&facts_query_from_proto(request)).await.to_json();
                 Ok(encode(Ok(internal::FactsResponse { facts })))
             }
             Err(error) => Err(error.to_string()),
         },
         PING => Ok(encode(Ok(internal::PingResponse {}))),
-        HOUR => match internal::HourRequest::decode(body) {
+        TIME_SERIES => match internal::HourRequest::decode(body) {
             Ok(request) => {
-                let of = HourOf::from_parts(&request.of, request.name);
-                let series = of.map(|of| api.hour_here(&of)).unwrap_or_default();
+                let scope = SeriesScope::from_kind_and_name(&request.of, request.name);
+                let series = scope.map(|scope| api.local_time_series(&scope)).unwrap_or_default();
                 Ok(encode(Ok(internal::HourResponse {
-                    series: series.into_iter().map(series_out).collect(),
+                    series: series.into_iter().map(series_to_proto).collect(),
                 })))
             }
             Err(error) => Err(error.to_string()),
@@ -86,40 +89,43 @@ pub(crate) async fn answer(api: &Api, question: u8, body: Bytes) -> Option<Resul
     })
 }
 
-async fn transfer_for(api: &Api, body: Bytes) -> Result<Bytes, String> {
+async fn handle_transfer_leader(api: &Api, body: Bytes) -> Result<Bytes, String> {
     let request = pb::TransferLeaderRequest::decode(body).map_err(|error| error.to_string())?;
-    let (request, within) = transfer_in(request);
-    let moved = api.transfer_here(&request, Instant::now() + within).await;
-    Ok(encode(moved.map(leader_out)))
+    let (request, timeout) = transfer_request_from_proto(request);
+    let result = api.transfer_leader_local(&request, Instant::now() + timeout).await;
+    Ok(encode(result.map(leader_to_proto)))
 }
 
 impl Api {
     /// Requests the state of another broker's replicas.
-    pub(crate) async fn ask_replicas(
+    pub(crate) async fn request_replicas(
         &self,
         broker: BrokerId,
         request: &DescribePartitionsRequest,
         deadline: Instant,
     ) -> Result<Vec<ReplicaDescription>, ApiError> {
-        let question = describe_out(request);
-        let answer: pb::DescribePartitionsResponse = self.ask(broker, DESCRIBE, &question, deadline).await?;
-        Ok(answer.replicas.into_iter().map(replica_in).collect())
+        let rpc_request = describe_request_to_proto(request);
+        let response: pb::DescribePartitionsResponse =
+            self.call_peer(broker, DESCRIBE_PARTITIONS, &rpc_request, deadline).await?;
+        Ok(response.replicas.into_iter().map(replica_from_proto).collect())
     }
 
     /// Asks the leader of a partition to transfer its leadership.
-    pub(crate) async fn ask_transfer(
+    pub(crate) async fn request_leader_transfer(
         &self,
         broker: BrokerId,
         request: &TransferLeaderRequest,
         deadline: Instant,
     ) -> Result<PartitionLeader, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let question = transfer_out(request, within);
-        self.ask_within(broker, TRANSFER, &question, within).await.map(leader_in)
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let rpc_request = transfer_request_to_proto(request, timeout);
+        self.call_peer_with_timeout(broker, TRANSFER_LEADER, &rpc_request, timeout)
+            .await
+            .map(leader_from_proto)
     }
 
     /// Asks a broker to start compaction rounds for partitions that it leads.
-    pub(crate) async fn ask_compact(
+    pub(crate) async fn request_compaction(
         &self,
         broker: BrokerId,
         name: &str,
@@ -127,200 +133,220 @@ impl Api {
         deadline: Instant,
     ) -> Result<u32, ApiError> {
         let partitions = partitions.into_iter().map(|index| index.0).collect();
-        let question = pb::CompactTopicRequest { name: name.to_owned(), partitions };
-        let answer: pb::CompactTopicResponse = self.ask(broker, COMPACT, &question, deadline).await?;
-        Ok(answer.partitions)
+        let rpc_request = pb::CompactTopicRequest { name: name.to_owned(), partitions };
+        let response: pb::CompactTopicResponse =
+            self.call_peer(broker, COMPACT, &rpc_request, deadline).await?;
+        Ok(response.partitions)
     }
 
     /// Requests another broker's status report. `version` is the metadata version that the report must be
     /// based on.
-    pub(crate) async fn ask_status(&self, broker: BrokerId, version: u64, deadline: Instant) -> StatusAnswer {
-        let question = internal::WordRequest { version };
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        match self.call::<internal::WordResponse>(broker, WORD, &question, within).await {
-            Ok(Ok(word)) => StatusAnswer::Told(status_in(word)),
+    pub(crate) async fn request_broker_status(
+        &self,
+        broker: BrokerId,
+        version: u64,
+        deadline: Instant,
+    ) -> StatusResponse {
+        let rpc_request = internal::WordRequest { version };
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        match self.try_call_peer::<internal::WordResponse>(broker, STATUS, &rpc_request, timeout).await {
+            Ok(Ok(status)) => StatusResponse::Reported(status_from_proto(status)),
             // Earlier releases reject this RPC, which still shows that the broker is running.
-            Ok(Err(_)) | Err(PeerError::Refused(_)) => StatusAnswer::Nothing,
-            Err(PeerError::Unreachable(_) | PeerError::Timeout(_)) => StatusAnswer::Silent,
+            Ok(Err(_)) | Err(PeerError::Rejected(_)) => StatusResponse::Unsupported,
+            Err(PeerError::Unreachable(_) | PeerError::Timeout(_)) => StatusResponse::Unreachable,
         }
     }
 
     /// Requests another broker's `/health` response.
-    pub(crate) async fn ask_health(
+    pub(crate) async fn request_health(
         &self,
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<serde_json::Value, ApiError> {
-        let answer: internal::HealthResponse =
-            self.ask(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
-        serde_json::from_str(&answer.document).map_err(|_| damaged())
+        let response: internal::HealthResponse =
+            self.call_peer(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
+        serde_json::from_str(&response.document).map_err(|_| malformed_response())
     }
 
     /// Requests diagnostic facts about another broker and the partitions that it leads.
-    pub(crate) async fn ask_facts_of(
+    pub(crate) async fn request_facts(
         &self,
         broker: BrokerId,
-        wanted: &Wanted,
+        selection: &FactsSelection,
         deadline: Instant,
     ) -> Result<why::Facts, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let answer: internal::FactsResponse =
-            self.ask_beside(broker, FACTS, &wanted_out(wanted), within).await?;
-        why::Facts::read(&answer.facts).map_err(|_| damaged())
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let response: internal::FactsResponse =
+            self.call_peer_bulk(broker, FACTS, &facts_query_to_proto(selection), timeout).await?;
+        why::Facts::from_json(&response.facts).map_err(|_| malformed_response())
     }
 
     /// Returns true if another broker responds. An older broker rejects this RPC, which takes the same round
     /// trip and counts as a response.
-    pub(crate) async fn ping(&self, broker: BrokerId, within: Duration) -> bool {
-        let answer =
-            self.call::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, within).await;
-        !matches!(answer, Err(PeerError::Unreachable(_) | PeerError::Timeout(_)))
+    pub(crate) async fn ping(&self, broker: BrokerId, timeout: Duration) -> bool {
+        let response = self
+            .try_call_peer::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, timeout)
+            .await;
+        !matches!(response, Err(PeerError::Unreachable(_) | PeerError::Timeout(_)))
     }
 
     /// Requests another broker's time series of the last hour.
-    pub(crate) async fn ask_hour(
+    pub(crate) async fn request_time_series(
         &self,
         broker: BrokerId,
-        of: &HourOf,
+        scope: &SeriesScope,
         deadline: Instant,
-    ) -> Result<Vec<Series>, ApiError> {
-        let (kind, name) = of.parts();
-        let question = internal::HourRequest { of: kind.to_owned(), name: name.to_owned() };
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        let answer: internal::HourResponse = self.ask_beside(broker, HOUR, &question, within).await?;
-        Ok(answer.series.into_iter().map(series_in).collect())
+    ) -> Result<Vec<TimeSeries>, ApiError> {
+        let (kind, name) = scope.kind_and_name();
+        let rpc_request = internal::HourRequest { of: kind.to_owned(), name: name.to_owned() };
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        let response: internal::HourResponse =
+            self.call_peer_bulk(broker, TIME_SERIES, &rpc_request, timeout).await?;
+        Ok(response.series.into_iter().map(series_from_proto).collect())
     }
 
     /// Requests another broker's health, metrics, settings and log for the debug bundle.
-    pub(crate) async fn ask_inspection(
+    pub(crate) async fn request_inspection(
         &self,
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<BrokerInspection, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         // The response grows with the number of topics, so keep it off the connection that carries votes and
         // heartbeats.
-        let answer = self.ask_beside(broker, INSPECT, &internal::InspectionRequest {}, within).await;
-        answer.map(inspection_in)
+        let response = self.call_peer_bulk(broker, INSPECT, &internal::InspectionRequest {}, timeout).await;
+        response.map(inspection_from_proto)
     }
 
     /// Requests another broker's recent throughput.
-    pub(crate) async fn ask_traffic(&self, broker: BrokerId, deadline: Instant) -> Result<Traffic, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        let asked = self.ask_beside(broker, TRAFFIC, &internal::TrafficRequest {}, within).await;
-        asked.map(traffic_in).map_err(unread)
+    pub(crate) async fn request_traffic(
+        &self,
+        broker: BrokerId,
+        deadline: Instant,
+    ) -> Result<Traffic, ApiError> {
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        let result = self.call_peer_bulk(broker, TRAFFIC, &internal::TrafficRequest {}, timeout).await;
+        result.map(traffic_from_proto).map_err(map_read_error)
     }
 
     /// Requests another broker's disk and partition load. Returns `None` if the request fails.
-    pub(crate) async fn ask_load(&self, broker: BrokerId, deadline: Instant) -> Option<Loads> {
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        let asked = self.ask_beside(broker, LOAD, &internal::LoadRequest {}, within).await;
-        asked.ok().map(|answer| load_in(answer, broker))
+    pub(crate) async fn request_load(&self, broker: BrokerId, deadline: Instant) -> Option<ClusterLoad> {
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        let result = self.call_peer_bulk(broker, LOAD, &internal::LoadRequest {}, timeout).await;
+        result.ok().map(|response| load_from_proto(response, broker))
     }
 }
 
-pub(crate) fn status_out(word: BrokerStatus) -> internal::WordResponse {
-    let partition = |(group, standing): (RaftGroupId, Standing)| internal::PartitionWord {
+pub(crate) fn status_to_proto(status: BrokerStatus) -> internal::WordResponse {
+    let partition = |(group, health): (RaftGroupId, PartitionHealth)| internal::PartitionWord {
         group: group.0,
-        standing: standing.number(),
+        standing: health.code(),
     };
     internal::WordResponse {
-        not_ready: word.not_ready.unwrap_or_default(),
-        refuses: word.refuses.unwrap_or_default(),
-        troubles: word.troubles,
-        partitions: word.partitions.into_iter().map(partition).collect(),
+        not_ready: status.not_ready_reason.unwrap_or_default(),
+        refuses: status.write_rejection.unwrap_or_default(),
+        troubles: status.problems,
+        partitions: status.partitions.into_iter().map(partition).collect(),
     }
 }
 
-pub(crate) fn status_in(word: internal::WordResponse) -> BrokerStatus {
-    let said = |text: String| Some(text).filter(|text| !text.is_empty());
-    let partition =
-        |told: internal::PartitionWord| (RaftGroupId(told.group), Standing::from_number(told.standing));
+pub(crate) fn status_from_proto(status: internal::WordResponse) -> BrokerStatus {
+    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+    let partition = |entry: internal::PartitionWord| {
+        (RaftGroupId(entry.group), PartitionHealth::from_code(entry.standing))
+    };
     BrokerStatus {
-        not_ready: said(word.not_ready),
-        refuses: said(word.refuses),
-        troubles: word.troubles,
-        partitions: word.partitions.into_iter().map(partition).collect(),
+        not_ready_reason: non_empty(status.not_ready),
+        write_rejection: non_empty(status.refuses),
+        problems: status.troubles,
+        partitions: status.partitions.into_iter().map(partition).collect(),
     }
 }
 
-fn wanted_out(wanted: &Wanted) -> internal::FactsRequest {
-    let query = |(of, keys_from): &(TopicPartition, Option<u64>)| internal::FactsQuery {
-        topic: of.topic.clone(),
-        partition: of.partition.0,
+fn facts_query_to_proto(selection: &FactsSelection) -> internal::FactsRequest {
+    let query = |(topic_partition, keys_from): &(TopicPartition, Option<u64>)| internal::FactsQuery {
+        topic: topic_partition.topic.clone(),
+        partition: topic_partition.partition.0,
         keys_from: *keys_from,
     };
     internal::FactsRequest {
-        partitions: wanted.partitions.iter().map(query).collect(),
-        busiest: wanted.busiest,
+        partitions: selection.partitions.iter().map(query).collect(),
+        busiest: selection.include_busiest,
     }
 }
 
-fn wanted_in(request: internal::FactsRequest) -> Wanted {
+fn facts_query_from_proto(request: internal::FactsRequest) -> FactsSelection {
     let query = |query: internal::FactsQuery| {
-        let of = TopicPartition { topic: query.topic, partition: PartitionIndex(query.partition) };
-        (of, query.keys_from)
+        let topic_partition =
+            TopicPartition { topic: query.topic, partition: PartitionIndex(query.partition) };
+        (topic_partition, query.keys_from)
     };
-    Wanted { partitions: request.partitions.into_iter().map(query).collect(), busiest: request.busiest }
+    FactsSelection {
+        partitions: request.partitions.into_iter().map(query).collect(),
+        include_busiest: request.busiest,
+    }
 }
 
 /// Encodes a step for which no sample was taken.
-const UNKNOWN: u64 = u64::MAX;
+const NO_SAMPLE: u64 = u64::MAX;
 
-fn series_out(Series { name, last, counts }: Series) -> internal::HourSeries {
-    let counts = counts.into_iter().map(|count| count.unwrap_or(UNKNOWN)).collect();
+fn series_to_proto(TimeSeries { name, last_step: last, counts }: TimeSeries) -> internal::HourSeries {
+    let counts = counts.into_iter().map(|count| count.unwrap_or(NO_SAMPLE)).collect();
     internal::HourSeries { name, last_step: last, counts }
 }
 
-fn series_in(internal::HourSeries { name, last_step, counts }: internal::HourSeries) -> Series {
-    let counts = counts.into_iter().map(|count| (count != UNKNOWN).then_some(count)).collect();
-    Series { name, last: last_step, counts }
+fn series_from_proto(internal::HourSeries { name, last_step, counts }: internal::HourSeries) -> TimeSeries {
+    let counts = counts.into_iter().map(|count| (count != NO_SAMPLE).then_some(count)).collect();
+    TimeSeries { name, last_step, counts }
 }
 
-pub(crate) fn load_out(loads: Loads, me: BrokerId) -> internal::LoadResponse {
-    let mut answer = internal::LoadResponse {
-        disk_bytes: loads.disks.get(&me).copied().unwrap_or(0),
-        room_bytes: loads.room.get(&me).copied(),
+pub(crate) fn load_to_proto(loads: ClusterLoad, me: BrokerId) -> internal::LoadResponse {
+    let mut response = internal::LoadResponse {
+        disk_bytes: loads.disk_sizes.get(&me).copied().unwrap_or(0),
+        room_bytes: loads.free_bytes.get(&me).copied(),
         ..internal::LoadResponse::default()
     };
     for (group, load) in loads.partitions {
-        answer.groups.push(group.0);
-        answer.bytes.push(load.bytes);
-        answer.rates.push(load.rate);
+        response.groups.push(group.0);
+        response.bytes.push(load.bytes);
+        response.rates.push(load.rate);
     }
-    answer
+    response
 }
 
-pub(crate) fn load_in(answer: internal::LoadResponse, broker: BrokerId) -> Loads {
-    let loads = answer.bytes.into_iter().zip(answer.rates).map(|(bytes, rate)| PartitionLoad { bytes, rate });
-    let disk = Some(answer.disk_bytes).filter(|bytes| *bytes > 0);
-    Loads {
-        disks: disk.into_iter().map(|bytes| (broker, bytes)).collect(),
-        room: answer.room_bytes.into_iter().map(|bytes| (broker, bytes)).collect(),
-        partitions: answer.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
+pub(crate) fn load_from_proto(response: internal::LoadResponse, broker: BrokerId) -> ClusterLoad {
+    let loads =
+        response.bytes.into_iter().zip(response.rates).map(|(bytes, rate)| PartitionLoad { bytes, rate });
+    let disk = Some(response.disk_bytes).filter(|bytes| *bytes > 0);
+    ClusterLoad {
+        disk_sizes: disk.into_iter().map(|bytes| (broker, bytes)).collect(),
+        free_bytes: response.room_bytes.into_iter().map(|bytes| (broker, bytes)).collect(),
+        partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
     }
 }
-pub(crate) fn inspection_out(found: BrokerInspection) -> internal::InspectionResponse {
-    let setting = |KnownSetting { key, value, origin }| internal::KnownSetting { key, value, origin };
+pub(crate) fn inspection_to_proto(inspection: BrokerInspection) -> internal::InspectionResponse {
+    let setting = |BrokerSetting { key, value, origin }| internal::KnownSetting { key, value, origin };
     internal::InspectionResponse {
-        health: found.health,
-        metrics: found.metrics,
-        settings: found.settings.into_iter().map(setting).collect(),
-        log: found.log,
+        health: inspection.health,
+        metrics: inspection.metrics,
+        settings: inspection.settings.into_iter().map(setting).collect(),
+        log: inspection.log,
     }
 }
 
-pub(crate) fn inspection_in(told: internal::InspectionResponse) -> BrokerInspection {
-    let setting = |internal::KnownSetting { key, value, origin }| KnownSetting { key, value, origin };
+pub(crate) fn inspection_from_proto(response: internal::InspectionResponse) -> BrokerInspection {
+    let setting = |internal::KnownSetting { key, value, origin }| BrokerSetting { key, value, origin };
     BrokerInspection {
-        health: told.health,
-        metrics: told.metrics,
-        settings: told.settings.into_iter().map(setting).collect(),
-        log: told.log,
+        health: response.health,
+        metrics: response.metrics,
+        settings: response.settings.into_iter().map(setting).collect(),
+        log: response.log,
     }
 }
 
-pub(crate) fn describe_out(request: &DescribePartitionsRequest) -> pb::DescribePartitionsRequest {
+pub(crate) fn describe_request_to_proto(
+    request: &DescribePartitionsRequest,
+) -> pb::DescribePartitionsRequest {
     pb::DescribePartitionsRequest {
         topic: request.topic.clone().unwrap_or_default(),
         partitions: request.partitions.iter().map(|index| index.0).collect(),
@@ -328,25 +354,27 @@ pub(crate) fn describe_out(request: &DescribePartitionsRequest) -> pb::DescribeP
     }
 }
 
-pub(crate) fn describe_in(question: pb::DescribePartitionsRequest) -> DescribePartitionsRequest {
+pub(crate) fn describe_request_from_proto(
+    message: pb::DescribePartitionsRequest,
+) -> DescribePartitionsRequest {
     DescribePartitionsRequest {
-        topic: Some(question.topic).filter(|topic| !topic.is_empty()),
-        partitions: question.partitions.into_iter().map(PartitionIndex).collect(),
+        topic: Some(message.topic).filter(|topic| !topic.is_empty()),
+        partitions: message.partitions.into_iter().map(PartitionIndex).collect(),
         local_only: true,
     }
 }
 
 /// Converts a replica description to its protobuf form.
 #[must_use]
-pub fn replica_status(replica: ReplicaDescription) -> pb::ReplicaStatus {
+pub fn replica_to_proto(replica: ReplicaDescription) -> pb::ReplicaStatus {
     pb::ReplicaStatus {
-        topic: replica.of.topic,
-        partition: replica.of.partition.0,
+        topic: replica.topic_partition.topic,
+        partition: replica.topic_partition.partition.0,
         broker_id: replica.broker.0,
         replica_id: replica.id.0,
         role: replica.role.name().to_owned(),
         term: replica.raft.term,
-        last_log_index: replica.raft.last_log,
+        last_log_index: replica.raft.last_log_index,
         committed_index: replica.raft.committed,
         applied_index: replica.raft.applied,
         purged_index: replica.raft.purged,
@@ -358,27 +386,30 @@ pub fn replica_status(replica: ReplicaDescription) -> pb::ReplicaStatus {
         dirty_bytes: replica.dirty_bytes,
         error: replica.error,
         last_log_term: replica.raft.last_term,
-        known_committed_index: replica.raft.told_committed,
+        known_committed_index: replica.raft.leader_commit_index,
         voters: replica.voters.into_iter().map(|voter| voter.0).collect(),
         lost: replica.lost,
     }
 }
 
-pub(crate) fn replica_in(replica: pb::ReplicaStatus) -> ReplicaDescription {
+pub(crate) fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescription {
     ReplicaDescription {
-        of: TopicPartition { topic: replica.topic, partition: PartitionIndex(replica.partition) },
+        topic_partition: TopicPartition {
+            topic: replica.topic,
+            partition: PartitionIndex(replica.partition),
+        },
         broker: BrokerId(replica.broker_id),
         id: ReplicaId(replica.replica_id),
         // A role that only a newer broker knows is reported as `Stopped`.
         role: ReplicaRole::from_name(&replica.role).unwrap_or(ReplicaRole::Stopped),
         raft: RaftPosition {
             term: replica.term,
-            last_log: replica.last_log_index,
+            last_log_index: replica.last_log_index,
             committed: replica.committed_index,
             applied: replica.applied_index,
             purged: replica.purged_index,
             last_term: replica.last_log_term,
-            told_committed: replica.known_committed_index,
+            leader_commit_index: replica.known_committed_index,
         },
         voters: replica.voters.into_iter().map(ReplicaId).collect(),
         log_start: Offset(replica.log_start_offset),
@@ -389,35 +420,44 @@ pub(crate) fn replica_in(replica: pb::ReplicaStatus) -> ReplicaDescription {
         dirty_bytes: replica.dirty_bytes,
         error: replica.error,
         lost: replica.lost,
-        answers: true,
+        broker_responded: true,
     }
 }
 
-pub(crate) fn transfer_out(request: &TransferLeaderRequest, within: Duration) -> pb::TransferLeaderRequest {
+pub(crate) fn transfer_request_to_proto(
+    request: &TransferLeaderRequest,
+    timeout: Duration,
+) -> pb::TransferLeaderRequest {
     pb::TransferLeaderRequest {
-        topic: request.of.topic.clone(),
-        partition: request.of.partition.0,
+        topic: request.topic_partition.topic.clone(),
+        partition: request.topic_partition.partition.0,
         to_broker: request.to.map(|broker| broker.0),
         // Send at least 1, because 0 selects the default timeout.
-        timeout_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX).max(1),
+        timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1),
     }
 }
 
-pub(crate) fn transfer_in(question: pb::TransferLeaderRequest) -> (TransferLeaderRequest, Duration) {
-    let asked = (question.timeout_ms > 0).then(|| Duration::from_millis(u64::from(question.timeout_ms)));
-    let of = TopicPartition { topic: question.topic, partition: PartitionIndex(question.partition) };
-    (TransferLeaderRequest { of, to: question.to_broker.map(BrokerId) }, transfer_within(asked))
+pub(crate) fn transfer_request_from_proto(
+    message: pb::TransferLeaderRequest,
+) -> (TransferLeaderRequest, Duration) {
+    let requested = (message.timeout_ms > 0).then(|| Duration::from_millis(u64::from(message.timeout_ms)));
+    let topic_partition =
+        TopicPartition { topic: message.topic, partition: PartitionIndex(message.partition) };
+    (
+        TransferLeaderRequest { topic_partition, to: message.to_broker.map(BrokerId) },
+        leader_transfer_timeout(requested),
+    )
 }
 
-pub(crate) fn leader_out(leader: PartitionLeader) -> pb::TransferLeaderResponse {
+pub(crate) fn leader_to_proto(leader: PartitionLeader) -> pb::TransferLeaderResponse {
     pb::TransferLeaderResponse { leader: leader.broker.0, leader_epoch: leader.epoch.0 }
 }
 
-pub(crate) fn leader_in(answer: pb::TransferLeaderResponse) -> PartitionLeader {
-    PartitionLeader { broker: BrokerId(answer.leader), epoch: LeaderEpoch(answer.leader_epoch) }
+pub(crate) fn leader_from_proto(response: pb::TransferLeaderResponse) -> PartitionLeader {
+    PartitionLeader { broker: BrokerId(response.leader), epoch: LeaderEpoch(response.leader_epoch) }
 }
 
-pub(crate) fn traffic_out(traffic: Traffic) -> internal::TrafficResponse {
+pub(crate) fn traffic_to_proto(traffic: Traffic) -> internal::TrafficResponse {
     let sample = |sample: TrafficSample| internal::TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,
@@ -438,7 +478,7 @@ pub(crate) fn traffic_out(traffic: Traffic) -> internal::TrafficResponse {
     }
 }
 
-pub(crate) fn traffic_in(answer: internal::TrafficResponse) -> Traffic {
+pub(crate) fn traffic_from_proto(response: internal::TrafficResponse) -> Traffic {
     let sample = |sample: internal::TrafficSample| TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,
@@ -454,8 +494,8 @@ pub(crate) fn traffic_in(answer: internal::TrafficResponse) -> Traffic {
         size_bytes: topic.size_bytes,
     };
     Traffic {
-        history: answer.history.into_iter().map(sample).collect(),
-        topics: answer.topics.into_iter().map(topic).collect(),
+        history: response.history.into_iter().map(sample).collect(),
+        topics: response.topics.into_iter().map(topic).collect(),
     }
 }
 
@@ -464,21 +504,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_brokers_tell_each_other_survives_the_way() {
-        let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(3) };
+    fn protobuf_conversions_round_trip() {
+        let topic_partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(3) };
         let replica = ReplicaDescription {
-            of: of.clone(),
+            topic_partition: topic_partition.clone(),
             broker: BrokerId(2),
             id: ReplicaId(9),
             role: ReplicaRole::Learner,
             raft: RaftPosition {
                 term: 1,
-                last_log: 5,
+                last_log_index: 5,
                 committed: 4,
                 applied: 3,
                 purged: 2,
                 last_term: 1,
-                told_committed: 6,
+                leader_commit_index: 6,
             },
             voters: vec![ReplicaId(9), ReplicaId(8)],
             log_start: Offset(6),
@@ -489,23 +529,30 @@ mod tests {
             dirty_bytes: 4,
             error: "slow".into(),
             lost: true,
-            answers: true,
+            broker_responded: true,
         };
-        assert_eq!(replica_in(replica_status(replica.clone())), replica);
+        assert_eq!(replica_from_proto(replica_to_proto(replica.clone())), replica);
 
-        let request = TransferLeaderRequest { of, to: Some(BrokerId(4)) };
-        let (read, within) = transfer_in(transfer_out(&request, Duration::from_millis(700)));
-        assert_eq!((read.of, read.to, within), (request.of.clone(), request.to, Duration::from_millis(700)));
-        let wanted = Wanted {
-            partitions: vec![(request.of.clone(), Some(5)), (request.of.clone(), None)],
-            busiest: true,
-        };
-        assert_eq!(wanted_in(wanted_out(&wanted)), wanted);
-        let series = Series { name: "lag".into(), last: 3, counts: vec![Some(0), None] };
-        assert_eq!(series_in(series_out(series.clone())), series);
-        let late = transfer_out(&request, Duration::ZERO);
+        let request = TransferLeaderRequest { topic_partition, to: Some(BrokerId(4)) };
+        let (decoded, timeout) =
+            transfer_request_from_proto(transfer_request_to_proto(&request, Duration::from_millis(700)));
         assert_eq!(
-            transfer_in(late).1,
+            (decoded.topic_partition, decoded.to, timeout),
+            (request.topic_partition.clone(), request.to, Duration::from_millis(700))
+        );
+        let selection = FactsSelection {
+            partitions: vec![
+                (request.topic_partition.clone(), Some(5)),
+                (request.topic_partition.clone(), None),
+            ],
+            include_busiest: true,
+        };
+        assert_eq!(facts_query_from_proto(facts_query_to_proto(&selection)), selection);
+        let series = TimeSeries { name: "lag".into(), last_step: 3, counts: vec![Some(0), None] };
+        assert_eq!(series_from_proto(series_to_proto(series.clone())), series);
+        let expired = transfer_request_to_proto(&request, Duration::ZERO);
+        assert_eq!(
+            transfer_request_from_proto(expired).1,
             Duration::from_millis(1),
             "a zero timeout must not become the default timeout"
         );

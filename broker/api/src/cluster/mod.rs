@@ -22,48 +22,50 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use crate::cluster::explain::{Snapshot, Told};
-use crate::cluster::health::{History, Recent};
-use crate::cluster::hour::Hour;
-use crate::cluster::traffic::Recorder;
+use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
+use crate::cluster::health::{CounterHistory, HealthHistory};
+use crate::cluster::hour::TimeSeriesStore;
+use crate::cluster::traffic::TrafficRecorder;
 use crate::queues::Queues;
 
-pub use explain::Explained;
-pub use health::{ComponentHealth, Health, HealthChange, HealthReport, certificate_trouble};
-pub use hour::{Event, HourOf, Series};
+pub use explain::Explanation;
+pub use health::{ComponentHealth, Health, HealthChange, HealthReport, check_certificate_expiry};
+pub use hour::{SeriesScope, TimeSeries, TimelineEvent};
 pub use inspect::BrokerInspection;
-pub use jobs::{Foreseen, ForeseenStep, JobDescription, JobOrder, JobState, StartJobRequest, StartedJob};
+pub use jobs::{
+    JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
+};
 pub use look_at_hour::LastHour;
-pub use messages::replica_status;
+pub use messages::replica_to_proto;
 pub use partitions::{
     DescribePartitionsRequest, PartitionLeader, RaftPosition, ReplicaDescription, ReplicaRole,
-    TransferLeaderRequest, transfer_within,
+    TransferLeaderRequest, leader_transfer_timeout,
 };
-pub use process::{KnownSetting, Process};
+pub use process::{BrokerSetting, ProcessInfo};
 pub use recovery::{PartitionRecovery, RecoverClusterRequest, RecoverPartitionRequest};
 pub use status::ClusterStatus;
 pub use traffic::{TopicTraffic, Traffic, TrafficSample};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.
 #[derive(Clone)]
-pub struct Api(Arc<Core>);
+pub struct Api(Arc<ApiState>);
 
 /// State shared by all clones of an [`Api`].
-struct Core {
+struct ApiState {
     queues: Queues,
-    traffic: Recorder,
-    hour: Hour,
-    snapshot: Snapshot,
-    told: Told,
+    traffic: TrafficRecorder,
+    time_series: TimeSeriesStore,
+    facts_cache: ClusterFactsCache,
+    top_causes: TopCauseCache,
     /// Counter snapshots of the last minute, for `/health`.
-    recent: Recent,
-    history: History,
-    process: OnceLock<Process>,
+    counter_history: CounterHistory,
+    health_history: HealthHistory,
+    process: OnceLock<ProcessInfo>,
 }
 
 impl fmt::Debug for Api {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Api(broker {})", self.me)
+        write!(f, "Api(broker {})", self.broker_id)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Partition, Replica, Topic};
-use engine::raft::{GroupError, GroupStatus, Role};
+use engine::raft::{GroupError, GroupStatus, RaftRole};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -12,16 +12,16 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ReplicaId, TopicPartition};
 
-use crate::access::rights::CLUSTER;
+use crate::access::rights::CLUSTER_RESOURCE;
 use crate::routes::{brokers, route};
 use crate::{Api, Operation, RequestContext, count};
 
 /// Timeout of a leadership transfer if the caller specifies none.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(5);
+const DEFAULT_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Upper bound on the timeout of a leadership transfer.
-const TRANSFER_WITHIN_MAX: Duration = Duration::from_secs(60);
+const MAX_TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of partitions that one request may list.
-const ASKED_MAX: usize = 10_000;
+const MAX_REQUESTED_PARTITIONS: usize = 10_000;
 
 /// Selects the replicas to describe.
 #[derive(Debug, Clone, Default)]
@@ -38,7 +38,7 @@ pub struct DescribePartitionsRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaDescription {
     /// The partition that the replica belongs to.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The broker that hosts the replica.
     pub broker: BrokerId,
     /// The replica's id in the partition's Raft group.
@@ -66,7 +66,7 @@ pub struct ReplicaDescription {
     /// True if the replica's data is corrupt, so that it will never run again.
     pub lost: bool,
     /// True if the hosting broker responded.
-    pub answers: bool,
+    pub broker_responded: bool,
 }
 
 /// The term and log indexes of a Raft replica. A value of 0 means none.
@@ -75,7 +75,7 @@ pub struct RaftPosition {
     /// The current term.
     pub term: u64,
     /// Index of the last log entry.
-    pub last_log: u64,
+    pub last_log_index: u64,
     /// Index of the last entry that the replica knows to be committed.
     pub committed: u64,
     /// Index of the last applied entry.
@@ -85,7 +85,7 @@ pub struct RaftPosition {
     /// Term of the last log entry.
     pub last_term: u64,
     /// The commit index last received from the leader, even if the replica does not have that entry.
-    pub told_committed: u64,
+    pub leader_commit_index: u64,
 }
 
 /// The role of a replica in its Raft group.
@@ -124,14 +124,14 @@ impl ReplicaRole {
     }
 }
 
-impl From<Role> for ReplicaRole {
-    fn from(role: Role) -> Self {
+impl From<RaftRole> for ReplicaRole {
+    fn from(role: RaftRole) -> Self {
         match role {
-            Role::Leader => Self::Leader,
-            Role::Follower => Self::Follower,
-            Role::Candidate => Self::Candidate,
-            Role::Learner => Self::Learner,
-            Role::Stopped => Self::Stopped,
+            RaftRole::Leader => Self::Leader,
+            RaftRole::Follower => Self::Follower,
+            RaftRole::Candidate => Self::Candidate,
+            RaftRole::Learner => Self::Learner,
+            RaftRole::Stopped => Self::Stopped,
         }
     }
 }
@@ -141,7 +141,7 @@ impl From<Role> for ReplicaRole {
 #[derive(Debug, Clone)]
 pub struct TransferLeaderRequest {
     /// The partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The broker that should become leader; `None` selects the preferred leader.
     pub to: Option<BrokerId>,
 }
@@ -158,8 +158,8 @@ pub struct PartitionLeader {
 /// Returns the timeout of a leadership transfer: the requested timeout capped at the maximum, or the default
 /// if none was requested.
 #[must_use]
-pub fn transfer_within(asked: Option<Duration>) -> Duration {
-    asked.unwrap_or(TRANSFER_WITHIN).min(TRANSFER_WITHIN_MAX)
+pub fn leader_transfer_timeout(requested: Option<Duration>) -> Duration {
+    requested.unwrap_or(DEFAULT_TRANSFER_TIMEOUT).min(MAX_TRANSFER_TIMEOUT)
 }
 
 impl Api {
@@ -171,83 +171,86 @@ impl Api {
         request: DescribePartitionsRequest,
     ) -> BoxFuture<'_, Result<Vec<ReplicaDescription>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(
+        self.run_admitted(
             self.admit(
                 &context,
                 Operation::DescribePartitions,
                 &request.topic.iter().map(String::as_str).collect::<Vec<_>>(),
             ),
             async move {
-                let image = self.parts().metadata.image();
-                let (request, mut wanted) = (&request, wanted(&image, &request)?);
-                let seen = |topic: &str| self.sees(&context, ResourceKind::Topic, topic);
-                wanted.retain(|(topic, _)| request.topic.is_some() || seen(&topic.name));
+                let image = self.deps().metadata.image();
+                let (request, mut selected) = (&request, select_partitions(&image, &request)?);
+                let is_visible = |topic: &str| self.may_describe(&context, ResourceKind::Topic, topic);
+                selected.retain(|(topic, _)| request.topic.is_some() || is_visible(&topic.name));
                 if request.local_only {
                     let mut local = self.describe_local(request);
-                    local.retain(|replica| request.topic.is_some() || seen(&replica.of.topic));
+                    local.retain(|replica| {
+                        request.topic.is_some() || is_visible(&replica.topic_partition.topic)
+                    });
                     return Ok(local);
                 }
-                Ok(self.ask_all(&wanted, request, deadline).await)
+                Ok(self.collect_replicas(&selected, request, deadline).await)
             },
         )
     }
 
     /// Collects the state of all replicas of the selected partitions from the brokers that host them.
-    pub(crate) async fn ask_all(
+    pub(crate) async fn collect_replicas(
         &self,
-        wanted: &Wanted<'_>,
+        selected: &SelectedPartitions<'_>,
         request: &DescribePartitionsRequest,
         deadline: Instant,
     ) -> Vec<ReplicaDescription> {
-        let carriers: BTreeSet<BrokerId> = wanted
+        let hosts: BTreeSet<BrokerId> = selected
             .iter()
             .flat_map(|(_, partition)| partition.all_replicas())
             .map(|replica| replica.broker)
             .collect();
-        let asked = carriers.into_iter().map(|broker| async move {
-            if broker == self.me {
+        let requests = hosts.into_iter().map(|broker| async move {
+            if broker == self.broker_id {
                 return (broker, Ok(self.describe_local(request)));
             }
-            (broker, self.ask_replicas(broker, request, deadline).await)
+            (broker, self.request_replicas(broker, request, deadline).await)
         });
         let mut replicas = Vec::new();
-        for (broker, answer) in join_all(asked).await {
-            match answer {
-                Ok(answered) => replicas.extend(answered),
-                Err(error) => replicas.extend(unanswered(wanted, broker, &error)),
+        for (broker, response) in join_all(requests).await {
+            match response {
+                Ok(described) => replicas.extend(described),
+                Err(error) => replicas.extend(unreachable_replicas(selected, broker, &error)),
             }
         }
-        replicas.sort_by(|a, b| (&a.of, a.broker, a.id).cmp(&(&b.of, b.broker, b.id)));
+        replicas
+            .sort_by(|a, b| (&a.topic_partition, a.broker, a.id).cmp(&(&b.topic_partition, b.broker, b.id)));
         replicas
     }
 
     /// Describes the requested replicas that this broker hosts.
     pub(crate) fn describe_local(&self, request: &DescribePartitionsRequest) -> Vec<ReplicaDescription> {
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         // A topic or partition that this broker does not know yet has no local replicas.
-        let wanted = wanted(&image, request).unwrap_or_default();
+        let selected = select_partitions(&image, request).unwrap_or_default();
         let mut replicas = Vec::new();
-        for (topic, partition) in wanted {
-            for replica in partition.all_replicas().filter(|replica| replica.broker == self.me) {
-                let mut found = stopped(topic, partition, replica);
-                match self.parts().groups.status(partition.group) {
-                    Some(raft) if raft.replica == replica.id => fill_raft(&mut found, &raft),
-                    _ => "the replica is not running on this broker".clone_into(&mut found.error),
+        for (topic, partition) in selected {
+            for replica in partition.all_replicas().filter(|replica| replica.broker == self.broker_id) {
+                let mut description = placeholder_description(topic, partition, replica);
+                match self.deps().groups.status(partition.group) {
+                    Some(raft) if raft.replica == replica.id => fill_raft_status(&mut description, &raft),
+                    _ => "the replica is not running on this broker".clone_into(&mut description.error),
                 }
-                found.answers = true;
-                if let Some(log) = self.parts().wal.found(partition.group.0) {
-                    found.lost = log.replica == replica.id.0 && log.damaged;
-                    found.raft.last_term = log.last.map_or(0, |last| last.term);
+                description.broker_responded = true;
+                if let Some(log) = self.deps().wal.group_state(partition.group.0) {
+                    description.lost = log.replica == replica.id.0 && log.corrupt;
+                    description.raft.last_term = log.last.map_or(0, |last| last.term);
                 }
-                if let Some(replica) = self.parts().partitions.get(topic.id, partition.index) {
+                if let Some(replica) = self.deps().partitions.get(topic.id, partition.index) {
                     let log = replica.status();
-                    (found.log_start, found.high_watermark) = (log.log_start, log.high_watermark);
-                    (found.size_bytes, found.segments) = (log.size_bytes, count(log.segments));
-                    let compaction = replica.compaction();
-                    (found.compacted_to, found.dirty_bytes) =
-                        (compaction.state.done.upto, compaction.dirty_bytes);
+                    (description.log_start, description.high_watermark) = (log.log_start, log.high_watermark);
+                    (description.size_bytes, description.segments) = (log.size_bytes, count(log.segments));
+                    let compaction = replica.compaction_status();
+                    (description.compacted_to, description.dirty_bytes) =
+                        (compaction.state.completed.end, compaction.dirty_bytes);
                 }
-                replicas.push(found);
+                replicas.push(description);
             }
         }
         replicas
@@ -266,36 +269,38 @@ impl Api {
         request: TransferLeaderRequest,
     ) -> BoxFuture<'_, Result<PartitionLeader, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::TransferLeader, &[CLUSTER]), async move {
-            let image = self.parts().metadata.image();
-            let (topic, partition, _) = target(&image, &request)?;
+        self.run_admitted(self.admit(context, Operation::TransferLeader, &[CLUSTER_RESOURCE]), async move {
+            let image = self.deps().metadata.image();
+            let (topic, partition, _) = resolve_transfer_target(&image, &request)?;
             match self.leader_of(partition) {
-                Some(leader) if leader == self.me => self.transfer_here(&request, deadline).await,
-                Some(leader) => self.ask_transfer(leader, &request, deadline).await,
-                None => Err(route::elsewhere(&image, topic, partition)),
+                Some(leader) if leader == self.broker_id => {
+                    self.transfer_leader_local(&request, deadline).await
+                }
+                Some(leader) => self.request_leader_transfer(leader, &request, deadline).await,
+                None => Err(route::redirect_to_leader(&image, topic, partition)),
             }
         })
     }
 
     /// Like [`Api::transfer_leader`], executed on the current leader.
-    pub(crate) async fn transfer_here(
+    pub(crate) async fn transfer_leader_local(
         &self,
         request: &TransferLeaderRequest,
         deadline: Instant,
     ) -> Result<PartitionLeader, ApiError> {
-        let image = self.parts().metadata.image();
-        let (topic, partition, to) = target(&image, request)?;
+        let image = self.deps().metadata.image();
+        let (topic, partition, to) = resolve_transfer_target(&image, request)?;
         let group = partition.group;
-        if to.broker != self.me {
-            let within = deadline.saturating_duration_since(Instant::now());
-            let moved = self.parts().groups.transfer(group, to.id, within).await;
-            moved.map_err(|error| refused(topic, partition, &error))?;
+        if to.broker != self.broker_id {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let result = self.deps().groups.transfer_leadership(group, to.id, timeout).await;
+            result.map_err(|error| transfer_error(topic, partition, &error))?;
         }
-        let led = self.wait_image(deadline, |image| {
+        let new_epoch = self.wait_for_image(deadline, |image| {
             let (_, partition) = image.group(group)?;
             (partition.leader == Some(to.id)).then_some(partition.leader_epoch)
         });
-        match led.await {
+        match new_epoch.await {
             Some(epoch) => Ok(PartitionLeader { broker: to.broker, epoch }),
             None => {
                 let message = format!(
@@ -309,35 +314,39 @@ impl Api {
     }
 }
 
-pub(crate) type Wanted<'a> = Vec<(&'a Topic, &'a Partition)>;
+pub(crate) type SelectedPartitions<'a> = Vec<(&'a Topic, &'a Partition)>;
 
-fn wanted<'a>(image: &'a MetadataImage, request: &DescribePartitionsRequest) -> Result<Wanted<'a>, ApiError> {
-    if request.partitions.len() > ASKED_MAX {
+fn select_partitions<'a>(
+    image: &'a MetadataImage,
+    request: &DescribePartitionsRequest,
+) -> Result<SelectedPartitions<'a>, ApiError> {
+    if request.partitions.len() > MAX_REQUESTED_PARTITIONS {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
-            format!("too many partitions in the request: the maximum is {ASKED_MAX}"),
+            format!("too many partitions in the request: the maximum is {MAX_REQUESTED_PARTITIONS}"),
         ));
     }
     let Some(name) = &request.topic else {
-        let all =
-            image.live_topics().flat_map(|topic| topic.partitions.iter().map(move |one| (&**topic, &**one)));
+        let all = image
+            .live_topics()
+            .flat_map(|topic| topic.partitions.iter().map(move |entry| (&**topic, &**entry)));
         return Ok(all.collect());
     };
     let topic = route::topic(image, name)?;
     if request.partitions.is_empty() {
-        return Ok(topic.partitions.iter().map(|one| (&**topic, &**one)).collect());
+        return Ok(topic.partitions.iter().map(|entry| (&**topic, &**entry)).collect());
     }
-    let named = request.partitions.iter().map(|index| {
+    let requested = request.partitions.iter().map(|index| {
         let partition = route::partition(topic, *index)?;
         Ok((&**topic, &**partition))
     });
-    named.collect()
+    requested.collect()
 }
 
 /// Returns a placeholder description that contains only the replica's identity.
-fn stopped(topic: &Topic, partition: &Partition, replica: Replica) -> ReplicaDescription {
+fn placeholder_description(topic: &Topic, partition: &Partition, replica: Replica) -> ReplicaDescription {
     ReplicaDescription {
-        of: brokers::name_of(topic, partition),
+        topic_partition: brokers::topic_partition(topic, partition),
         broker: replica.broker,
         id: replica.id,
         role: ReplicaRole::Stopped,
@@ -351,51 +360,62 @@ fn stopped(topic: &Topic, partition: &Partition, replica: Replica) -> ReplicaDes
         segments: 0,
         error: String::new(),
         lost: false,
-        answers: false,
+        broker_responded: false,
     }
 }
 
-fn unanswered(wanted: &Wanted<'_>, broker: BrokerId, error: &ApiError) -> Vec<ReplicaDescription> {
-    let carried = wanted.iter().filter_map(|(topic, partition)| {
+fn unreachable_replicas(
+    selected: &SelectedPartitions<'_>,
+    broker: BrokerId,
+    error: &ApiError,
+) -> Vec<ReplicaDescription> {
+    let hosted = selected.iter().filter_map(|(topic, partition)| {
         let replica = partition.all_replicas().find(|replica| replica.broker == broker)?;
-        Some(ReplicaDescription { error: error.message.clone(), ..stopped(topic, partition, replica) })
+        Some(ReplicaDescription {
+            error: error.message.clone(),
+            ..placeholder_description(topic, partition, replica)
+        })
     });
-    carried.collect()
+    hosted.collect()
 }
 
-fn fill_raft(found: &mut ReplicaDescription, raft: &GroupStatus) {
-    found.role = raft.role.into();
-    found.raft = RaftPosition {
+fn fill_raft_status(description: &mut ReplicaDescription, raft: &GroupStatus) {
+    description.role = raft.role.into();
+    description.raft = RaftPosition {
         term: raft.term,
-        last_log: raft.last_index.unwrap_or_default(),
+        last_log_index: raft.last_index.unwrap_or_default(),
         committed: raft.committed.unwrap_or_default(),
         applied: raft.applied.unwrap_or_default(),
         purged: raft.purged.unwrap_or_default(),
         last_term: 0,
-        told_committed: raft.told_committed.unwrap_or_default(),
+        leader_commit_index: raft.leader_committed.unwrap_or_default(),
     };
-    found.voters = raft.members.iter().filter(|member| member.votes).map(|member| member.replica).collect();
+    description.voters =
+        raft.members.iter().filter(|member| member.is_voter).map(|member| member.replica).collect();
     if let Err(reason) = &raft.running {
-        found.error.clone_from(reason);
+        description.error.clone_from(reason);
     }
 }
 
-type Target<'a> = (&'a Topic, &'a Partition, Replica);
+type TransferTarget<'a> = (&'a Topic, &'a Partition, Replica);
 
-fn target<'a>(image: &'a MetadataImage, request: &TransferLeaderRequest) -> Result<Target<'a>, ApiError> {
-    let topic = route::topic(image, &request.of.topic)?;
-    let partition = route::partition(topic, request.of.partition)?;
+fn resolve_transfer_target<'a>(
+    image: &'a MetadataImage,
+    request: &TransferLeaderRequest,
+) -> Result<TransferTarget<'a>, ApiError> {
+    let topic = route::topic(image, &request.topic_partition.topic)?;
+    let partition = route::partition(topic, request.topic_partition.partition)?;
     let to = match request.to {
         Some(broker) => {
             image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
             partition.replicas.iter().find(|replica| replica.broker == broker).copied().ok_or_else(|| {
                 let message = format!("broker {broker} has no replica of {}/{}", topic.name, partition.index);
-                let have: Vec<String> =
+                let hosts: Vec<String> =
                     partition.replicas.iter().map(|replica| replica.broker.to_string()).collect();
                 // `NotReplica` would make the client retry on another broker, but here the request itself
                 // names the wrong broker.
                 ApiError::new(ErrorCode::InvalidRequest, message)
-                    .reason(format!("the replicas are on these brokers: {}", have.join(", ")))
+                    .reason(format!("the replicas are on these brokers: {}", hosts.join(", ")))
                     .hint("choose a broker that hosts a replica of the partition")
             })?
         }
@@ -406,13 +426,15 @@ fn target<'a>(image: &'a MetadataImage, request: &TransferLeaderRequest) -> Resu
     Ok((topic, partition, to))
 }
 
-fn refused(topic: &Topic, partition: &Partition, error: &GroupError) -> ApiError {
+fn transfer_error(topic: &Topic, partition: &Partition, error: &GroupError) -> ApiError {
     let name = format!("{}/{}", topic.name, partition.index);
     let code = match error {
-        GroupError::NotLeader(_) | GroupError::NotHere(_) => ErrorCode::NotLeader,
-        GroupError::Unfit { .. } => ErrorCode::Conflict,
+        GroupError::NotLeader(_) | GroupError::NotRunning(_) => ErrorCode::NotLeader,
+        GroupError::IneligibleTarget { .. } => ErrorCode::Conflict,
         GroupError::Timeout(_) => ErrorCode::OutcomeUnknown,
-        GroupError::Open(_) | GroupError::Wal { .. } | GroupError::Stopped { .. } => ErrorCode::Unavailable,
+        GroupError::AlreadyOpen(_) | GroupError::Wal { .. } | GroupError::Stopped { .. } => {
+            ErrorCode::Unavailable
+        }
     };
     ApiError::new(code, format!("failed to transfer the leadership of {name}")).reason(error.to_string())
 }
@@ -421,29 +443,29 @@ fn refused(topic: &Topic, partition: &Partition, error: &GroupError) -> ApiError
 mod tests {
     use super::*;
     use engine::metadata::command::Command;
-    use engine::metadata::state::testing::{Cluster, create};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
     #[test]
-    fn only_a_broker_with_a_replica_can_be_told_to_lead() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
+    fn transfer_target_must_host_a_replica() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
         let image = cluster.state.image();
-        let carrier = image.topic("t").unwrap().partitions[0].replicas[0].broker;
-        let ask = |to: u32| {
-            let of = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-            let request = TransferLeaderRequest { of, to: Some(BrokerId(to)) };
-            target(image, &request).map(|(_, _, replica)| replica.broker)
+        let host = image.topic("t").unwrap().partitions[0].replicas[0].broker;
+        let resolve = |to: u32| {
+            let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+            let request = TransferLeaderRequest { topic_partition, to: Some(BrokerId(to)) };
+            resolve_transfer_target(image, &request).map(|(_, _, replica)| replica.broker)
         };
         for broker in 1..=3 {
-            match ask(broker) {
-                Ok(to) => assert_eq!((to, BrokerId(broker)), (carrier, carrier)),
+            match resolve(broker) {
+                Ok(to) => assert_eq!((to, BrokerId(broker)), (host, host)),
                 Err(error) => {
-                    assert_ne!(BrokerId(broker), carrier);
+                    assert_ne!(BrokerId(broker), host);
                     assert!(error.code == ErrorCode::InvalidRequest && !error.retriable(), "{error}");
-                    assert!(error.to_string().contains(&format!("on these brokers: {carrier}")), "{error}");
+                    assert!(error.to_string().contains(&format!("on these brokers: {host}")), "{error}");
                 }
             }
         }
-        assert_eq!(ask(9).unwrap_err().code, ErrorCode::UnknownBroker);
+        assert_eq!(resolve(9).unwrap_err().code, ErrorCode::UnknownBroker);
     }
 }

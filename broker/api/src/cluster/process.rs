@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// One broker setting. The values of secrets are omitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownSetting {
+pub struct BrokerSetting {
     /// The full configuration key.
     pub key: String,
     /// The value, formatted as in a configuration file.
@@ -16,14 +16,14 @@ pub struct KnownSetting {
 
 /// Information that only the process hosting the broker has.
 #[derive(Clone, Default)]
-pub struct Process {
+pub struct ProcessInfo {
     /// All configuration settings.
-    pub settings: Vec<KnownSetting>,
+    pub settings: Vec<BrokerSetting>,
     /// Returns the most recent log lines; `None` if the process does not retain any.
     pub log: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
-impl fmt::Debug for Process {
+impl fmt::Debug for ProcessInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ProcessInfo({} settings)", self.settings.len())
     }

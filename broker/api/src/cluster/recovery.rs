@@ -9,25 +9,25 @@ use std::collections::BTreeSet;
 
 use engine::config::ReplicaConfig;
 use engine::metadata::command::Command;
-use engine::metadata::image::{LEVEL, MetadataImage, Partition};
-use engine::metadata::{ClusterRecovery, Loss, level};
+use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition};
+use engine::metadata::{ClusterRecovery, RecoveryLoss, level};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, ReplicaId, TopicPartition};
 
-use crate::access::rights::CLUSTER;
+use crate::access::rights::CLUSTER_RESOURCE;
 use crate::routes::route;
 use crate::{Api, DescribePartitionsRequest, Operation, ReplicaDescription, RequestContext};
 
 /// Retry delay suggested to the client while a replica is still starting, in milliseconds.
-const BACK_SOON_MS: u32 = 200;
+const REPLICA_STARTING_RETRY_MS: u32 = 200;
 
 /// A request to recover a partition that has lost a majority of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverPartitionRequest {
     /// The partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// Confirms that the lost brokers are gone permanently and that acknowledged records may be lost.
     pub accepts_loss: bool,
     /// Validate the request without changing anything.
@@ -42,13 +42,13 @@ pub struct PartitionRecovery {
     /// The broker whose replica becomes the only voter.
     pub survivor: BrokerId,
     /// The brokers whose replicas are fenced and abandoned.
-    pub given_up: Vec<BrokerId>,
+    pub fenced_brokers: Vec<BrokerId>,
     /// The offset after the last record that the survivor knows to be committed.
     pub end: Offset,
     /// Number of entries in the survivor's Raft log after `end`. Their records are kept as well.
-    pub entries_behind: u64,
+    pub unapplied_entries: u64,
     /// The possible data loss.
-    pub loss: Loss,
+    pub loss: RecoveryLoss,
     /// The survivor's leader epoch; `None` if it has not become leader yet.
     pub epoch: Option<LeaderEpoch>,
 }
@@ -78,31 +78,33 @@ impl Api {
         request: RecoverPartitionRequest,
     ) -> BoxFuture<'_, Result<Option<PartitionRecovery>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::RecoverPartition, &[CLUSTER]), async move {
-            let RecoverPartitionRequest { of, accepts_loss, dry_run, if_needed } = request;
-            let image = self.parts().metadata.image();
-            let topic = self.topic(&image, &of.topic)?;
-            let partition = route::partition(topic, of.partition)?;
-            let asked = DescribePartitionsRequest {
-                topic: Some(of.topic.clone()),
-                partitions: vec![of.partition],
+        self.run_admitted(self.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]), async move {
+            let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed } = request;
+            let image = self.deps().metadata.image();
+            let topic = self.topic(&image, &topic_partition.topic)?;
+            let partition = route::partition(topic, topic_partition.partition)?;
+            let describe_request = DescribePartitionsRequest {
+                topic: Some(topic_partition.topic.clone()),
+                partitions: vec![topic_partition.partition],
                 local_only: false,
             };
-            let replicas = self.ask_all(&vec![(&**topic, &**partition)], &asked, deadline).await;
-            let plan = match plan(&image, partition, &replicas, &self.parts().config.replica) {
-                Err(Refusal::Needless(_)) if if_needed => return Ok(None),
-                plan => plan?,
-            };
+            let replicas =
+                self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
+            let plan =
+                match plan_partition_recovery(&image, partition, &replicas, &self.deps().config.replica) {
+                    Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
+                    plan => plan?,
+                };
             if dry_run {
                 return Ok(Some(plan.outcome));
             }
             if !accepts_loss {
-                return Err(unaccepted(&of.to_string()));
+                return Err(loss_not_accepted(&topic_partition.to_string()));
             }
             let (group, survivor) = (partition.group, plan.survivor);
             let known = partition.all_replicas().map(|replica| replica.id).collect();
-            self.change(Command::RecoverReplica { group, survivor, known }, deadline).await?;
-            let epoch = self.wait_image(deadline, |image| {
+            self.propose_metadata(Command::RecoverReplica { group, survivor, known }, deadline).await?;
+            let epoch = self.wait_for_image(deadline, |image| {
                 let (_, partition) = image.group(group)?;
                 (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
             });
@@ -121,85 +123,87 @@ impl Api {
         context: &RequestContext,
         request: RecoverClusterRequest,
     ) -> BoxFuture<'_, Result<ClusterRecovery, ApiError>> {
-        self.serve(self.admit(context, Operation::RecoverCluster, &[CLUSTER]), async move {
-            let metadata = &self.parts().metadata;
+        self.run_admitted(self.admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE]), async move {
+            let metadata = &self.deps().metadata;
             let plan = metadata.plan_recovery().await?;
-            check_level(&metadata.image())?;
+            check_feature_level(&metadata.image())?;
             if request.dry_run {
                 return Ok(plan);
             }
             if !request.accepts_loss {
-                return Err(unaccepted("the cluster"));
+                return Err(loss_not_accepted("the cluster"));
             }
             metadata.recover(&request.gone).await
         })
     }
 }
 
-struct Plan {
+struct RecoveryPlan {
     survivor: ReplicaId,
     outcome: PartitionRecovery,
 }
 
 /// Why a partition recovery was rejected.
 #[derive(Debug)]
-enum Refusal {
+enum RecoveryRejection {
     /// The partition still has a majority.
-    Needless(ApiError),
+    NotNeeded(ApiError),
     /// Recovery would be unsafe or is not possible yet.
     Other(ApiError),
 }
 
-impl From<ApiError> for Refusal {
+impl From<ApiError> for RecoveryRejection {
     fn from(error: ApiError) -> Self {
         Self::Other(error)
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
-        let (Refusal::Needless(error) | Refusal::Other(error)) = refusal;
+impl From<RecoveryRejection> for ApiError {
+    fn from(rejection: RecoveryRejection) -> Self {
+        let (RecoveryRejection::NotNeeded(error) | RecoveryRejection::Other(error)) = rejection;
         error
     }
 }
 
 /// Chooses the surviving replica and estimates the data loss, based on the state that the replicas report.
-fn plan(
+fn plan_partition_recovery(
     image: &MetadataImage,
     partition: &Partition,
     replicas: &[ReplicaDescription],
     limits: &ReplicaConfig,
-) -> Result<Plan, Refusal> {
-    let name = replicas.first().map_or_else(String::new, |replica| replica.of.to_string());
+) -> Result<RecoveryPlan, RecoveryRejection> {
+    let name = replicas.first().map_or_else(String::new, |replica| replica.topic_partition.to_string());
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     let is_lost = |replica: &ReplicaDescription| {
-        replica.lost || partition.replica(replica.id).is_some_and(|known| image.is_lost(known))
+        replica.lost
+            || partition.replica(replica.id).is_some_and(|replica_entry| image.is_lost(replica_entry))
     };
-    let (alive, away): (Vec<_>, Vec<_>) =
+    let (alive, unavailable): (Vec<_>, Vec<_>) =
         replicas.iter().partition(|replica| replica.error.is_empty() && !is_lost(replica));
     // The log with the highest last term, and among those the longest, contains every entry that any survivor
     // knows to be committed.
     let rank = |replica: &&&ReplicaDescription| {
-        let votes = partition.replicas.iter().any(|known| known.id == replica.id);
-        (replica.raft.last_term, replica.raft.last_log, votes, std::cmp::Reverse(replica.broker))
+        let is_voter = partition.replicas.iter().any(|replica_entry| replica_entry.id == replica.id);
+        (replica.raft.last_term, replica.raft.last_log_index, is_voter, std::cmp::Reverse(replica.broker))
     };
-    let back = away.iter().find(|replica| replica.answers && !is_lost(replica));
-    let back = back.map(|back| {
+    let starting = unavailable.iter().find(|replica| replica.broker_responded && !is_lost(replica));
+    let starting = starting.map(|starting| {
         // The error is retriable, so clients retry automatically while the replica starts.
-        let message = format!("broker {} is reachable, so its replica of {name} is not lost", back.broker);
+        let message =
+            format!("broker {} is reachable, so its replica of {name} is not lost", starting.broker);
         ApiError::new(ErrorCode::NotReady, message)
-            .reason(back.error.clone())
+            .reason(starting.error.clone())
             .hint("wait for the replica to start")
-            .retry_after_ms(BACK_SOON_MS)
+            .retry_after_ms(REPLICA_STARTING_RETRY_MS)
     });
     let Some(survivor) = alive.iter().max_by_key(rank) else {
-        if let Some(back) = back {
-            return Err(back.into());
+        if let Some(starting) = starting {
+            return Err(starting.into());
         }
         return Err(conflict(format!("{name} has no surviving replica"))
             .reason(format!(
                 "its replicas were on {}",
-                brokers(replicas.iter().map(|replica| replica.broker))
+                format_brokers(replicas.iter().map(|replica| replica.broker))
             ))
             .hint(
                 "start one of these brokers with its data directory; if all of them are permanently lost, \
@@ -212,67 +216,69 @@ fn plan(
         voters => voters.iter().copied().collect(),
     };
     let majority = voters.len() / 2 + 1;
-    let living = alive.iter().filter(|replica| voters.contains(&replica.id)).count();
-    if living >= majority {
+    let live_voters = alive.iter().filter(|replica| voters.contains(&replica.id)).count();
+    if live_voters >= majority {
         let error =
             conflict(format!("{name} still has a majority of its replicas and does not need recovery"))
                 .reason(format!(
                     "replicas are running on {}",
-                    brokers(alive.iter().map(|replica| replica.broker))
+                    format_brokers(alive.iter().map(|replica| replica.broker))
                 ))
                 .hint("describe the partition to check its replicas");
-        return Err(Refusal::Needless(error));
+        return Err(RecoveryRejection::NotNeeded(error));
     }
-    if let Some(back) = back {
-        return Err(back.into());
+    if let Some(starting) = starting {
+        return Err(starting.into());
     }
-    check_level(image)?;
-    let loss = if voters.len() - living < majority {
+    check_feature_level(image)?;
+    let loss = if voters.len() - live_voters < majority {
         // Every acknowledged record is on a majority of the replicas, so at least one survivor has it.
-        Loss::Nothing
+        RecoveryLoss::Nothing
     } else if partition.leader == Some(survivor.id)
         && survivor.raft.last_term >= u64::from(partition.leader_epoch.0)
     {
-        Loss::Nothing
-    } else if survivor.raft.told_committed > survivor.raft.last_log {
-        Loss::AtLeast { entries: survivor.raft.told_committed - survivor.raft.last_log }
+        RecoveryLoss::Nothing
+    } else if survivor.raft.leader_commit_index > survivor.raft.last_log_index {
+        RecoveryLoss::AtLeast { entries: survivor.raft.leader_commit_index - survivor.raft.last_log_index }
     } else if partition.isr.contains(&survivor.id) {
-        Loss::Recent { ms: limits.lag_max_ms }
+        RecoveryLoss::Recent { ms: limits.lag_max_ms }
     } else {
-        Loss::Unknown
+        RecoveryLoss::Unknown
     };
-    let given_up = partition.all_replicas().filter(|replica| replica.id != survivor.id);
+    let abandoned = partition.all_replicas().filter(|replica| replica.id != survivor.id);
     let outcome = PartitionRecovery {
         survivor: survivor.broker,
-        given_up: given_up.map(|replica| replica.broker).collect(),
+        fenced_brokers: abandoned.map(|replica| replica.broker).collect(),
         end: survivor.high_watermark,
-        entries_behind: survivor.raft.last_log.saturating_sub(survivor.raft.applied),
+        unapplied_entries: survivor.raft.last_log_index.saturating_sub(survivor.raft.applied),
         loss,
         epoch: None,
     };
-    Ok(Plan { survivor: survivor.id, outcome })
+    Ok(RecoveryPlan { survivor: survivor.id, outcome })
 }
 
 /// Checks that all brokers support the recovery command. It requires a feature level that a cluster with
 /// missing brokers may be unable to reach, so it is also enough that every broker has reported support for
 /// that level.
-fn check_level(image: &MetadataImage) -> Result<(), ApiError> {
-    let knows = |known: Option<u32>| known.is_some_and(|known| known >= level::MOVES);
-    let old = image.brokers.values().filter(|broker| !knows(broker.gained.get(LEVEL)));
-    let old: Vec<BrokerId> = old.map(|broker| broker.id).collect();
-    if image.feature_level >= level::MOVES || old.is_empty() {
+fn check_feature_level(image: &MetadataImage) -> Result<(), ApiError> {
+    let supports_recovery =
+        |max_level: Option<u32>| max_level.is_some_and(|max_level| max_level >= level::REPLICA_MOVES);
+    let outdated =
+        image.brokers.values().filter(|broker| !supports_recovery(broker.tagged_fields.get(LEVEL_TAG)));
+    let outdated: Vec<BrokerId> = outdated.map(|broker| broker.id).collect();
+    if image.feature_level >= level::REPLICA_MOVES || outdated.is_empty() {
         return Ok(());
     }
     let message = "recovery is not supported by an older broker version that may still be in use";
     Err(ApiError::new(ErrorCode::Conflict, message)
-        .reason(format!("the older version last ran on {}", brokers(old)))
+        .reason(format!("the older version last ran on {}", format_brokers(outdated)))
         .hint("upgrade these brokers and start them"))
 }
 
-fn unaccepted(what: &str) -> ApiError {
+fn loss_not_accepted(subject: &str) -> ApiError {
     ApiError::new(
         ErrorCode::InvalidRequest,
-        format!("recovering {what} requires accepting possible data loss"),
+        format!("recovering {subject} requires accepting possible data loss"),
     )
     .reason(
         "the lost brokers may hold acknowledged writes that no other broker has, and they are fenced \
@@ -282,12 +288,12 @@ fn unaccepted(what: &str) -> ApiError {
 }
 
 /// Formats broker ids as "broker 1" or "brokers 1 and 2".
-fn brokers(ids: impl IntoIterator<Item = BrokerId>) -> String {
+fn format_brokers(ids: impl IntoIterator<Item = BrokerId>) -> String {
     let ids: BTreeSet<BrokerId> = ids.into_iter().collect();
     let mut names: Vec<String> = ids.iter().map(BrokerId::to_string).collect();
     match (names.pop(), names.as_slice()) {
         (None, _) => "no broker".to_owned(),
-        (Some(one), []) => format!("broker {one}"),
+        (Some(only), []) => format!("broker {only}"),
         (Some(last), others) => format!("brokers {} and {last}", others.join(", ")),
     }
 }
@@ -299,25 +305,35 @@ mod tests {
     use super::*;
     use crate::{RaftPosition, ReplicaRole};
     use engine::metadata::command::LeaderReport;
-    use engine::metadata::state::testing::{Cluster, create};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
     /// Creates a three-broker cluster with one partition whose replicas have the ids 1, 2 and 3.
-    fn cluster() -> Cluster {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::RaiseLevel { level: level::MOVES });
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
+    fn cluster() -> MetadataFixture {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::RaiseLevel { level: level::REPLICA_MOVES });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
         cluster
     }
 
     /// Describes a running replica with the given last log entry.
-    fn running(cluster: &Cluster, id: u64, last_term: u64, last_log: u64) -> ReplicaDescription {
+    fn running_replica(
+        cluster: &MetadataFixture,
+        id: u64,
+        last_term: u64,
+        last_log: u64,
+    ) -> ReplicaDescription {
         let partition = &cluster.state.image().topic("t").unwrap().partitions[0];
         ReplicaDescription {
-            of: TopicPartition { topic: "t".into(), partition: PartitionIndex(0) },
+            topic_partition: TopicPartition { topic: "t".into(), partition: PartitionIndex(0) },
             broker: partition.replica(ReplicaId(id)).unwrap().broker,
             id: ReplicaId(id),
             role: ReplicaRole::Follower,
-            raft: RaftPosition { last_term, last_log, applied: last_log, ..RaftPosition::default() },
+            raft: RaftPosition {
+                last_term,
+                last_log_index: last_log,
+                applied: last_log,
+                ..RaftPosition::default()
+            },
             voters: [1, 2, 3].map(ReplicaId).to_vec(),
             log_start: Offset(0),
             high_watermark: Offset(10),
@@ -327,95 +343,127 @@ mod tests {
             segments: 1,
             error: String::new(),
             lost: false,
-            answers: true,
+            broker_responded: true,
         }
     }
 
-    fn away(cluster: &Cluster, id: u64) -> ReplicaDescription {
-        ReplicaDescription { answers: false, error: "no response".into(), ..running(cluster, id, 0, 0) }
+    fn unreachable_replica(cluster: &MetadataFixture, id: u64) -> ReplicaDescription {
+        ReplicaDescription {
+            broker_responded: false,
+            error: "no response".into(),
+            ..running_replica(cluster, id, 0, 0)
+        }
     }
 
-    fn planned(cluster: &Cluster, replicas: &[ReplicaDescription]) -> Result<Plan, Refusal> {
+    fn plan_for(
+        cluster: &MetadataFixture,
+        replicas: &[ReplicaDescription],
+    ) -> Result<RecoveryPlan, RecoveryRejection> {
         let image = cluster.state.image();
-        plan(image, &image.topic("t").unwrap().partitions[0], replicas, &ReplicaConfig::default())
+        plan_partition_recovery(
+            image,
+            &image.topic("t").unwrap().partitions[0],
+            replicas,
+            &ReplicaConfig::default(),
+        )
     }
 
     #[test]
-    fn a_majority_needs_no_recovery_and_a_replica_that_starts_is_waited_for() {
+    fn recovery_is_rejected_with_a_majority_or_a_starting_replica() {
         let cluster = cluster();
-        let two = [running(&cluster, 1, 1, 5), running(&cluster, 2, 1, 4), away(&cluster, 3)];
-        assert!(matches!(planned(&cluster, &two), Err(Refusal::Needless(_))));
-        let starts = ReplicaDescription { answers: true, ..away(&cluster, 2) };
-        for replicas in
-            [vec![running(&cluster, 1, 1, 5), starts.clone(), away(&cluster, 3)], vec![starts.clone()]]
-        {
-            let Err(Refusal::Other(error)) = planned(&cluster, &replicas) else {
+        let two_running = [
+            running_replica(&cluster, 1, 1, 5),
+            running_replica(&cluster, 2, 1, 4),
+            unreachable_replica(&cluster, 3),
+        ];
+        assert!(matches!(plan_for(&cluster, &two_running), Err(RecoveryRejection::NotNeeded(_))));
+        let starting = ReplicaDescription { broker_responded: true, ..unreachable_replica(&cluster, 2) };
+        for replicas in [
+            vec![running_replica(&cluster, 1, 1, 5), starting.clone(), unreachable_replica(&cluster, 3)],
+            vec![starting.clone()],
+        ] {
+            let Err(RecoveryRejection::Other(error)) = plan_for(&cluster, &replicas) else {
                 panic!("expected a rejection because a replica is starting")
             };
             assert!(error.code == ErrorCode::NotReady && error.retriable(), "{error}");
         }
-        let damaged = ReplicaDescription { lost: true, ..starts };
-        assert!(planned(&cluster, &[running(&cluster, 1, 1, 5), damaged, away(&cluster, 3)]).is_ok());
-        let Err(Refusal::Other(error)) = planned(&cluster, &[away(&cluster, 1)]) else {
+        let corrupt = ReplicaDescription { lost: true, ..starting };
+        assert!(
+            plan_for(
+                &cluster,
+                &[running_replica(&cluster, 1, 1, 5), corrupt, unreachable_replica(&cluster, 3)]
+            )
+            .is_ok()
+        );
+        let Err(RecoveryRejection::Other(error)) = plan_for(&cluster, &[unreachable_replica(&cluster, 1)])
+        else {
             panic!("expected a rejection because no replica survives")
         };
         assert_eq!(error.code, ErrorCode::Conflict);
     }
 
     #[test]
-    fn what_may_be_missing_follows_from_who_is_left() {
+    fn loss_estimate_depends_on_the_survivor() {
         let mut cluster = cluster();
         let group = cluster.state.image().topic("t").unwrap().partitions[0].group;
         let report = |replica, epoch| {
             let (replica, epoch) = (ReplicaId(replica), LeaderEpoch(epoch));
             Command::ReportLeaders(vec![LeaderReport { group, replica, epoch }])
         };
-        cluster.fine(report(1, 4));
-        let loss = |cluster: &Cluster, survivor: ReplicaDescription| {
+        cluster.apply_ok(report(1, 4));
+        let loss = |cluster: &MetadataFixture, survivor: ReplicaDescription| {
             let others = [1, 2, 3].into_iter().filter(|id| ReplicaId(*id) != survivor.id);
-            let mut replicas: Vec<_> = others.map(|id| away(cluster, id)).collect();
+            let mut replicas: Vec<_> = others.map(|id| unreachable_replica(cluster, id)).collect();
             replicas.push(survivor);
-            planned(cluster, &replicas).unwrap().outcome.loss
+            plan_for(cluster, &replicas).unwrap().outcome.loss
         };
-        assert_eq!(loss(&cluster, running(&cluster, 1, 4, 9)), Loss::Nothing, "the survivor was the leader");
-        assert!(matches!(loss(&cluster, running(&cluster, 2, 4, 9)), Loss::Recent { .. }));
-        let mut told = running(&cluster, 2, 4, 9);
-        told.raft.told_committed = 12;
-        assert_eq!(loss(&cluster, told), Loss::AtLeast { entries: 3 });
+        assert_eq!(
+            loss(&cluster, running_replica(&cluster, 1, 4, 9)),
+            RecoveryLoss::Nothing,
+            "the survivor was the leader"
+        );
+        assert!(matches!(loss(&cluster, running_replica(&cluster, 2, 4, 9)), RecoveryLoss::Recent { .. }));
+        let mut lagging = running_replica(&cluster, 2, 4, 9);
+        lagging.raft.leader_commit_index = 12;
+        assert_eq!(loss(&cluster, lagging), RecoveryLoss::AtLeast { entries: 3 });
         let isr = [1, 2].map(ReplicaId).to_vec();
         let report =
             engine::metadata::command::IsrReport { group, leader: ReplicaId(1), epoch: LeaderEpoch(4), isr };
-        cluster.fine(Command::ReportIsr(vec![report]));
+        cluster.apply_ok(Command::ReportIsr(vec![report]));
         assert_eq!(
-            loss(&cluster, running(&cluster, 3, 4, 9)),
-            Loss::Unknown,
+            loss(&cluster, running_replica(&cluster, 3, 4, 9)),
+            RecoveryLoss::Unknown,
             "the survivor was not in the ISR"
         );
     }
 
     #[test]
-    fn the_latest_term_goes_on_and_then_the_longest_log() {
-        let mut cluster = Cluster::of(5);
-        cluster.fine(Command::RaiseLevel { level: level::MOVES });
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 5)));
-        let survivor = |one: (u64, u64), other: (u64, u64)| {
-            let mut replicas: Vec<_> = [3, 4, 5].map(|id| away(&cluster, id)).into();
-            replicas.extend([(1, one), (2, other)].map(|(id, (term, last))| ReplicaDescription {
+    fn survivor_is_chosen_by_term_then_log_length() {
+        let mut cluster = MetadataFixture::with_brokers(5);
+        cluster.apply_ok(Command::RaiseLevel { level: level::REPLICA_MOVES });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 5)));
+        let survivor = |first: (u64, u64), second: (u64, u64)| {
+            let mut replicas: Vec<_> = [3, 4, 5].map(|id| unreachable_replica(&cluster, id)).into();
+            replicas.extend([(1, first), (2, second)].map(|(id, (term, last))| ReplicaDescription {
                 voters: (1..=5).map(ReplicaId).collect(),
-                ..running(&cluster, id, term, last)
+                ..running_replica(&cluster, id, term, last)
             }));
-            planned(&cluster, &replicas).unwrap().survivor
+            plan_for(&cluster, &replicas).unwrap().survivor
         };
         assert_eq!(survivor((4, 900), (5, 3)), ReplicaId(2));
         assert_eq!(survivor((5, 4), (5, 3)), ReplicaId(1));
     }
 
     #[test]
-    fn brokers_that_ran_an_older_version_last_are_in_the_way() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
-        let replicas = [running(&cluster, 1, 1, 5), away(&cluster, 2), away(&cluster, 3)];
-        let Err(Refusal::Other(error)) = planned(&cluster, &replicas) else {
+    fn brokers_on_an_older_version_block_recovery() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
+        let replicas = [
+            running_replica(&cluster, 1, 1, 5),
+            unreachable_replica(&cluster, 2),
+            unreachable_replica(&cluster, 3),
+        ];
+        let Err(RecoveryRejection::Other(error)) = plan_for(&cluster, &replicas) else {
             panic!("expected a rejection because no broker reported its feature level")
         };
         assert!(error.to_string().contains("brokers 1, 2 and 3"), "{error}");

@@ -6,68 +6,68 @@ use bytes::Bytes;
 use engine::raft::{Hello, PeerService};
 use futures::future::BoxFuture;
 
-use crate::access::{Access, ApiParts};
-use crate::cluster::explain::{Snapshot, Told};
-use crate::cluster::health::{History, Recent};
-use crate::cluster::hour::Hour;
-use crate::cluster::traffic::Recorder;
-use crate::cluster::{Api, Core, messages};
+use crate::access::{Access, ApiDependencies};
+use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
+use crate::cluster::health::{CounterHistory, HealthHistory};
+use crate::cluster::hour::TimeSeriesStore;
+use crate::cluster::traffic::TrafficRecorder;
+use crate::cluster::{Api, ApiState, messages};
 use crate::groups::ConsumerGroups;
 use crate::queues::Queues;
 use crate::records::Records;
-use crate::routes::Routes;
-use crate::routes::relay::{SERVICE, UNKNOWN_QUESTION};
+use crate::routes::Routing;
+use crate::routes::relay::{PEER_SERVICE_ID, UNKNOWN_METHOD_ERROR};
 use crate::{groups, queues, records};
 
 /// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
 /// this handler.
-struct Answers(Weak<Core>);
+struct PeerRpcHandler(Weak<ApiState>);
 
 impl Api {
     /// Builds all API layers and registers the handler for RPCs from other brokers.
-    pub fn new(parts: ApiParts) -> Self {
-        let records = Records::new(Routes::new(Access::new(parts)));
-        let api = Self(Arc::new(Core {
+    pub fn new(parts: ApiDependencies) -> Self {
+        let records = Records::new(Routing::new(Access::new(parts)));
+        let api = Self(Arc::new(ApiState {
             queues: Queues::new(ConsumerGroups::new(records)),
-            traffic: Recorder::default(),
-            hour: Hour::default(),
-            snapshot: Snapshot::default(),
-            told: Told::default(),
-            recent: Recent::default(),
-            history: History::default(),
+            traffic: TrafficRecorder::default(),
+            time_series: TimeSeriesStore::default(),
+            facts_cache: ClusterFactsCache::default(),
+            top_causes: TopCauseCache::default(),
+            counter_history: CounterHistory::default(),
+            health_history: HealthHistory::default(),
             process: OnceLock::new(),
         }));
-        let answers = Arc::new(Answers(Arc::downgrade(&api.0)));
-        api.parts().groups.peers().serve(SERVICE, answers);
+        let handler = Arc::new(PeerRpcHandler(Arc::downgrade(&api.0)));
+        api.deps().groups.peers().register_service(PEER_SERVICE_ID, handler);
         api
     }
 }
 
-impl PeerService for Answers {
+impl PeerService for PeerRpcHandler {
     fn handle(&self, _from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let api = self.0.upgrade().map(Api);
         Box::pin(async move {
             let Some(api) = api else { return Err("the broker is stopping".to_owned()) };
-            answer(&api, body).await
+            dispatch_rpc(&api, body).await
         })
     }
 }
 
 /// Dispatches an RPC to the layer that handles it. The first byte of `body` is the RPC kind.
-async fn answer(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
+async fn dispatch_rpc(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
     if body.is_empty() {
         return Err("the request is empty".to_owned());
     }
-    let question = body.split_to(1)[0];
-    match question {
-        groups::messages::BOUNDS => return groups::messages::answer(api, body).await,
-        queues::messages::RECEIVE..=queues::messages::MARK => {
-            return queues::messages::answer(api, question, body).await;
+    let kind = body.split_to(1)[0];
+    match kind {
+        groups::messages::OFFSET_RANGES_RPC => return groups::messages::handle_rpc(api, body).await,
+        queues::messages::RECEIVE..=queues::messages::UPDATE_ACKS => {
+            return queues::messages::handle_rpc(api, kind, body).await;
         }
         _ => {}
     }
-    if let Some(answer) = records::messages::answer(api, question, body.clone()).await {
-        return answer;
+    if let Some(response) = records::messages::handle_rpc(api, kind, body.clone()).await {
+        return response;
     }
-    messages::answer(api, question, body).await.unwrap_or_else(|| Err(UNKNOWN_QUESTION.to_owned()))
+    messages::handle_request(api, kind, body).await.unwrap_or_else(|| Err(UNKNOWN_METHOD_ERROR.to_owned()))
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
-use engine::partition::Standing;
+use engine::partition::PartitionHealth;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -16,21 +16,21 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, TopicPartition};
 use wire::topic_name;
 
-use crate::access::rights::CLUSTER;
-use crate::cluster::broker_status::{BrokerStatus, StatusAnswer};
-use crate::cluster::health::not_joined;
-use crate::groups::stuck;
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
+use crate::cluster::health::not_joined_message;
+use crate::groups::stuck_transaction_findings;
 use crate::routes::brokers;
 use crate::{Api, BrokerDescription, Health, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
-const NAMED_MAX: usize = 1_000;
+const MAX_LISTED_PARTITIONS: usize = 1_000;
 /// Timeout for the metadata voters to respond, and then again for the brokers. The caller may wait for both.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a newly elected leader to hear from its live followers.
-const SETTLED_WITHIN: Duration = Duration::from_secs(2);
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a newly elected leader is queried again.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The status of the cluster, as reported by its brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,17 +56,17 @@ pub struct ClusterStatus {
     /// Partitions with out-of-sync replicas (at most 1,000).
     pub under_replicated: Vec<TopicPartition>,
     /// The overall health of the cluster.
-    pub verdict: Health,
+    pub health: Health,
     /// Why the cluster is not healthy, most severe reason first.
     pub reasons: Vec<String>,
     /// The active feature level, which determines the features that brokers may use with each other.
     pub feature_level: u32,
     /// The highest feature level that the cluster could be raised to now.
-    pub feature_level_known: u32,
+    pub max_feature_level: u32,
     /// The cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The age of this status if no majority of the metadata voters confirmed it; otherwise `None`.
-    pub stale: Option<Duration>,
+    pub stale_for: Option<Duration>,
 }
 
 impl Api {
@@ -79,46 +79,56 @@ impl Api {
     /// Cancel safe: this method is read-only.
     pub fn cluster_status(&self, context: &RequestContext) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
         let context = context.clone();
-        self.serve(self.admit(&context, Operation::ClusterStatus, &[CLUSTER]), async move {
-            Ok(self.ask_around(&context).await)
+        self.run_admitted(self.admit(&context, Operation::ClusterStatus, &[CLUSTER_RESOURCE]), async move {
+            Ok(self.collect_cluster_status(&context).await)
         })
     }
 
-    async fn ask_around(&self, context: &RequestContext) -> ClusterStatus {
-        let (metadata, deadline) = (&self.parts().metadata, context.deadline);
+    async fn collect_cluster_status(&self, context: &RequestContext) -> ClusterStatus {
+        let (metadata, deadline) = (&self.deps().metadata, context.deadline);
         let quorum = metadata.quorum();
-        let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(part_of(deadline)).await.is_ok();
-        let settled = deadline.min(Instant::now() + SETTLED_WITHIN);
-        let (image, words, found) = loop {
+        let is_confirmed =
+            quorum.lost_for.is_none() && metadata.refresh(step_deadline(deadline)).await.is_ok();
+        let retry_deadline = deadline.min(Instant::now() + NEW_LEADER_TIMEOUT);
+        let (image, statuses, problems) = loop {
             // Leaders may have changed since the previous attempt.
             let image = metadata.image();
             let version = if is_confirmed { image.version } else { 0 };
-            let words = self.statuses(&image, version, part_of(deadline)).await;
-            let found = Partitions::sort(&image, &words);
+            let statuses = self.collect_broker_statuses(&image, version, step_deadline(deadline)).await;
+            let problems = PartitionProblems::classify(&image, &statuses);
             // A recent leadership change is not a problem: the new leader will know the state of its replicas
             // shortly.
-            if found.unknown == 0 || Instant::now() + ASK_AGAIN >= settled {
-                break (image, words, found);
+            if problems.unknown == 0 || Instant::now() + RETRY_BACKOFF >= retry_deadline {
+                break (image, statuses, problems);
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         };
         let mut reasons = Vec::new();
         if !is_confirmed {
-            let why =
-                quorum.trouble().unwrap_or_else(|| "the metadata quorum has no reachable leader".into());
-            reasons.push((Health::Unhealthy, format!("{why}: topic changes and leader updates are blocked")));
+            let cause = quorum
+                .describe_problem()
+                .unwrap_or_else(|| "the metadata quorum has no reachable leader".into());
+            reasons
+                .push((Health::Unhealthy, format!("{cause}: topic changes and leader updates are blocked")));
         }
-        reasons.extend(found.reasons());
-        reasons.extend(metadata.joining().into_iter().map(|broker| (Health::Degraded, not_joined(broker))));
-        reasons.extend(image.brokers.keys().flat_map(|broker| of_broker(&image, *broker, &words)));
-        reasons.extend(self.short_brokers(&image, &words).map(|reason| (Health::Degraded, reason)));
-        let transactions = stuck(&image, self.now_ms(), &|kind, name| self.sees(context, kind, name));
+        reasons.extend(problems.reasons());
+        reasons.extend(
+            metadata
+                .joining_brokers()
+                .into_iter()
+                .map(|broker| (Health::Degraded, not_joined_message(broker))),
+        );
+        reasons.extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
+        reasons.extend(self.low_disk_reasons(&image, &statuses).map(|reason| (Health::Degraded, reason)));
+        let transactions = stuck_transaction_findings(&image, self.now_ms(), &|kind, name| {
+            self.may_describe(context, kind, name)
+        });
         reasons.extend(transactions.into_iter().map(|reason| (Health::Degraded, reason)));
-        reasons.extend(self.wrong_clocks().into_iter().map(|reason| (Health::Degraded, reason)));
+        reasons.extend(self.clock_skew_problems().into_iter().map(|reason| (Health::Degraded, reason)));
         reasons.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
         let mut brokers = self.all_brokers(&image);
         for broker in &mut brokers {
-            if words.get(&broker.id) == Some(&StatusAnswer::Silent) {
+            if statuses.get(&broker.id) == Some(&StatusResponse::Unreachable) {
                 broker.state = BrokerState::Fenced;
             }
         }
@@ -130,39 +140,39 @@ impl Api {
             brokers,
             topics: count(image.names.keys().filter(|name| !topic_name::is_own(name)).count()),
             partitions: count(image.partition_count()),
-            leaderless: first(found.leaderless),
-            without_majority: first(found.without_majority),
-            under_replicated: first(found.under_replicated),
-            verdict: reasons.first().map_or(Health::Healthy, |(worst, _)| *worst),
+            leaderless: truncate_list(problems.leaderless),
+            without_majority: truncate_list(problems.without_majority),
+            under_replicated: truncate_list(problems.under_replicated),
+            health: reasons.first().map_or(Health::Healthy, |(worst, _)| *worst),
             reasons: reasons.into_iter().map(|(_, reason)| reason).collect(),
             feature_level: image.feature_level,
-            feature_level_known: self.feature_level_known(),
+            max_feature_level: self.supported_feature_level(),
             time_ms: self.now_ms(),
-            stale: (!is_confirmed).then(|| quorum.lost_for.unwrap_or_default()),
+            stale_for: (!is_confirmed).then(|| quorum.lost_for.unwrap_or_default()),
         }
     }
 
     /// Returns a reason for each broker that is low on disk space and has out-of-sync replicas, but still
     /// accepts writes.
-    fn short_brokers(
+    fn low_disk_reasons(
         &self,
         image: &MetadataImage,
-        words: &BTreeMap<BrokerId, StatusAnswer>,
+        statuses: &BTreeMap<BrokerId, StatusResponse>,
     ) -> impl Iterator<Item = String> + use<> {
-        let mut short = self.parts().metadata.short_of_room();
-        short.retain(
-            |broker| !matches!(words.get(broker), Some(StatusAnswer::Told(word)) if word.refuses.is_some()),
+        let mut low_disk = self.deps().metadata.low_disk_brokers();
+        low_disk.retain(
+            |broker| !matches!(statuses.get(broker), Some(StatusResponse::Reported(status)) if status.write_rejection.is_some()),
         );
         let partitions =
-            image.live_topics().flat_map(|topic| &topic.partitions).filter(|_| !short.is_empty());
-        let behind: BTreeSet<BrokerId> = partitions
+            image.live_topics().flat_map(|topic| &topic.partitions).filter(|_| !low_disk.is_empty());
+        let lagging: BTreeSet<BrokerId> = partitions
             .flat_map(|partition| {
                 partition.replicas.iter().filter(move |replica| !partition.isr.contains(&replica.id))
             })
             .map(|replica| replica.broker)
             .collect();
-        short.retain(|broker| behind.contains(broker));
-        short
+        low_disk.retain(|broker| lagging.contains(broker));
+        low_disk
             .into_iter()
             .map(|broker| format!("broker {broker} is low on disk space and has out-of-sync replicas"))
     }
@@ -170,49 +180,49 @@ impl Api {
 
 /// Returns the deadline for one step of the query: half of the remaining time, but at most
 /// [`RESPONSE_TIMEOUT`].
-fn part_of(deadline: Instant) -> Instant {
+fn step_deadline(deadline: Instant) -> Instant {
     let now = Instant::now();
-    now + (deadline.saturating_duration_since(now) / 2).min(ANSWER_WITHIN)
+    now + (deadline.saturating_duration_since(now) / 2).min(RESPONSE_TIMEOUT)
 }
 
-fn first(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
-    partitions.truncate(NAMED_MAX);
+fn truncate_list(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
+    partitions.truncate(MAX_LISTED_PARTITIONS);
     partitions
 }
 
 /// Unhealthy partitions, grouped by problem.
 #[derive(Debug, Default)]
-struct Partitions {
+struct PartitionProblems {
     leaderless: Vec<TopicPartition>,
     without_majority: Vec<TopicPartition>,
     under_replicated: Vec<TopicPartition>,
     /// Number of partitions with fewer in-sync replicas than `min_insync_replicas`. These are also in
     /// `under_replicated`.
-    refusing: usize,
+    under_min_isr: usize,
     /// Number of partitions whose leader does not know the state of its replicas yet.
     unknown: usize,
 }
 
-impl Partitions {
-    fn sort(image: &MetadataImage, words: &BTreeMap<BrokerId, StatusAnswer>) -> Self {
-        let mut found = Self::default();
+impl PartitionProblems {
+    fn classify(image: &MetadataImage, statuses: &BTreeMap<BrokerId, StatusResponse>) -> Self {
+        let mut problems = Self::default();
         for topic in image.live_topics() {
             for partition in &topic.partitions {
-                let name = || brokers::name_of(topic, partition);
-                let standing = standing(partition, words);
-                if brokers::lacks_replicas(topic, partition) || standing.is_some_and(is_behind) {
-                    found.under_replicated.push(name());
+                let name = || brokers::topic_partition(topic, partition);
+                let health = partition_health(partition, statuses);
+                if brokers::is_under_replicated(topic, partition) || health.is_some_and(is_under_replicated) {
+                    problems.under_replicated.push(name());
                 }
-                match standing {
-                    None => found.leaderless.push(name()),
-                    Some(Standing::NoMajority) => found.without_majority.push(name()),
-                    Some(Standing::TooFew) => found.refusing += 1,
-                    Some(Standing::Unknown) => found.unknown += 1,
-                    Some(Standing::Whole | Standing::Behind) => {}
+                match health {
+                    None => problems.leaderless.push(name()),
+                    Some(PartitionHealth::NoMajority) => problems.without_majority.push(name()),
+                    Some(PartitionHealth::UnderMinIsr) => problems.under_min_isr += 1,
+                    Some(PartitionHealth::Unknown) => problems.unknown += 1,
+                    Some(PartitionHealth::Healthy | PartitionHealth::UnderReplicated) => {}
                 }
             }
         }
-        found
+        problems
     }
 
     fn reasons(&self) -> impl Iterator<Item = (Health, String)> + use<> {
@@ -225,76 +235,100 @@ impl Partitions {
             ),
             (
                 Health::Unhealthy,
-                self.refusing,
+                self.under_min_isr,
                 "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
             ),
             (Health::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
             (Health::Degraded, self.unknown, "the new leader of {} has not heard from all replicas yet"),
         ];
-        all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, what)| {
+        all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, template)| {
             let plural = if count == 1 { "" } else { "s" };
-            (health, what.replace("{}", &format!("{count} partition{plural}")))
+            (health, template.replace("{}", &format!("{count} partition{plural}")))
         })
     }
 }
 
-fn is_behind(standing: Standing) -> bool {
-    matches!(standing, Standing::Behind | Standing::TooFew | Standing::NoMajority)
+fn is_under_replicated(health: PartitionHealth) -> bool {
+    matches!(
+        health,
+        PartitionHealth::UnderReplicated | PartitionHealth::UnderMinIsr | PartitionHealth::NoMajority
+    )
 }
 
 /// Returns the health of a partition as reported by its leader, or `None` if it has no reachable leader.
-pub(super) fn standing(partition: &Partition, words: &BTreeMap<BrokerId, StatusAnswer>) -> Option<Standing> {
-    let standing = match words.get(&partition.leader_broker()?)? {
-        StatusAnswer::Told(word) => word.partitions.get(&partition.group).copied().unwrap_or(Standing::Whole),
-        StatusAnswer::Nothing => Standing::Whole,
-        StatusAnswer::Silent => return None,
+pub(super) fn partition_health(
+    partition: &Partition,
+    statuses: &BTreeMap<BrokerId, StatusResponse>,
+) -> Option<PartitionHealth> {
+    let health = match statuses.get(&partition.leader_broker()?)? {
+        StatusResponse::Reported(status) => {
+            status.partitions.get(&partition.group).copied().unwrap_or(PartitionHealth::Healthy)
+        }
+        StatusResponse::Unsupported => PartitionHealth::Healthy,
+        StatusResponse::Unreachable => return None,
     };
     // After a majority of the replicas is lost, the previous leader remains the last known leader but cannot
     // be re-elected.
-    let answers =
-        |replica: &&Replica| words.get(&replica.broker).is_some_and(|said| *said != StatusAnswer::Silent);
-    let has_majority = partition.replicas.iter().filter(answers).count() > partition.replicas.len() / 2;
-    Some(if standing == Standing::Unknown && !has_majority { Standing::NoMajority } else { standing })
+    let is_reachable = |replica: &&Replica| {
+        statuses.get(&replica.broker).is_some_and(|response| *response != StatusResponse::Unreachable)
+    };
+    let has_majority = partition.replicas.iter().filter(is_reachable).count() > partition.replicas.len() / 2;
+    Some(if health == PartitionHealth::Unknown && !has_majority {
+        PartitionHealth::NoMajority
+    } else {
+        health
+    })
 }
 
 /// Returns the problems of one broker.
-fn of_broker(
+fn broker_problems(
     image: &MetadataImage,
     id: BrokerId,
-    words: &BTreeMap<BrokerId, StatusAnswer>,
+    statuses: &BTreeMap<BrokerId, StatusResponse>,
 ) -> Vec<(Health, String)> {
     let state = image.broker(id).map_or(BrokerState::Fenced, |broker| broker.state());
     let degraded = |reason: String| vec![(Health::Degraded, reason)];
-    let state =
-        if is_empty(image, id) && state == BrokerState::Draining { BrokerState::Alive } else { state };
-    match (words.get(&id), state) {
-        (Some(StatusAnswer::Told(word)), _) => of_word(image, id, word),
+    let state = if hosts_no_replicas(image, id) && state == BrokerState::Draining {
+        BrokerState::Alive
+    } else {
+        state
+    };
+    match (statuses.get(&id), state) {
+        (Some(StatusResponse::Reported(status)), _) => reported_problems(image, id, status),
         (_, BrokerState::Fenced) => degraded(format!("broker {id} is down")),
-        (Some(StatusAnswer::Nothing), BrokerState::Alive) => Vec::new(),
-        (Some(StatusAnswer::Nothing), BrokerState::Draining) => degraded(format!("broker {id} is draining")),
-        (Some(StatusAnswer::Silent) | None, _) => degraded(format!("broker {id} is not responding")),
+        (Some(StatusResponse::Unsupported), BrokerState::Alive) => Vec::new(),
+        (Some(StatusResponse::Unsupported), BrokerState::Draining) => {
+            degraded(format!("broker {id} is draining"))
+        }
+        (Some(StatusResponse::Unreachable) | None, _) => degraded(format!("broker {id} is not responding")),
     }
 }
 
-fn is_empty(image: &MetadataImage, id: BrokerId) -> bool {
-    !image.live_topics().flat_map(|topic| &topic.partitions).any(|one| one.replica_on(id).is_some())
+fn hosts_no_replicas(image: &MetadataImage, id: BrokerId) -> bool {
+    !image
+        .live_topics()
+        .flat_map(|topic| &topic.partitions)
+        .any(|partition| partition.replica_on(id).is_some())
 }
 
 /// Returns the problems listed in a broker's own status report.
-fn of_word(image: &MetadataImage, id: BrokerId, word: &BrokerStatus) -> Vec<(Health, String)> {
+fn reported_problems(image: &MetadataImage, id: BrokerId, status: &BrokerStatus) -> Vec<(Health, String)> {
     let mut partitions = image.live_topics().flat_map(|topic| &topic.partitions);
-    let refuses = word.refuses.as_ref().map(|why| {
+    let rejection = status.write_rejection.as_ref().map(|cause| {
         // If the broker leads no partitions, other brokers accept the writes.
         let leads = partitions.any(|partition| partition.leader_broker() == Some(id));
         let health = if leads { Health::Unhealthy } else { Health::Degraded };
-        (health, format!("broker {id} is rejecting writes: {why}"))
+        (health, format!("broker {id} is rejecting writes: {cause}"))
     });
     // A broker that an operator has fully drained is expected to report that it is not ready.
-    let is_aside = image.broker(id).is_some_and(|broker| broker.draining) && is_empty(image, id);
-    let not_ready =
-        word.not_ready.iter().filter(|_| !is_aside).map(|why| format!("broker {id} is not ready: {why}"));
-    let troubles = word.troubles.iter().map(|trouble| format!("broker {id}: {trouble}"));
-    refuses.into_iter().chain(not_ready.chain(troubles).map(|reason| (Health::Degraded, reason))).collect()
+    let is_drained = image.broker(id).is_some_and(|broker| broker.draining) && hosts_no_replicas(image, id);
+    let not_ready = status
+        .not_ready_reason
+        .iter()
+        .filter(|_| !is_drained)
+        .map(|cause| format!("broker {id} is not ready: {cause}"));
+    let problems = status.problems.iter().map(|problem| format!("broker {id}: {problem}"));
+    rejection.into_iter().chain(not_ready.chain(problems).map(|reason| (Health::Degraded, reason))).collect()
 }
 
 #[cfg(test)]
@@ -303,12 +337,12 @@ mod tests {
 
     use super::*;
     use engine::metadata::command::{Command, LeaderReport};
-    use engine::metadata::state::testing::{Cluster, create};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
     /// Creates three brokers and three partitions, led by brokers 1, 2 and 3.
     fn cluster() -> MetadataImage {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 3, 3)));
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 3, 3)));
         let leaders = (1..=3).map(|group| {
             let group = RaftGroupId(group);
             let (_, partition) = cluster.state.image().group(group).unwrap();
@@ -317,96 +351,106 @@ mod tests {
             LeaderReport { group, replica, epoch: wire::ids::LeaderEpoch(1) }
         });
         let leaders = leaders.collect();
-        cluster.fine(Command::ReportLeaders(leaders));
+        cluster.apply_ok(Command::ReportLeaders(leaders));
         cluster.state.image().clone()
     }
 
-    fn fine() -> BTreeMap<BrokerId, StatusAnswer> {
-        (1..=3).map(|id| (BrokerId(id), StatusAnswer::Told(BrokerStatus::default()))).collect()
+    fn healthy_statuses() -> BTreeMap<BrokerId, StatusResponse> {
+        (1..=3).map(|id| (BrokerId(id), StatusResponse::Reported(BrokerStatus::default()))).collect()
     }
 
-    fn verdict(
+    fn evaluate(
         image: &MetadataImage,
-        words: &BTreeMap<BrokerId, StatusAnswer>,
+        statuses: &BTreeMap<BrokerId, StatusResponse>,
     ) -> (Option<Health>, Vec<String>) {
-        let of_brokers = image.brokers.keys().flat_map(|broker| of_broker(image, *broker, words));
-        let all: Vec<_> = Partitions::sort(image, words).reasons().chain(of_brokers).collect();
+        let broker_reasons =
+            image.brokers.keys().flat_map(|broker| broker_problems(image, *broker, statuses));
+        let all: Vec<_> =
+            PartitionProblems::classify(image, statuses).reasons().chain(broker_reasons).collect();
         (all.iter().map(|(health, _)| *health).max(), all.into_iter().map(|(_, reason)| reason).collect())
     }
 
     #[test]
-    fn all_is_well_only_by_the_word_of_every_broker() {
-        let (image, mut words) = (cluster(), fine());
-        assert_eq!(verdict(&image, &words), (None, vec![]));
-        words.insert(BrokerId(2), StatusAnswer::Nothing);
+    fn cluster_is_healthy_only_if_every_broker_is() {
+        let (image, mut statuses) = (cluster(), healthy_statuses());
+        assert_eq!(evaluate(&image, &statuses), (None, vec![]));
+        statuses.insert(BrokerId(2), StatusResponse::Unsupported);
         assert_eq!(
-            verdict(&image, &words).0,
+            evaluate(&image, &statuses).0,
             None,
             "an older broker sends no report, and the metadata shows it as alive"
         );
-        words.insert(BrokerId(2), StatusAnswer::Silent);
-        let (worst, reasons) = verdict(&image, &words);
+        statuses.insert(BrokerId(2), StatusResponse::Unreachable);
+        let (worst, reasons) = evaluate(&image, &statuses);
         assert_eq!(worst, Some(Health::Unhealthy), "the unreachable broker leads a partition");
         assert!(reasons.contains(&"broker 2 is not responding".to_owned()), "{reasons:?}");
-        let starts = BrokerStatus { not_ready: Some("starting".into()), ..BrokerStatus::default() };
-        words.insert(BrokerId(2), StatusAnswer::Told(starts));
+        let starting = BrokerStatus { not_ready_reason: Some("starting".into()), ..BrokerStatus::default() };
+        statuses.insert(BrokerId(2), StatusResponse::Reported(starting));
         assert_eq!(
-            verdict(&image, &words),
+            evaluate(&image, &statuses),
             (Some(Health::Degraded), vec!["broker 2 is not ready: starting".into()])
         );
     }
 
     #[test]
-    fn a_leader_speaks_for_its_partitions() {
-        let (image, mut words) = (cluster(), fine());
+    fn partition_health_comes_from_the_leader_report() {
+        let (image, mut statuses) = (cluster(), healthy_statuses());
         let cases = [
-            (Standing::NoMajority, Health::Unhealthy),
-            (Standing::TooFew, Health::Unhealthy),
-            (Standing::Behind, Health::Degraded),
-            (Standing::Unknown, Health::Degraded),
+            (PartitionHealth::NoMajority, Health::Unhealthy),
+            (PartitionHealth::UnderMinIsr, Health::Unhealthy),
+            (PartitionHealth::UnderReplicated, Health::Degraded),
+            (PartitionHealth::Unknown, Health::Degraded),
         ];
-        for (standing, expected) in cases {
-            let partitions = BTreeMap::from([(RaftGroupId(3), standing)]);
-            words.insert(
+        for (reported, expected) in cases {
+            let partitions = BTreeMap::from([(RaftGroupId(3), reported)]);
+            statuses.insert(
                 BrokerId(3),
-                StatusAnswer::Told(BrokerStatus { partitions, ..BrokerStatus::default() }),
+                StatusResponse::Reported(BrokerStatus { partitions, ..BrokerStatus::default() }),
             );
-            assert_eq!(verdict(&image, &words).0, Some(expected), "{standing:?}");
+            assert_eq!(evaluate(&image, &statuses).0, Some(expected), "{reported:?}");
         }
-        let lost = Partitions::sort(&image, &words);
-        assert!(lost.without_majority.is_empty() && lost.leaderless.is_empty() && lost.unknown == 1);
-        words.extend([1, 2].map(|id| (BrokerId(id), StatusAnswer::Silent)));
-        let lost = Partitions::sort(&image, &words);
-        assert_eq!((lost.leaderless.len(), lost.without_majority.len(), lost.unknown), (2, 1, 0));
+        let problems = PartitionProblems::classify(&image, &statuses);
+        assert!(
+            problems.without_majority.is_empty() && problems.leaderless.is_empty() && problems.unknown == 1
+        );
+        statuses.extend([1, 2].map(|id| (BrokerId(id), StatusResponse::Unreachable)));
+        let problems = PartitionProblems::classify(&image, &statuses);
+        assert_eq!((problems.leaderless.len(), problems.without_majority.len(), problems.unknown), (2, 1, 0));
     }
 
     #[test]
-    fn a_partition_that_goes_on_with_one_of_three_replicas_is_not_whole() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::RaiseLevel { level: engine::metadata::level::MOVES });
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
+    fn recovered_partition_with_one_of_three_replicas_is_degraded() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::RaiseLevel { level: engine::metadata::level::REPLICA_MOVES });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
         let (_, partition) = cluster.state.image().group(RaftGroupId(1)).unwrap();
         let known: Vec<_> = partition.replicas.iter().map(|replica| replica.id).collect();
         let (group, survivor, epoch) = (RaftGroupId(1), known[0], wire::ids::LeaderEpoch(2));
-        cluster.fine(Command::RecoverReplica { group, survivor, known });
-        cluster.fine(Command::ReportLeaders(vec![LeaderReport { group, replica: survivor, epoch }]));
-        let said = verdict(cluster.state.image(), &fine());
-        assert_eq!(said, (Some(Health::Degraded), vec!["out-of-sync replicas in 1 partition".into()]));
+        cluster.apply_ok(Command::RecoverReplica { group, survivor, known });
+        cluster.apply_ok(Command::ReportLeaders(vec![LeaderReport { group, replica: survivor, epoch }]));
+        let result = evaluate(cluster.state.image(), &healthy_statuses());
+        assert_eq!(result, (Some(Health::Degraded), vec!["out-of-sync replicas in 1 partition".into()]));
     }
 
     #[test]
-    fn a_broker_that_refuses_records_is_worse_while_it_leads() {
-        let (image, mut words) = (cluster(), fine());
-        let full =
-            StatusAnswer::Told(BrokerStatus { refuses: Some("full".into()), ..BrokerStatus::default() });
-        words.insert(BrokerId(1), full);
+    fn broker_rejecting_writes_is_unhealthy_only_as_leader() {
+        let (image, mut statuses) = (cluster(), healthy_statuses());
+        let full = StatusResponse::Reported(BrokerStatus {
+            write_rejection: Some("full".into()),
+            ..BrokerStatus::default()
+        });
+        statuses.insert(BrokerId(1), full);
         assert_eq!(
-            verdict(&image, &words),
+            evaluate(&image, &statuses),
             (Some(Health::Unhealthy), vec!["broker 1 is rejecting writes: full".into()])
         );
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
-        let unled = cluster.state.image();
-        assert!(of_broker(unled, BrokerId(1), &words).iter().all(|(health, _)| *health == Health::Degraded));
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
+        let leaderless_image = cluster.state.image();
+        assert!(
+            broker_problems(leaderless_image, BrokerId(1), &statuses)
+                .iter()
+                .all(|(health, _)| *health == Health::Degraded)
+        );
     }
 }

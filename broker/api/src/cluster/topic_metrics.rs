@@ -6,30 +6,30 @@ use std::collections::BTreeSet;
 use engine::partition::CompactionStatus;
 
 use crate::Api;
-use crate::metrics::{Compacted, TopicMetrics};
+use crate::metrics::{TopicCompactionStats, TopicMetrics};
 use crate::routes::brokers;
 
 impl Api {
     /// Updates the partition gauges from this broker's metadata, and the per-topic gauges from its local
     /// replicas.
-    pub(crate) fn measure_topics(&self, metrics: &TopicMetrics) {
-        let image = self.parts().metadata.image();
+    pub(crate) fn update_topic_metrics(&self, metrics: &TopicMetrics) {
+        let image = self.deps().metadata.image();
         let (mut leaderless, mut under_replicated) = (0, 0);
         let mut names = BTreeSet::new();
         for topic in image.live_topics() {
             names.insert(topic.name.as_str());
             let mut size_bytes = None;
-            let mut compacted = topic.is_compacted().then(Compacted::default);
+            let mut compacted = topic.is_compacted().then(TopicCompactionStats::default);
             for partition in &topic.partitions {
                 leaderless += i64::from(partition.leader.is_none());
-                under_replicated += i64::from(brokers::lacks_replicas(topic, partition));
-                if let Some(replica) = self.parts().partitions.get(topic.id, partition.index) {
+                under_replicated += i64::from(brokers::is_under_replicated(topic, partition));
+                if let Some(replica) = self.deps().partitions.get(topic.id, partition.index) {
                     *size_bytes.get_or_insert(0) += replica.status().size_bytes;
-                    compacted = compacted.map(|sum| sum.with(&replica.compaction()));
+                    compacted = compacted.map(|sum| sum.add_replica(&replica.compaction_status()));
                 }
             }
             if let Some(bytes) = size_bytes {
-                metrics.keeps(&topic.name, bytes, compacted);
+                metrics.set_storage(&topic.name, bytes, compacted);
             }
         }
         metrics.leaderless.set(leaderless);
@@ -38,14 +38,14 @@ impl Api {
     }
 }
 
-impl Compacted {
-    fn with(self, replica: &CompactionStatus) -> Self {
-        let age_seconds = replica.rounds.last.map_or(0, |last| last.elapsed().as_secs());
+impl TopicCompactionStats {
+    fn add_replica(self, replica: &CompactionStatus) -> Self {
+        let age_seconds = replica.stats.last_finished.map_or(0, |last| last.elapsed().as_secs());
         Self {
             dirty_bytes: self.dirty_bytes + replica.dirty_bytes,
             age_seconds: self.age_seconds.max(age_seconds),
-            records: self.records + replica.rounds.left,
-            freed_bytes: self.freed_bytes + replica.rounds.freed_bytes,
+            records: self.records + replica.stats.retained_records,
+            freed_bytes: self.freed_bytes + replica.stats.freed_bytes,
         }
     }
 }

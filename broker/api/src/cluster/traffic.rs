@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use wire::ids::RaftGroupId;
 
 /// The interval that one sample covers, in milliseconds.
-pub(super) const EVERY_MS: i64 = 5_000;
-const IN_A_MINUTE: usize = 12;
+pub(super) const SAMPLE_INTERVAL_MS: i64 = 5_000;
+const SAMPLES_PER_MINUTE: usize = 12;
 /// Number of samples retained (ten minutes).
-pub(super) const KEPT: usize = 120;
+pub(super) const MAX_SAMPLES: usize = 120;
 /// Maximum number of topics reported. Topics with the most new records come first.
 const TOPICS_MAX: usize = 500;
 
@@ -54,18 +54,18 @@ pub struct TopicTraffic {
 
 /// Cumulative counters since the broker started: records in, bytes in, records out and bytes out.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Totals(pub(super) [u64; 4]);
+pub(super) struct TrafficTotals(pub(super) [u64; 4]);
 
 /// Stores this broker's throughput samples and per-partition rates.
 #[derive(Debug, Default)]
-pub(crate) struct Recorder(Mutex<Seen>);
+pub(crate) struct TrafficRecorder(Mutex<TrafficState>);
 
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct TrafficState {
     pub(super) history: VecDeque<TrafficSample>,
-    pub(super) totals: Totals,
+    pub(super) totals: TrafficTotals,
     /// The end offset of each partition that this broker led at the previous sample.
-    pub(super) ends: BTreeMap<RaftGroupId, u64>,
+    pub(super) end_offsets: BTreeMap<RaftGroupId, u64>,
     /// Bytes per second and records per minute appended to each of these partitions, averaged over about one
     /// minute.
     pub(super) rates: BTreeMap<RaftGroupId, (u64, u64)>,
@@ -74,39 +74,39 @@ pub(super) struct Seen {
 
 /// Smoothing factor of the per-partition moving average: the newest sample has a weight of one over this
 /// value.
-pub(super) const SMOOTHED: u64 = 12;
+pub(super) const SMOOTHING_FACTOR: u64 = 12;
 
-impl Recorder {
-    pub(super) fn seen(&self) -> MutexGuard<'_, Seen> {
+impl TrafficRecorder {
+    pub(super) fn lock(&self) -> MutexGuard<'_, TrafficState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the bytes per second appended to a partition that this broker leads.
-    pub(crate) fn rate(&self, group: RaftGroupId) -> u64 {
-        self.seen().rates.get(&group).map_or(0, |(bytes, _)| *bytes)
+    pub(crate) fn bytes_per_second(&self, group: RaftGroupId) -> u64 {
+        self.lock().rates.get(&group).map_or(0, |(bytes, _)| *bytes)
     }
 
     /// Returns the records per minute appended to a partition that this broker leads.
-    pub(crate) fn records(&self, group: RaftGroupId) -> u64 {
-        self.seen().rates.get(&group).map_or(0, |(_, records)| *records)
+    pub(crate) fn records_per_minute(&self, group: RaftGroupId) -> u64 {
+        self.lock().rates.get(&group).map_or(0, |(_, records)| *records)
     }
 
     /// Returns up to `limit` partitions with the highest byte rate, busiest first.
-    pub(crate) fn busiest(&self, most: usize) -> Vec<RaftGroupId> {
-        let seen = self.seen();
-        let mut busy: Vec<_> = seen.rates.iter().filter(|(_, (bytes, _))| *bytes > 0).collect();
+    pub(crate) fn busiest_partitions(&self, limit: usize) -> Vec<RaftGroupId> {
+        let state = self.lock();
+        let mut busy: Vec<_> = state.rates.iter().filter(|(_, (bytes, _))| *bytes > 0).collect();
         busy.sort_by_key(|(_, rates)| std::cmp::Reverse(**rates));
-        busy.into_iter().take(most).map(|(group, _)| *group).collect()
+        busy.into_iter().take(limit).map(|(group, _)| *group).collect()
     }
 
     /// Returns the bytes produced to this broker during the last minute.
-    pub(crate) fn minute_in(&self) -> u64 {
-        let seen = self.seen();
-        seen.history.iter().rev().take(IN_A_MINUTE).map(|sample| sample.bytes_in).sum()
+    pub(crate) fn bytes_in_last_minute(&self) -> u64 {
+        let state = self.lock();
+        state.history.iter().rev().take(SAMPLES_PER_MINUTE).map(|sample| sample.bytes_in).sum()
     }
 }
 
-impl Totals {
+impl TrafficTotals {
     pub(super) fn since(self, before: Self) -> [u64; 4] {
         let mut counts = self.0;
         counts.iter_mut().zip(before.0).for_each(|(now, before)| *now = now.saturating_sub(before));
@@ -114,14 +114,14 @@ impl Totals {
     }
 }
 
-pub(super) fn busiest(mut topics: Vec<TopicTraffic>) -> Vec<TopicTraffic> {
+pub(super) fn busiest_topics(mut topics: Vec<TopicTraffic>) -> Vec<TopicTraffic> {
     topics.sort_by(|a, b| (b.records_in, b.size_bytes, &a.name).cmp(&(a.records_in, a.size_bytes, &b.name)));
     topics.truncate(TOPICS_MAX);
     topics
 }
 
 /// Sums the samples that several brokers took for the same intervals.
-pub(super) fn merged(all: Vec<Traffic>) -> Traffic {
+pub(super) fn merge_traffic(all: Vec<Traffic>) -> Traffic {
     let mut history: BTreeMap<i64, TrafficSample> = BTreeMap::new();
     let mut topics: BTreeMap<String, TopicTraffic> = BTreeMap::new();
     for traffic in all {
@@ -147,8 +147,8 @@ pub(super) fn merged(all: Vec<Traffic>) -> Traffic {
         }
     }
     let history: Vec<TrafficSample> = history.into_values().collect();
-    let older = history.len().saturating_sub(KEPT);
-    Traffic { history: history[older..].to_vec(), topics: busiest(topics.into_values().collect()) }
+    let excess = history.len().saturating_sub(MAX_SAMPLES);
+    Traffic { history: history[excess..].to_vec(), topics: busiest_topics(topics.into_values().collect()) }
 }
 
 #[cfg(test)]
@@ -156,12 +156,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_of_the_same_seconds_add_up() {
-        let one = |time_ms, records_in, name: &str| Traffic {
+    fn samples_of_the_same_interval_are_summed() {
+        let traffic = |time_ms, records_in, name: &str| Traffic {
             history: vec![TrafficSample { time_ms, records_in, ..Default::default() }],
             topics: vec![TopicTraffic { name: name.into(), records_in, ..Default::default() }],
         };
-        let all = merged(vec![one(5_000, 3, "a"), one(10_000, 4, "b"), one(10_000, 5, "a")]);
+        let all =
+            merge_traffic(vec![traffic(5_000, 3, "a"), traffic(10_000, 4, "b"), traffic(10_000, 5, "a")]);
         let history: Vec<_> = all.history.iter().map(|sample| (sample.time_ms, sample.records_in)).collect();
         assert_eq!(history, [(5_000, 3), (10_000, 9)]);
         let topics: Vec<_> = all.topics.iter().map(|topic| (topic.name.as_str(), topic.records_in)).collect();

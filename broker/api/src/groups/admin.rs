@@ -37,12 +37,12 @@ impl ConsumerGroups {
         request: DeleteGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::DeleteGroup, &[&request.group]), async move {
-            let group = check::group_id(&request.group)?;
+        self.run_admitted(self.admit(context, Operation::DeleteGroup, &[&request.group]), async move {
+            let group = check::parse_group_id(&request.group)?;
             if request.dry_run {
-                let image = self.parts().metadata.image();
-                let entry = image.consumer_groups.get(&group).ok_or_else(|| check::unknown(&group))?;
-                let members = count(entry.members());
+                let image = self.deps().metadata.image();
+                let entry = image.consumer_groups.get(&group).ok_or_else(|| check::unknown_group(&group))?;
+                let members = count(entry.member_count());
                 if members > 0 {
                     return Err(GroupError::NotEmpty { members }.into());
                 }
@@ -63,12 +63,12 @@ impl ConsumerGroups {
         request: PauseGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::PauseGroup, &[&request.group]), async move {
-            let group = check::group_id(&request.group)?;
+        self.run_admitted(self.admit(context, Operation::PauseGroup, &[&request.group]), async move {
+            let group = check::parse_group_id(&request.group)?;
             let command = GroupCommand::SetPaused { paused: request.paused };
             match self.change_group(&group, command, deadline).await {
                 Err(error) if error.code == ErrorCode::OtherGroupProtocol => {
-                    Err(not_pausable(&request.group))
+                    Err(not_pausable_error(&request.group))
                 }
                 result => result.map(drop),
             }
@@ -76,7 +76,7 @@ impl ConsumerGroups {
     }
 }
 
-fn not_pausable(group: &str) -> ApiError {
+fn not_pausable_error(group: &str) -> ApiError {
     ApiError::new(
         ErrorCode::OtherGroupProtocol,
         "groups that use the Kafka classic protocol cannot be paused",

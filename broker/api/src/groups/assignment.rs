@@ -4,7 +4,7 @@ use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{LeaderEpoch, MemberEpoch, Offset, TopicId, TopicIdPartition, TopicPartition};
 
-use crate::groups::Found;
+use crate::groups::MemberView;
 
 /// A member's partition assignment as of its epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,10 +22,10 @@ pub struct MemberAssignment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedPartition {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The epoch at which the partition was assigned. If it changes, the member must restart from the
     /// committed offset.
-    pub since: MemberEpoch,
+    pub assigned_epoch: MemberEpoch,
     /// The committed offset (the next record to read), which no previous owner can change any more. `None` if
     /// nothing was committed.
     pub committed: Option<Offset>,
@@ -33,44 +33,54 @@ pub struct AssignedPartition {
     pub leader_epoch: Option<LeaderEpoch>,
     /// True if the partition was created after the group started consuming. Without a committed offset, such
     /// a partition is read from its first record, regardless of the offset reset policy.
-    pub is_later: bool,
+    pub is_new_partition: bool,
 }
 
 /// The newest epoch that can be reported to a member that is at `known_epoch`.
 ///
 /// An assignment carries the offsets to start from, so a newly assigned partition is withheld while an open transaction can still commit an
 /// offset for it. The member stays at an earlier epoch meanwhile, which makes every broker send the assignment once the transaction ends.
-pub(super) fn stable_epoch(image: &MetadataImage, found: &Found<'_>, known: MemberEpoch) -> MemberEpoch {
-    if found.epoch() <= known {
-        return found.epoch();
+pub(super) fn stable_epoch(
+    image: &MetadataImage,
+    member: &MemberView<'_>,
+    known_epoch: MemberEpoch,
+) -> MemberEpoch {
+    if member.epoch() <= known_epoch {
+        return member.epoch();
     }
-    let pending = found.group.assignment.owned_by(found.id).filter(|(at, owner)| {
-        owner.since > known && owner.revoking.is_none() && image.transactions.blocks_new_owner(found.name, at)
+    let pending = member.group.assignment.owned_by(member.id).filter(|(partition_id, owner)| {
+        owner.assigned_epoch > known_epoch
+            && owner.revoke_epoch.is_none()
+            && image.transactions.blocks_new_owner(member.group_id, partition_id)
     });
-    pending.map(|(_, owner)| MemberEpoch(owner.since.0 - 1)).min().unwrap_or(found.epoch())
+    pending.map(|(_, owner)| MemberEpoch(owner.assigned_epoch.0 - 1)).min().unwrap_or(member.epoch())
 }
 
 /// Returns the member's assignment as of `epoch`, with the starting offsets. Both come from the same image,
 /// so the offsets include every commit of a previous owner, and that owner cannot commit any more.
-pub(super) fn of(image: &MetadataImage, found: &Found<'_>, epoch: MemberEpoch) -> MemberAssignment {
-    let mut assignment = MemberAssignment { paused: found.group.paused, ..Default::default() };
-    for (at, owner) in found.group.assignment.owned_by(found.id) {
-        let Some(of) = name(image, at) else { continue };
-        if owner.revoking.is_some() {
-            assignment.revoked.push(of);
+pub(super) fn member_assignment(
+    image: &MetadataImage,
+    member: &MemberView<'_>,
+    epoch: MemberEpoch,
+) -> MemberAssignment {
+    let mut assignment = MemberAssignment { paused: member.group.paused, ..Default::default() };
+    for (partition_id, owner) in member.group.assignment.owned_by(member.id) {
+        let Some(topic_partition) = to_topic_partition(image, partition_id) else { continue };
+        if owner.revoke_epoch.is_some() {
+            assignment.revoked.push(topic_partition);
             continue;
         }
-        if epoch < found.epoch() && owner.since > epoch {
+        if epoch < member.epoch() && owner.assigned_epoch > epoch {
             continue;
         }
-        let committed = found.entry.committed(at);
-        let too_far = u64::from(mutant::on(Mutant::AssignedOneTooFar));
+        let committed = member.entry.committed(partition_id);
+        let mutant_skew = u64::from(mutant::is_active(Mutant::AssignedOneTooFar));
         assignment.partitions.push(AssignedPartition {
-            of,
-            since: owner.since,
-            committed: committed.map(|committed| Offset(committed.offset.0 + too_far)),
+            topic_partition,
+            assigned_epoch: owner.assigned_epoch,
+            committed: committed.map(|committed| Offset(committed.offset.0 + mutant_skew)),
             leader_epoch: committed.and_then(|committed| committed.leader_epoch),
-            is_later: image.is_later(found.name, at),
+            is_new_partition: image.is_newer_than_group(member.group_id, partition_id),
         });
     }
     assignment
@@ -83,6 +93,9 @@ pub(super) fn topic_name(image: &MetadataImage, topic: TopicId) -> Option<String
 }
 
 /// Resolves a partition's topic id to the topic name. Returns `None` if the topic is deleted.
-pub(super) fn name(image: &MetadataImage, at: TopicIdPartition) -> Option<TopicPartition> {
-    Some(TopicPartition { topic: topic_name(image, at.topic)?, partition: at.partition })
+pub(super) fn to_topic_partition(
+    image: &MetadataImage,
+    partition_id: TopicIdPartition,
+) -> Option<TopicPartition> {
+    Some(TopicPartition { topic: topic_name(image, partition_id.topic)?, partition: partition_id.partition })
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::classic::{ClassicGroup, ClassicMember, assigned_partitions, member_topics};
-use engine::group::{GroupEntry, Member, Phase, Subscription};
+use engine::group::{GroupEntry, GroupPhase, Member, Subscription};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberEpoch, MemberId, TopicIdPartition};
 
@@ -19,25 +19,29 @@ pub(super) struct ClassicMembers {
 }
 
 impl ClassicMembers {
-    pub(super) fn of(image: &MetadataImage, entry: &GroupEntry) -> Self {
-        let mut all = Self::default();
-        let Some(classic) = entry.classic.as_deref() else { return all };
+    pub(super) fn from_entry(image: &MetadataImage, entry: &GroupEntry) -> Self {
+        let mut result = Self::default();
+        let Some(classic) = entry.classic.as_deref() else { return result };
         for (id, member) in &classic.members {
-            let read = partitions(image, classic, member);
-            let partitions = count(read.len());
-            all.owners.extend(read.into_iter().map(|at| (at, *id)));
-            all.members.push(GroupMember { id: *id, member: shown(classic, member), partitions });
+            let assigned = owned_partitions(image, classic, member);
+            let partition_count = count(assigned.len());
+            result.owners.extend(assigned.into_iter().map(|partition_id| (partition_id, *id)));
+            result.members.push(GroupMember {
+                id: *id,
+                member: to_member(classic, member),
+                partitions: partition_count,
+            });
         }
-        all
+        result
     }
 }
 
 /// The phase of a group, whichever protocol its members use.
-pub(super) fn phase(entry: &GroupEntry) -> Phase {
+pub(super) fn phase(entry: &GroupEntry) -> GroupPhase {
     match entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
         None => entry.group.phase(),
-        Some(classic) if classic.settled => Phase::Stable,
-        Some(_) => Phase::Rebalancing,
+        Some(classic) if classic.is_stable => GroupPhase::Stable,
+        Some(_) => GroupPhase::Rebalancing,
     }
 }
 
@@ -50,32 +54,32 @@ pub(super) fn assignor(entry: &GroupEntry) -> Option<String> {
 /// The names of the topics that the classic protocol members subscribe to.
 pub(super) fn topics(entry: &GroupEntry) -> BTreeSet<String> {
     let Some(classic) = entry.classic.as_deref() else { return BTreeSet::new() };
-    classic.members.values().flat_map(|member| subscribed(classic, member)).collect()
+    classic.members.values().flat_map(|member| subscribed_topics(classic, member)).collect()
 }
 
-fn subscribed(classic: &ClassicGroup, member: &ClassicMember) -> Vec<String> {
+fn subscribed_topics(classic: &ClassicGroup, member: &ClassicMember) -> Vec<String> {
     // The metadata of other protocol types is opaque to the broker.
-    let consumes = classic.protocol_type == "consumer";
-    let topics = consumes.then(|| member_topics(member.metadata(&classic.protocol))).flatten();
+    let is_consumer = classic.protocol_type == "consumer";
+    let topics = is_consumer.then(|| member_topics(member.metadata(&classic.protocol))).flatten();
     topics.unwrap_or_default()
 }
 
-fn partitions(
+fn owned_partitions(
     image: &MetadataImage,
     classic: &ClassicGroup,
     member: &ClassicMember,
 ) -> BTreeSet<TopicIdPartition> {
-    let consumes = classic.protocol_type == "consumer";
-    let assigned = consumes.then(|| assigned_partitions(&member.assignment)).flatten().unwrap_or_default();
-    let known = assigned.into_iter().filter_map(|(name, partitions)| {
+    let is_consumer = classic.protocol_type == "consumer";
+    let assigned = is_consumer.then(|| assigned_partitions(&member.assignment)).flatten().unwrap_or_default();
+    let resolved = assigned.into_iter().filter_map(|(name, partitions)| {
         let topic = image.topic(&name)?.id;
         Some(partitions.into_iter().map(move |partition| TopicIdPartition { topic, partition }))
     });
-    known.flatten().collect()
+    resolved.flatten().collect()
 }
 
-fn shown(classic: &ClassicGroup, member: &ClassicMember) -> Member {
-    let topics = subscribed(classic, member).into_iter().collect();
+fn to_member(classic: &ClassicGroup, member: &ClassicMember) -> Member {
+    let topics = subscribed_topics(classic, member).into_iter().collect();
     Member {
         instance: member.instance.clone(),
         client_id: member.client_id.clone(),
@@ -83,9 +87,9 @@ fn shown(classic: &ClassicGroup, member: &ClassicMember) -> Member {
         subscription: Subscription { topics, ..Subscription::default() },
         assignor: None,
         session_timeout_ms: member.session_timeout_ms,
-        joined: MemberEpoch(0),
+        join_epoch: MemberEpoch(0),
         epoch: MemberEpoch(0),
         joined_ms: member.joined_ms,
-        away: false,
+        is_away: false,
     }
 }

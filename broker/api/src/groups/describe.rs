@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::group::{GroupEntry, Losses, Member, Slot};
+use engine::group::{GroupEntry, Member, PartitionLosses, PartitionSlot};
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -17,13 +17,13 @@ use crate::groups::{ConsumerGroups, assignment, check, classic_members};
 use crate::{Operation, RequestContext, count};
 
 /// Maximum number of groups in one describe request.
-const DESCRIBED_MAX: usize = 1_000;
+const MAX_DESCRIBED_GROUPS: usize = 1_000;
 
 impl GroupSummary {
     /// The name of the assignor that the group uses.
     #[must_use]
     pub fn assignor_name(&self) -> &str {
-        self.own_assignor.as_deref().unwrap_or_else(|| self.assignor.name())
+        self.client_assignor.as_deref().unwrap_or_else(|| self.assignor.name())
     }
 }
 
@@ -33,7 +33,7 @@ pub struct DescribeGroupsRequest {
     /// The group ids.
     pub groups: Vec<String>,
     /// If true, query the partition leaders and include each group's lag.
-    pub lag: bool,
+    pub include_lag: bool,
 }
 
 /// The response to a [`DescribeGroupsRequest`].
@@ -42,12 +42,12 @@ pub struct GroupDescriptions {
     /// The group coordinator, if one is known.
     pub coordinator: Option<BrokerId>,
     /// The results, in the order of the request.
-    pub groups: Vec<NamedGroup>,
+    pub groups: Vec<DescribeGroupResult>,
 }
 
 /// The result of describing one group id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamedGroup {
+pub struct DescribeGroupResult {
     /// The requested group id.
     pub id: GroupId,
     /// The group's description, or the error if the group cannot be described.
@@ -61,13 +61,11 @@ impl ConsumerGroups {
     /// Only the errors common to all requests.
     pub fn list_groups(&self, context: &RequestContext, filter: &str) -> Result<Vec<GroupSummary>, ApiError> {
         self.admit(context, Operation::ListGroups, &[])?;
-        let image = self.parts().metadata.image();
-        let wanted = image
-            .consumer_groups
-            .all()
-            .iter()
-            .filter(|(id, _)| id.0.contains(filter) && self.sees(context, ResourceKind::Group, &id.0));
-        Ok(wanted.map(|(id, entry)| summary(&image, id, entry)).collect())
+        let image = self.deps().metadata.image();
+        let matching = image.consumer_groups.all().iter().filter(|(id, _)| {
+            id.0.contains(filter) && self.may_describe(context, ResourceKind::Group, &id.0)
+        });
+        Ok(matching.map(|(id, entry)| summarize_group(&image, id, entry)).collect())
     }
 
     /// Describes groups with their members, assignment, offsets and, if requested, lag.
@@ -80,31 +78,38 @@ impl ConsumerGroups {
         request: DescribeGroupsRequest,
     ) -> BoxFuture<'_, Result<GroupDescriptions, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(
+        self.run_admitted(
             self.admit(
                 &context,
                 Operation::DescribeGroups,
                 &request.groups.iter().map(String::as_str).collect::<Vec<_>>(),
             ),
             async move {
-                if request.groups.is_empty() || request.groups.len() > DESCRIBED_MAX {
-                    let message = format!("the request must include between 1 and {DESCRIBED_MAX} groups");
+                if request.groups.is_empty() || request.groups.len() > MAX_DESCRIBED_GROUPS {
+                    let message =
+                        format!("the request must include between 1 and {MAX_DESCRIBED_GROUPS} groups");
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
-                let ids =
-                    request.groups.iter().map(|id| check::group_id(id)).collect::<Result<Vec<_>, _>>()?;
-                let image = self.parts().metadata.image();
-                let named = |id: GroupId| {
-                    let result = describe(&image, &id).map_err(|error| self.in_doubt(error));
-                    NamedGroup { result, id }
+                let ids = request
+                    .groups
+                    .iter()
+                    .map(|id| check::parse_group_id(id))
+                    .collect::<Result<Vec<_>, _>>()?;
+                let image = self.deps().metadata.image();
+                let describe_one = |id: GroupId| {
+                    let result = describe_group(&image, &id).map_err(|error| self.not_ready_if_stale(error));
+                    DescribeGroupResult { result, id }
                 };
-                let mut groups: Vec<NamedGroup> = ids.into_iter().map(named).collect();
+                let mut groups: Vec<DescribeGroupResult> = ids.into_iter().map(describe_one).collect();
                 for group in groups.iter_mut().filter_map(|group| group.result.as_mut().ok()) {
-                    group.partitions.retain(|one| self.sees(&context, ResourceKind::Topic, &one.of.topic));
+                    group.partitions.retain(|partition| {
+                        self.may_describe(&context, ResourceKind::Topic, &partition.topic_partition.topic)
+                    });
                 }
-                if request.lag {
-                    let found = groups.iter_mut().filter_map(|group| group.result.as_mut().ok()).collect();
-                    self.fill_lag(&image, found, deadline).await;
+                if request.include_lag {
+                    let described =
+                        groups.iter_mut().filter_map(|group| group.result.as_mut().ok()).collect();
+                    self.fill_lag(&image, described, deadline).await;
                 }
                 Ok(GroupDescriptions { coordinator: self.controller(), groups })
             },
@@ -114,98 +119,109 @@ impl ConsumerGroups {
 
 /// All partitions of the topics that the group consumes, including those without a committed offset, which
 /// also count toward lag.
-pub(super) fn partitions_of(image: &MetadataImage, entry: &GroupEntry) -> BTreeSet<TopicIdPartition> {
-    let partitions = |(topic, known): (TopicId, &'_ Arc<Topic>)| {
-        let all = known.partitions.iter().map(|one| one.index);
-        all.map(|partition| TopicIdPartition { topic, partition }).collect::<Vec<_>>()
+pub(super) fn group_partitions(image: &MetadataImage, entry: &GroupEntry) -> BTreeSet<TopicIdPartition> {
+    let partitions = |(topic, metadata): (TopicId, &'_ Arc<Topic>)| {
+        let indexes = metadata.partitions.iter().map(|partition_meta| partition_meta.index);
+        indexes.map(|partition| TopicIdPartition { topic, partition }).collect::<Vec<_>>()
     };
-    topics_of(image, entry).into_iter().flat_map(partitions).collect()
+    group_topics(image, entry).into_iter().flat_map(partitions).collect()
 }
 
 /// The topics that the group subscribes to, is assigned or has offsets for, by id. A deleted topic is
 /// replaced by the current topic of the same name, because members subscribe by name.
-pub(super) fn topics_of<'a>(
+pub(super) fn group_topics<'a>(
     image: &'a MetadataImage,
     entry: &GroupEntry,
 ) -> BTreeMap<TopicId, &'a Arc<Topic>> {
-    let mut known: BTreeSet<TopicId> = entry.offsets.keys().copied().collect();
-    known.extend(entry.group.assignment.slots().keys().map(|at| at.topic));
-    known.extend(classic_members::topics(entry).iter().filter_map(|name| Some(image.topic(name)?.id)));
-    let now = |id| image.topic_by_id(id).and_then(|topic| image.topic(&topic.name));
-    known.into_iter().filter_map(now).map(|topic| (topic.id, topic)).collect()
+    let mut topic_ids: BTreeSet<TopicId> = entry.offsets.keys().copied().collect();
+    topic_ids.extend(entry.group.assignment.slots().keys().map(|partition_id| partition_id.topic));
+    topic_ids.extend(classic_members::topics(entry).iter().filter_map(|name| Some(image.topic(name)?.id)));
+    let current_topic = |id| image.topic_by_id(id).and_then(|topic| image.topic(&topic.name));
+    topic_ids.into_iter().filter_map(current_topic).map(|topic| (topic.id, topic)).collect()
 }
 
-fn summary(image: &MetadataImage, id: &GroupId, entry: &GroupEntry) -> GroupSummary {
+fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupEntry) -> GroupSummary {
     let group = &entry.group;
-    let topics = topics_of(image, entry);
+    let topics = group_topics(image, entry);
     let mut names: Vec<String> = topics.values().map(|topic| topic.name.clone()).collect();
     names.sort_unstable();
     GroupSummary {
         id: id.clone(),
         phase: classic_members::phase(entry),
         paused: group.paused,
-        members: count(entry.members()),
+        members: count(entry.member_count()),
         assignor: group.assignor,
-        own_assignor: classic_members::assignor(entry),
-        generation: group.generation.max(met(entry)),
+        client_assignor: classic_members::assignor(entry),
+        generation: group.generation.max(classic_generation(entry)),
         partitions: count(topics.values().map(|topic| topic.partitions.len()).sum()),
         topics: names,
         idle_since_ms: entry.idle_since_ms(),
     }
 }
 
-fn describe(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, ApiError> {
-    let entry = image.consumer_groups.get(id).ok_or_else(|| check::unknown(id))?;
+fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, ApiError> {
+    let entry = image.consumer_groups.get(id).ok_or_else(|| check::unknown_group(id))?;
     let group = &entry.group;
-    let mut owned: BTreeMap<MemberId, u32> = BTreeMap::new();
+    let mut partition_counts: BTreeMap<MemberId, u32> = BTreeMap::new();
     for owner in group.assignment.slots().values().filter_map(|slot| slot.owner) {
-        *owned.entry(owner.member).or_default() += 1;
+        *partition_counts.entry(owner.member).or_default() += 1;
     }
     let member = |(id, member): (&MemberId, &Member)| GroupMember {
         id: *id,
         member: member.clone(),
-        partitions: owned.get(id).copied().unwrap_or(0),
+        partitions: partition_counts.get(id).copied().unwrap_or(0),
     };
-    let classic = ClassicMembers::of(image, entry);
+    let classic = ClassicMembers::from_entry(image, entry);
     let members = group.members.iter().map(member).chain(classic.members).collect();
-    let partitions = partitions_of(image, entry).into_iter();
+    let partitions = group_partitions(image, entry).into_iter();
     let losses = image.losses(id);
     Ok(GroupDescription {
-        summary: summary(image, id, entry),
+        summary: summarize_group(image, id, entry),
         epoch: group.epoch,
         last_rebalance: group.last_rebalance.clone(),
         members,
         partitions: partitions
-            .filter_map(|at| partition(image, (id, entry), &classic.owners, &losses, at))
+            .filter_map(|partition_id| {
+                describe_partition(image, (id, entry), &classic.owners, &losses, partition_id)
+            })
             .collect(),
         lag: None,
     })
 }
 
 /// The generation of the classic protocol group, or 0 if there is none.
-fn met(entry: &GroupEntry) -> Generation {
+fn classic_generation(entry: &GroupEntry) -> Generation {
     let generation = entry.classic.as_ref().and_then(|classic| u64::try_from(classic.generation).ok());
     Generation(generation.unwrap_or(0))
 }
 
-fn partition(
+fn describe_partition(
     image: &MetadataImage,
     (id, entry): (&GroupId, &GroupEntry),
-    classic: &BTreeMap<TopicIdPartition, MemberId>,
-    losses: &Losses,
-    at: TopicIdPartition,
+    classic_owners: &BTreeMap<TopicIdPartition, MemberId>,
+    losses: &PartitionLosses,
+    partition_id: TopicIdPartition,
 ) -> Option<GroupPartition> {
-    let slot = entry.group.assignment.slots().get(&at).copied().unwrap_or_default();
-    let (owner, next_owner) = holders(slot);
-    let owner = owner.or_else(|| classic.get(&at).copied());
-    let of = assignment::name(image, at)?;
-    let (committed, is_later) = (entry.committed(at).cloned(), image.is_later(id, at));
-    let loss = losses.get(&at).copied().unwrap_or_default();
-    Some(GroupPartition { of, owner, next_owner, committed, is_later, loss, position: None })
+    let slot = entry.group.assignment.slots().get(&partition_id).copied().unwrap_or_default();
+    let (owner, next_owner) = current_and_next_owner(slot);
+    let owner = owner.or_else(|| classic_owners.get(&partition_id).copied());
+    let topic_partition = assignment::to_topic_partition(image, partition_id)?;
+    let (committed, is_new_partition) =
+        (entry.committed(partition_id).cloned(), image.is_newer_than_group(id, partition_id));
+    let loss = losses.get(&partition_id).copied().unwrap_or_default();
+    Some(GroupPartition {
+        topic_partition,
+        owner,
+        next_owner,
+        committed,
+        is_new_partition,
+        loss,
+        position: None,
+    })
 }
 
 /// Returns the current owner and, if the partition is moving to another member, the next owner.
-fn holders(slot: Slot) -> (Option<MemberId>, Option<MemberId>) {
+fn current_and_next_owner(slot: PartitionSlot) -> (Option<MemberId>, Option<MemberId>) {
     let owner = slot.owner.map(|owner| owner.member);
     (owner, slot.target.filter(|target| Some(*target) != owner))
 }

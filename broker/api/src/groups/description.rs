@@ -1,6 +1,6 @@
 //! The types that describe a consumer group to clients and operators.
 
-use engine::group::{Assignor, Committed, Loss, Member, Phase, Rebalance};
+use engine::group::{Assignor, GroupPhase, Member, OffsetAndMetadata, PartitionLoss, Rebalance};
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 
@@ -10,7 +10,7 @@ pub struct GroupSummary {
     /// The group id.
     pub id: GroupId,
     /// The group's current phase.
-    pub phase: Phase,
+    pub phase: GroupPhase,
     /// True if the group is paused.
     pub paused: bool,
     /// The number of members.
@@ -18,7 +18,7 @@ pub struct GroupSummary {
     /// The broker-side assignor.
     pub assignor: Assignor,
     /// The client-side assignor, if the members use Kafka's classic protocol and have selected one.
-    pub own_assignor: Option<String>,
+    pub client_assignor: Option<String>,
     /// The number of rebalances so far.
     pub generation: Generation,
     /// The total number of partitions in the topics that the group consumes.
@@ -62,18 +62,18 @@ pub struct GroupDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPartition {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The member that owns the partition.
     pub owner: Option<MemberId>,
     /// The member that receives the partition once the owner releases it.
     pub next_owner: Option<MemberId>,
     /// The committed offset.
-    pub committed: Option<Committed>,
+    pub committed: Option<OffsetAndMetadata>,
     /// True if the partition was created after the group started consuming. The group reads such a partition
     /// from its first record.
-    pub is_later: bool,
+    pub is_new_partition: bool,
     /// The recorded count of records that were deleted from this partition before the group consumed them.
-    pub loss: Loss,
+    pub loss: PartitionLoss,
     /// The group's lag in this partition, as reported by the partition leader. `None` if lag was not
     /// requested.
     pub position: Option<Result<GroupPosition, ApiError>>,
@@ -106,7 +106,7 @@ pub struct Lag {
 impl Lag {
     /// Computes the lag in a partition where `next` is the next offset to consume. Records between `next` and
     /// `log_start` count as lost.
-    pub(super) fn of(next: u64, log_start: u64, high_watermark: u64, age_ms: Option<u64>) -> Self {
+    pub(super) fn from_offsets(next: u64, log_start: u64, high_watermark: u64, age_ms: Option<u64>) -> Self {
         let records = high_watermark.saturating_sub(next.max(log_start));
         let ms = age_ms.filter(|_| records > 0).unwrap_or(0);
         Self { records, ms, lost: log_start.saturating_sub(next) }
@@ -114,11 +114,11 @@ impl Lag {
 
     /// Includes the group's recorded loss in `lost`. `next` and `log_start` are the values passed to
     /// [`Lag::from_offsets`].
-    pub(super) fn with_loss(self, loss: &Loss, next: Offset, log_start: Offset) -> Self {
+    pub(super) fn with_loss(self, loss: &PartitionLoss, next: Offset, log_start: Offset) -> Self {
         Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start)), ..self }
     }
 
-    pub(super) fn with(self, other: Self) -> Self {
+    pub(super) fn merge(self, other: Self) -> Self {
         Self {
             records: self.records.saturating_add(other.records),
             ms: self.ms.max(other.ms),

@@ -7,43 +7,46 @@ use engine::group::GroupEntry;
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberId, TopicIdPartition};
 
-use crate::groups::describe::partitions_of;
+use crate::groups::describe::group_partitions;
 
 /// A member that joined or left a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberChange {
     pub(crate) group: String,
     /// The member's client id.
-    pub(crate) client: String,
-    pub(crate) came: bool,
+    pub(crate) client_id: String,
+    pub(crate) joined: bool,
 }
 
 /// Returns the members that joined or left between two images.
-pub(crate) fn member_changes(before: &MetadataImage, now: &MetadataImage) -> Vec<MemberChange> {
+pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> Vec<MemberChange> {
     let mut changes = Vec::new();
-    for (id, entry) in now.consumer_groups.all() {
-        let known = before.consumer_groups.get(id);
-        if known.is_some_and(|known| Arc::ptr_eq(known, entry)) {
+    for (id, entry) in after.consumer_groups.all() {
+        let previous = before.consumer_groups.get(id);
+        if previous.is_some_and(|previous| Arc::ptr_eq(previous, entry)) {
             continue;
         }
-        let (old, new) = (known.map(|known| clients(known)).unwrap_or_default(), clients(entry));
-        let apart = |one: &[(MemberId, &str)], other: &[(MemberId, &str)], came: bool| {
-            let alone = one.iter().filter(|(id, _)| !other.iter().any(|(known, _)| known == id));
-            let change = |(_, client): &(MemberId, &str)| MemberChange {
+        let (old, new) = (
+            previous.map(|previous| member_client_ids(previous)).unwrap_or_default(),
+            member_client_ids(entry),
+        );
+        let difference = |members: &[(MemberId, &str)], others: &[(MemberId, &str)], joined: bool| {
+            let missing = members.iter().filter(|(id, _)| !others.iter().any(|(other_id, _)| other_id == id));
+            let change = |(_, client_id): &(MemberId, &str)| MemberChange {
                 group: id.0.clone(),
-                client: (*client).to_owned(),
-                came,
+                client_id: (*client_id).to_owned(),
+                joined,
             };
-            alone.map(change).collect::<Vec<_>>()
+            missing.map(change).collect::<Vec<_>>()
         };
-        changes.extend(apart(&old, &new, false));
-        changes.extend(apart(&new, &old, true));
+        changes.extend(difference(&old, &new, false));
+        changes.extend(difference(&new, &old, true));
     }
     changes
 }
 
-fn clients(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
-    let members = entry.group.members.iter().filter(|(_, member)| !member.away);
+fn member_client_ids(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
+    let members = entry.group.members.iter().filter(|(_, member)| !member.is_away);
     let members = members.map(|(id, member)| (*id, member.client_id.as_str()));
     let classic = entry.classic.iter().flat_map(|classic| &classic.members);
     members.chain(classic.map(|(id, member)| (*id, member.client_id.as_str()))).collect()
@@ -51,16 +54,21 @@ fn clients(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
 
 /// For each partition that a group consumes, returns the committed offset and how far it has advanced since
 /// the image `before`.
-pub(crate) fn commits<'a>(
+pub(crate) fn commit_progress<'a>(
     before: &'a MetadataImage,
-    now: &'a MetadataImage,
+    after: &'a MetadataImage,
     (id, entry): (&'a wire::ids::GroupId, &'a GroupEntry),
 ) -> impl Iterator<Item = (TopicIdPartition, u64, u64)> + 'a {
-    let known = before.consumer_groups.get(id);
-    partitions_of(now, entry).into_iter().map(move |at| {
-        let committed = |entry: &GroupEntry| entry.committed(at).map(|committed| committed.offset.0);
+    let previous = before.consumer_groups.get(id);
+    group_partitions(after, entry).into_iter().map(move |partition_id| {
+        let committed =
+            |entry: &GroupEntry| entry.committed(partition_id).map(|committed| committed.offset.0);
         let next = committed(entry).unwrap_or(0);
-        let earlier = known.and_then(|known| committed(known));
-        (at, next, earlier.map_or(0, |earlier| next.saturating_sub(earlier)))
+        let previous_offset = previous.and_then(|previous| committed(previous));
+        (
+            partition_id,
+            next,
+            previous_offset.map_or(0, |previous_offset| next.saturating_sub(previous_offset)),
+        )
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::group::{GroupCommand, Join};
+use engine::group::{GroupCommand, JoinCommand};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -10,16 +10,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, MemberEpoch, MemberId, TopicPartition};
 
 use crate::groups::assignment::MemberAssignment;
-use crate::groups::subscription::WantedTopics;
-use crate::groups::{ConsumerGroups, assignment, check, find, millis};
+use crate::groups::subscription::RequestedSubscription;
+use crate::groups::{ConsumerGroups, assignment, check, find_member, saturating_millis};
 use crate::{Operation, RequestContext};
 
 /// A heartbeat long-polls for at most the session timeout divided by this, so that the next heartbeat still
 /// arrives in time.
-const WAIT_SHARE: u32 = 3;
+const HEARTBEAT_WAIT_DIVISOR: u32 = 3;
 /// Time for the local metadata image to catch up during a heartbeat. After that, the member should try
 /// another broker.
-const FOLLOW: Duration = Duration::from_secs(5);
+const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request to join a group. An existing member can send it again to change its subscription. The client id
 /// in the request context becomes the member's name.
@@ -33,7 +33,7 @@ pub struct JoinGroupRequest {
     /// The `group.instance.id` of a static member, which keeps its partitions across restarts.
     pub instance: Option<String>,
     /// The topics to subscribe to. A pattern matches only topics that the caller is allowed to read.
-    pub wanted: WantedTopics,
+    pub subscription: RequestedSubscription,
     /// The name of the member's preferred assignor.
     pub assignor: Option<String>,
     /// The member is evicted after this many milliseconds without a heartbeat. `None` uses the broker's
@@ -55,7 +55,7 @@ pub struct JoinedGroup {
     /// How often the member should send a heartbeat.
     pub heartbeat_interval_ms: u32,
     /// How long the member may assume that it is in the group, measured from when it sent the request.
-    pub valid_ms: u32,
+    pub lease_ms: u32,
     /// The member's partition assignment.
     pub assignment: MemberAssignment,
     /// The group coordinator, if one is known. Requests sent there do not have to be forwarded.
@@ -82,7 +82,7 @@ pub struct HeartbeatRequest {
     pub released: Vec<TopicPartition>,
     /// The subscription that the member joined with, if it has patterns. Matching topics that were created or
     /// became readable since then are added. May be empty.
-    pub wanted: WantedTopics,
+    pub subscription: RequestedSubscription,
     /// How long to wait for a change of the assignment. Capped at a third of the session timeout.
     pub wait: Duration,
 }
@@ -95,7 +95,7 @@ pub struct HeartbeatReply {
     /// See [`JoinedGroup::generation`].
     pub generation: Generation,
     /// See [`JoinedGroup::lease_ms`].
-    pub valid_ms: u32,
+    pub lease_ms: u32,
     /// The new assignment, if it changed since the epoch in the request.
     pub assignment: Option<MemberAssignment>,
     /// See [`JoinedGroup::coordinator`].
@@ -111,14 +111,14 @@ pub struct LeaveGroupRequest {
     pub member: String,
     /// For static members only: the member intends to rejoin, and keeps its partitions until its session
     /// expires.
-    pub keep_place: bool,
+    pub keep_assignment: bool,
 }
 
 impl ConsumerGroups {
     /// Generates an id for a new member. A caller that has the id before it joins can leave the group even if
     /// it never receives the join response.
     pub fn new_member_id(&self) -> MemberId {
-        MemberId(self.parts().seams.random.uuid())
+        MemberId(self.deps().env.random.uuid())
     }
 
     /// Adds a member to a group, or updates the subscription of an existing member.
@@ -134,47 +134,47 @@ impl ConsumerGroups {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
         let host = context.host.map(|host| host.to_string()).unwrap_or_default();
         let admitted = self.admit(context, Operation::JoinGroup, &[&request.group]);
-        let subscribed = self.may_join(context, &request.wanted);
+        let authorized = self.authorize_subscription(context, &request.subscription);
         let context = context.clone();
-        self.serve(admitted.and_then(|pass| subscribed.map(|()| pass)), async move {
-            let group = check::group_id(&request.group)?;
-            let config = &self.parts().config.groups;
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            let group = check::parse_group_id(&request.group)?;
+            let config = &self.deps().config.groups;
             let default_ms = u32::try_from(config.session_timeout_ms).unwrap_or(u32::MAX);
-            let session_timeout_ms = check::session_timeout(request.session_timeout_ms, default_ms)?;
+            let session_timeout_ms = check::resolve_session_timeout(request.session_timeout_ms, default_ms)?;
             let member = match &request.member {
                 None => self.new_member_id(),
-                Some(text) => check::member_id(text)?,
+                Some(text) => check::parse_member_id(text)?,
             };
-            let join = Join {
+            let join = JoinCommand {
                 member,
-                instance: check::optional_name("instance_id", request.instance)?,
-                client_id: check::name("client_id", client_id)?,
+                instance: check::validate_optional_name("instance_id", request.instance)?,
+                client_id: check::validate_name("client_id", client_id)?,
                 host,
-                subscription: self.subscription(&context, request.wanted)?,
-                assignor: check::assignor(request.assignor.as_deref())?,
+                subscription: self.resolve_subscription(&context, request.subscription)?,
+                assignor: check::parse_assignor(request.assignor.as_deref())?,
                 session_timeout_ms,
                 take_over: false,
                 time_ms: self.now_ms(),
             };
             self.change_group(&group, GroupCommand::Join(join), deadline).await?;
-            let lease = self.hear_member(&group, member, deadline).await?;
-            let image = self.parts().metadata.image();
-            let known = find(&image, &group, member)?;
-            let epoch = assignment::stable_epoch(&image, &known, MemberEpoch(0));
-            if epoch < known.member.joined {
+            let lease = self.renew_member_session(&group, member, deadline).await?;
+            let image = self.deps().metadata.image();
+            let view = find_member(&image, &group, member)?;
+            let epoch = assignment::stable_epoch(&image, &view, MemberEpoch(0));
+            if epoch < view.member.join_epoch {
                 // A static member inherits its partitions in its first epoch, so there is no earlier epoch to wait in.
                 let message = "an open transaction has pending offsets for the partitions of this member";
                 return Err(ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100));
             }
-            let heartbeat = config.heartbeat_interval_ms.min(u64::from(session_timeout_ms) / 3);
+            let interval_ms = config.heartbeat_interval_ms.min(u64::from(session_timeout_ms) / 3);
             Ok(JoinedGroup {
                 member,
                 epoch,
-                generation: known.group.generation,
+                generation: view.group.generation,
                 session_timeout_ms,
-                heartbeat_interval_ms: u32::try_from(heartbeat).unwrap_or(u32::MAX),
-                valid_ms: millis(lease),
-                assignment: assignment::of(&image, &known, epoch),
+                heartbeat_interval_ms: u32::try_from(interval_ms).unwrap_or(u32::MAX),
+                lease_ms: saturating_millis(lease),
+                assignment: assignment::member_assignment(&image, &view, epoch),
                 coordinator: self.coordinator(),
             })
         })
@@ -196,43 +196,57 @@ impl ConsumerGroups {
         request: HeartbeatRequest,
     ) -> BoxFuture<'_, Result<HeartbeatReply, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
-            let group = check::group_id(&request.group)?;
-            let (member, told) = (check::member_id(&request.member.id)?, request.member.epoch);
+        self.run_admitted(self.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
+            let group = check::parse_group_id(&request.group)?;
+            let (member, known_epoch) = (check::parse_member_id(&request.member.id)?, request.member.epoch);
             // Do this first, so that it cannot overwrite a later subscription. If adding topics fails, the
             // member still keeps its session.
-            if let Err(error) =
-                self.find_topics(&context, (&group, member, told), request.wanted, deadline).await
+            if let Err(error) = self
+                .refresh_pattern_subscription(
+                    &context,
+                    (&group, member, known_epoch),
+                    request.subscription,
+                    deadline,
+                )
+                .await
             {
                 tracing::debug!(%group, %error, "failed to add the topics that match a member's patterns");
             }
             if !request.released.is_empty() {
-                let image = self.parts().metadata.image();
-                let partitions = check::known_partitions(&image, &request.released)?;
-                let release = GroupCommand::Release { member, epoch: told, partitions };
+                let image = self.deps().metadata.image();
+                let partitions = check::resolve_existing_partitions(&image, &request.released)?;
+                let release = GroupCommand::Release { member, epoch: known_epoch, partitions };
                 self.change_group(&group, release, deadline).await?;
             }
             // Subscribe before renewing the session, so that no change from this point on is missed.
-            let mut changes = self.parts().metadata.group_changes(group.clone());
-            let lease = self.hear_member(&group, member, deadline.min(Instant::now() + FOLLOW)).await?;
+            let mut changes = self.deps().metadata.group_watcher(group.clone());
+            let lease = self
+                .renew_member_session(
+                    &group,
+                    member,
+                    deadline.min(Instant::now() + METADATA_CATCH_UP_TIMEOUT),
+                )
+                .await?;
             let until = deadline.min(Instant::now() + request.wait);
-            let mut bound = None;
-            let mut images = self.parts().metadata.watch();
+            let mut wait_limit = None;
+            let mut images = self.deps().metadata.watch();
             loop {
                 let image = images.borrow_and_update().clone();
-                let known = find(&image, &group, member)?;
-                known.group.fenced(member, told)?;
-                let session = Duration::from_millis(u64::from(known.member.session_timeout_ms));
-                let until = until.min(*bound.get_or_insert_with(|| Instant::now() + session / WAIT_SHARE));
-                let is_withheld = assignment::stable_epoch(&image, &known, told) < known.epoch();
-                let epoch = if is_withheld { told } else { known.epoch() };
-                let news = epoch > told;
-                if news || Instant::now() >= until || self.is_stopping() {
+                let view = find_member(&image, &group, member)?;
+                view.group.validate_member(member, known_epoch)?;
+                let session = Duration::from_millis(u64::from(view.member.session_timeout_ms));
+                let until = until.min(
+                    *wait_limit.get_or_insert_with(|| Instant::now() + session / HEARTBEAT_WAIT_DIVISOR),
+                );
+                let is_withheld = assignment::stable_epoch(&image, &view, known_epoch) < view.epoch();
+                let epoch = if is_withheld { known_epoch } else { view.epoch() };
+                let has_changed = epoch > known_epoch;
+                if has_changed || Instant::now() >= until || self.is_stopping() {
                     return Ok(HeartbeatReply {
                         epoch,
-                        generation: known.group.generation,
-                        valid_ms: millis(lease),
-                        assignment: news.then(|| assignment::of(&image, &known, epoch)),
+                        generation: view.group.generation,
+                        lease_ms: saturating_millis(lease),
+                        assignment: has_changed.then(|| assignment::member_assignment(&image, &view, epoch)),
                         coordinator: self.coordinator(),
                     });
                 }
@@ -257,11 +271,11 @@ impl ConsumerGroups {
         request: LeaveGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::LeaveGroup, &[&request.group]), async move {
-            let group = check::group_id(&request.group)?;
-            let member = check::member_id(&request.member)?;
+        self.run_admitted(self.admit(context, Operation::LeaveGroup, &[&request.group]), async move {
+            let group = check::parse_group_id(&request.group)?;
+            let member = check::parse_member_id(&request.member)?;
             let time_ms = self.now_ms();
-            let leave = GroupCommand::Leave { member, keep_place: request.keep_place, time_ms };
+            let leave = GroupCommand::Leave { member, keep_assignment: request.keep_assignment, time_ms };
             self.change_group(&group, leave, deadline).await?;
             Ok(())
         })

@@ -35,41 +35,42 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
-use crate::classic::expressions::Expressions;
+use crate::classic::expressions::RegexSubscriptions;
 use crate::records::Records;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
-pub(crate) use bounds::{BoundsQuery, age};
+pub(crate) use bounds::{OffsetRangeQuery, oldest_unread_age_ms};
 pub(crate) use check::{
-    PARTITIONS_MAX, SESSION_TIMEOUT_MS, group_id, name, optional_name, partition as partition_of,
+    MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition as partition_of,
+    validate_name, validate_optional_name,
 };
-pub use describe::{DescribeGroupsRequest, GroupDescriptions, NamedGroup};
+pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
 pub use description::{GroupDescription, GroupMember, GroupPartition, GroupPosition, GroupSummary, Lag};
-pub(crate) use look::{commits, member_changes};
+pub(crate) use look::{commit_progress, member_changes};
 pub use members::{
     HeartbeatReply, HeartbeatRequest, JoinGroupRequest, JoinedGroup, LeaveGroupRequest, MemberIdentity,
 };
-pub(crate) use offsets::{By, committer_of, offset as offset_of};
 pub use offsets::{
     CommitOffsetsRequest, CommittedOffset, DeleteOffsetsRequest, FetchOffsetsRequest, PartitionCommit,
-    RefusedCommit,
+    RejectedCommit,
 };
+pub(crate) use offsets::{CommitOrigin, native_committer, resolve_commit as offset_of};
 pub use open_transactions::TransactionDescription;
-pub(crate) use open_transactions::stuck;
-pub(crate) use reset::moved;
-pub use reset::{ResetOffset, ResetOffsetsRequest, ResetScope, ResetTarget};
+pub(crate) use open_transactions::stuck_transaction_findings;
+pub(crate) use reset::compute_reset;
+pub use reset::{PartitionReset, ResetOffsetsRequest, ResetScope, ResetTarget};
 pub use snapshot::{GroupSnapshot, PartitionChunk, ReadPartitionRequest, TransactionSnapshot};
-pub use subscription::WantedTopics;
-pub use transactions::BeginProducerRequest;
-pub(crate) use transactions::other_answer;
+pub use subscription::RequestedSubscription;
+pub use transactions::InitTransactionalProducerRequest;
+pub(crate) use transactions::unexpected_reply;
 
 /// The API layer for consumer groups and transactions. Cheap to clone.
 #[derive(Clone)]
 pub struct ConsumerGroups {
     records: Records,
     /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
-    pub(crate) expressions: Arc<Expressions>,
+    pub(crate) expressions: Arc<RegexSubscriptions>,
 }
 
 impl Deref for ConsumerGroups {
@@ -87,7 +88,7 @@ impl ConsumerGroups {
 
     /// The broker that members should send their requests to.
     pub(crate) fn coordinator(&self) -> Option<BrokerId> {
-        self.parts().metadata.coordinator()
+        self.deps().metadata.coordinator()
     }
 
     /// Applies a command to a group. When this returns, the local metadata image includes the change.
@@ -97,29 +98,29 @@ impl ConsumerGroups {
         command: GroupCommand,
         deadline: Instant,
     ) -> Result<CommandReply, ApiError> {
-        self.change(Command::Group { id: id.clone(), command }, deadline).await
+        self.propose_metadata(Command::Group { id: id.clone(), command }, deadline).await
     }
 
     /// Renews a member's session at the coordinator, then waits until the local metadata image has caught up
     /// with the coordinator's. Returns the lease: how long the member may assume that it is still in the
     /// group.
-    pub(crate) async fn hear_member(
+    pub(crate) async fn renew_member_session(
         &self,
         group: &GroupId,
         member: MemberId,
         deadline: Instant,
     ) -> Result<Duration, ApiError> {
-        let metadata = &self.parts().metadata;
-        let touched = metadata.touch(group.clone(), member, deadline).await?;
-        if !metadata.shows(touched.index, deadline).await {
-            let message = format!("broker {} is not keeping up with the metadata leader", self.me);
+        let metadata = &self.deps().metadata;
+        let renewal = metadata.send_heartbeat(group.clone(), member, deadline).await?;
+        if !metadata.wait_for_version(renewal.index, deadline).await {
+            let message = format!("broker {} is not keeping up with the metadata leader", self.broker_id);
             return Err(ApiError::new(ErrorCode::NotCoordinator, message).retry_after_ms(100));
         }
-        match touched.lease {
+        match renewal.lease {
             Some(lease) => Ok(lease),
             // Use the image to report whether the whole group or only the member no longer exists.
             None => {
-                find(&metadata.image(), group, member)?;
+                find_member(&metadata.image(), group, member)?;
                 Err(GroupError::UnknownMember { member }.into())
             }
         }
@@ -127,28 +128,32 @@ impl ConsumerGroups {
 }
 
 /// A group member together with its group, borrowed from a metadata image.
-struct Found<'a> {
-    name: &'a GroupId,
+struct MemberView<'a> {
+    group_id: &'a GroupId,
     group: &'a Group,
     entry: &'a engine::group::GroupEntry,
     id: MemberId,
     member: &'a engine::group::Member,
 }
 
-impl Found<'_> {
+impl MemberView<'_> {
     /// The epoch to report to the member.
     fn epoch(&self) -> MemberEpoch {
         self.member.epoch
     }
 }
 
-fn find<'a>(image: &'a MetadataImage, group: &'a GroupId, id: MemberId) -> Result<Found<'a>, GroupError> {
+fn find_member<'a>(
+    image: &'a MetadataImage,
+    group: &'a GroupId,
+    id: MemberId,
+) -> Result<MemberView<'a>, GroupError> {
     let entry = image.consumer_groups.get(group);
     let entry = entry.ok_or_else(|| GroupError::UnknownGroup { group: group.clone() })?;
     let member = entry.group.members.get(&id).ok_or(GroupError::UnknownMember { member: id })?;
-    Ok(Found { name: group, group: &entry.group, entry, id, member })
+    Ok(MemberView { group_id: group, group: &entry.group, entry, id, member })
 }
 
-fn millis(duration: Duration) -> u32 {
+fn saturating_millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -5,27 +5,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::group::{
-    COMMIT_METADATA_BYTES_MAX, Commit, CommitOffset, Committed, Committer, GroupCommand, KafkaCommit,
+    COMMIT_METADATA_BYTES_MAX, CommitCommand, CommitOffset, Committer, GroupCommand, KafkaCommit,
+    OffsetAndMetadata,
 };
 use engine::metadata::image::MetadataImage;
-use engine::security::{ResourceKind, Right};
+use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition, TopicPartition};
 
-use crate::groups::bounds::{Bounds, BoundsQuery};
+use crate::groups::bounds::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::{ConsumerGroups, MemberIdentity, assignment, check};
 use crate::{Operation, RequestContext};
 
 /// Timeout for querying offset ranges from partition leaders, so that an unresponsive leader does not block a
 /// commit.
-const ENDS_WITHIN: Duration = Duration::from_secs(3);
+const OFFSET_RANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits on the offsets and the commit metadata bytes in one command. Commands from many clients share one
 /// Raft entry.
-const CHUNK_OFFSETS: usize = 4_096;
-const CHUNK_BYTES: usize = 256 << 10;
+const MAX_CHUNK_OFFSETS: usize = 4_096;
+const MAX_CHUNK_BYTES: usize = 256 << 10;
 
 /// A request to commit offsets.
 #[derive(Debug, Clone)]
@@ -43,7 +44,7 @@ pub struct CommitOffsetsRequest {
 #[derive(Debug, Clone)]
 pub struct PartitionCommit {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The next offset to read: the offset of the last processed record plus one.
     pub offset: Offset,
     /// The leader epoch of the last processed record, if known.
@@ -54,9 +55,9 @@ pub struct PartitionCommit {
 
 /// A partition whose offset commit was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RefusedCommit {
+pub struct RejectedCommit {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The reason for the rejection.
     pub error: ApiError,
 }
@@ -72,16 +73,16 @@ pub struct FetchOffsetsRequest {
     pub linearizable: bool,
     /// For members that apply their own offset reset policy. If true, a partition that was created after the
     /// group started consuming and has no committed offset is reported with its log start offset.
-    pub begins_later: bool,
+    pub fill_new_partitions: bool,
     /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
-    pub stable: bool,
+    pub require_stable: bool,
 }
 
 /// The sender of a commit, which determines the protocol rules that validate it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum By {
+pub(crate) enum CommitOrigin {
     /// A native protocol client: a member with its epoch, or `None` for an admin tool.
-    Own(Option<(MemberId, MemberEpoch)>),
+    Native(Option<(MemberId, MemberEpoch)>),
     /// A Kafka client.
     Kafka(Committer),
 }
@@ -90,23 +91,28 @@ pub(crate) enum By {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// `Ok(None)` if no offset was committed.
-    pub result: Result<Option<Committed>, ApiError>,
+    pub result: Result<Option<OffsetAndMetadata>, ApiError>,
 }
 
 impl CommittedOffset {
     /// Sets the offset to the log start offset reported by the leader. A deleted partition is left without an
     /// offset. A partition without a leader cannot be read anyway and must not block the member's other
     /// partitions, so it gets offset 0, which is correct unless records were already deleted.
-    fn begin_at(&mut self, bounds: Result<Bounds, ApiError>, is_led: bool) -> Result<(), ApiError> {
-        let offset = match bounds {
-            Ok(bounds) => bounds.log_start,
-            Err(error) if error.retriable() && is_led => return Err(error),
+    fn set_to_log_start(
+        &mut self,
+        range: Result<PartitionOffsetRange, ApiError>,
+        has_leader: bool,
+    ) -> Result<(), ApiError> {
+        let offset = match range {
+            Ok(range) => range.log_start,
+            Err(error) if error.retriable() && has_leader => return Err(error),
             Err(error) if error.retriable() => Offset(0),
             Err(_) => return Ok(()),
         };
-        self.result = Ok(Some(Committed { offset, leader_epoch: None, metadata: String::new(), time_ms: 0 }));
+        self.result =
+            Ok(Some(OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), time_ms: 0 }));
         Ok(())
     }
 }
@@ -123,16 +129,20 @@ pub struct DeleteOffsetsRequest {
 impl ConsumerGroups {
     /// Fails unless the caller has the describe permission on the topics of these partitions. Without it, a
     /// topic is treated as if it did not exist.
-    pub(crate) fn may_know<'a>(
+    pub(crate) fn authorize_describe_partitions<'a>(
         &self,
         context: &RequestContext,
         partitions: impl IntoIterator<Item = &'a TopicPartition>,
     ) -> Result<(), ApiError> {
-        if !self.is_secured() {
+        if !self.is_security_enabled() {
             return Ok(());
         }
-        let topics: BTreeSet<&str> = partitions.into_iter().map(|of| of.topic.as_str()).collect();
-        self.allow(context, (Right::Describe, ResourceKind::Topic), &topics.into_iter().collect::<Vec<_>>())
+        let topics: BTreeSet<&str> = partitions.into_iter().map(|tp| tp.topic.as_str()).collect();
+        self.check_permission(
+            context,
+            (AclOperation::Describe, ResourceKind::Topic),
+            &topics.into_iter().collect::<Vec<_>>(),
+        )
     }
 
     /// Commits offsets. Returns the partitions that were rejected, each with its error.
@@ -147,12 +157,15 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         request: CommitOffsetsRequest,
-    ) -> BoxFuture<'_, Result<Vec<RefusedCommit>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let admitted = self.admit(context, Operation::CommitOffsets, &[&request.group]);
-        let known = self.may_know(context, request.offsets.iter().map(|commit| &commit.of));
+        let authorized = self.authorize_describe_partitions(
+            context,
+            request.offsets.iter().map(|commit| &commit.topic_partition),
+        );
         let deadline = context.deadline;
-        self.serve(admitted.and_then(|pass| known.map(|()| pass)), async move {
-            self.commit_own(request, deadline).await
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            self.commit_native(request, deadline).await
         })
     }
 
@@ -168,116 +181,135 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         mut request: CommitOffsetsRequest,
-    ) -> BoxFuture<'_, Result<Vec<RefusedCommit>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let deadline = context.deadline;
         let admitted = self.admit(context, Operation::CommitOffsetsUpToEnd, &[&request.group]);
-        let known = self.may_know(context, request.offsets.iter().map(|commit| &commit.of));
-        self.serve(admitted.and_then(|pass| known.map(|()| pass)), async move {
-            check::count(request.offsets.len())?;
-            let mut refused = self.beyond_ends(&request.offsets, deadline).await;
-            let beyond: BTreeSet<&TopicPartition> = refused.iter().map(|refused| &refused.of).collect();
-            request.offsets.retain(|commit| !beyond.contains(&commit.of));
+        let authorized = self.authorize_describe_partitions(
+            context,
+            request.offsets.iter().map(|commit| &commit.topic_partition),
+        );
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            check::check_partition_count(request.offsets.len())?;
+            let mut rejected = self.find_out_of_range_commits(&request.offsets, deadline).await;
+            let out_of_range: BTreeSet<&TopicPartition> =
+                rejected.iter().map(|rejected| &rejected.topic_partition).collect();
+            request.offsets.retain(|commit| !out_of_range.contains(&commit.topic_partition));
             if !request.offsets.is_empty() {
-                refused.extend(self.commit_own(request, deadline).await?);
+                rejected.extend(self.commit_native(request, deadline).await?);
             }
-            Ok(refused)
+            Ok(rejected)
         })
     }
 
-    async fn commit_own(
+    async fn commit_native(
         &self,
         request: CommitOffsetsRequest,
         deadline: Instant,
-    ) -> Result<Vec<RefusedCommit>, ApiError> {
-        let group = check::group_id(&request.group)?;
-        let by = match request.member {
+    ) -> Result<Vec<RejectedCommit>, ApiError> {
+        let group = check::parse_group_id(&request.group)?;
+        let committer = match request.member {
             None => None,
-            Some(member) => Some((check::member_id(&member.id)?, member.epoch)),
+            Some(member) => Some((check::parse_member_id(&member.id)?, member.epoch)),
         };
-        self.commit(&group, By::Own(by), request.offsets, deadline).await
+        self.commit(&group, CommitOrigin::Native(committer), request.offsets, deadline).await
     }
 
     /// Commits offsets. Returns the partitions that were rejected, each with its error.
     pub(crate) async fn commit(
         &self,
         group: &GroupId,
-        by: By,
+        origin: CommitOrigin,
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
-    ) -> Result<Vec<RefusedCommit>, ApiError> {
-        check::count(offsets.len())?;
-        let image = self.parts().metadata.image();
-        let mut refused = Vec::new();
-        let mut chunks = Chunks::default();
+    ) -> Result<Vec<RejectedCommit>, ApiError> {
+        check::check_partition_count(offsets.len())?;
+        let image = self.deps().metadata.image();
+        let mut rejected = Vec::new();
+        let mut chunks = CommitChunks::default();
         for commit in offsets {
-            match offset(&image, &commit) {
+            match resolve_commit(&image, &commit) {
                 Ok(offset) => chunks.push(offset),
-                Err(error) => refused.push(RefusedCommit { of: commit.of, error }),
+                Err(error) => {
+                    rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })
+                }
             }
         }
-        for chunk in chunks.done() {
-            refused.extend(self.commit_chunk(group, by, chunk, deadline).await?);
+        for chunk in chunks.finish() {
+            rejected.extend(self.commit_chunk(group, origin, chunk, deadline).await?);
         }
-        Ok(refused)
+        Ok(rejected)
     }
 
     /// Returns a rejection for each offset that is beyond the end of its partition.
-    async fn beyond_ends(&self, offsets: &[PartitionCommit], deadline: Instant) -> Vec<RefusedCommit> {
-        let image = self.parts().metadata.image();
-        let deadline = deadline.min(Instant::now() + ENDS_WITHIN);
-        let mut beyond: Vec<(&PartitionCommit, Offset)> =
+    async fn find_out_of_range_commits(
+        &self,
+        offsets: &[PartitionCommit],
+        deadline: Instant,
+    ) -> Vec<RejectedCommit> {
+        let image = self.deps().metadata.image();
+        let deadline = deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT);
+        let mut out_of_range: Vec<(&PartitionCommit, Offset)> =
             offsets.iter().map(|commit| (commit, Offset(0))).collect();
         // A new leader's high watermark can be stale. Only the offsets that appear too large are rechecked
         // with a linearizable read.
         for linearizable in [false, true] {
-            let query =
-                |of: &TopicPartition| BoundsQuery { of: of.clone(), age_of: None, timestamp_ms: None };
-            beyond.retain(|(commit, end)| commit.offset > *end);
-            let queries: Vec<BoundsQuery> = beyond.iter().map(|(commit, _)| query(&commit.of)).collect();
-            let bounds = self.bounds(&image, &queries, linearizable, deadline).await;
-            for ((commit, end), bounds) in beyond.iter_mut().zip(bounds) {
-                *end = bounds.map_or(commit.offset, |bounds| bounds.high_watermark);
+            let query = |topic_partition: &TopicPartition| OffsetRangeQuery {
+                topic_partition: topic_partition.clone(),
+                age_at_offset: None,
+                timestamp_ms: None,
+            };
+            out_of_range.retain(|(commit, end)| commit.offset > *end);
+            let queries: Vec<OffsetRangeQuery> =
+                out_of_range.iter().map(|(commit, _)| query(&commit.topic_partition)).collect();
+            let ranges = self.offset_ranges(&image, &queries, linearizable, deadline).await;
+            for ((commit, end), range) in out_of_range.iter_mut().zip(ranges) {
+                *end = range.map_or(commit.offset, |range| range.high_watermark);
             }
         }
-        beyond.retain(|(commit, end)| commit.offset > *end);
-        let refused = |(commit, end): (&PartitionCommit, Offset)| {
-            let PartitionCommit { of, offset, .. } = commit;
+        out_of_range.retain(|(commit, end)| commit.offset > *end);
+        let to_rejection = |(commit, end): (&PartitionCommit, Offset)| {
+            let PartitionCommit { topic_partition, offset, .. } = commit;
             let message = format!(
                 "{}/{} ends at offset {end}, so offset {offset} is out of range",
-                of.topic, of.partition
+                topic_partition.topic, topic_partition.partition
             );
             let error = ApiError::new(ErrorCode::OffsetOutOfRange, message)
                 .hint("commit an offset that is not greater than the end offset");
-            RefusedCommit { of: of.clone(), error }
+            RejectedCommit { topic_partition: topic_partition.clone(), error }
         };
-        beyond.into_iter().map(refused).collect()
+        out_of_range.into_iter().map(to_rejection).collect()
     }
 
     async fn commit_chunk(
         &self,
         group: &GroupId,
-        by: By,
+        origin: CommitOrigin,
         offsets: Vec<CommitOffset>,
         deadline: Instant,
-    ) -> Result<Vec<RefusedCommit>, ApiError> {
-        let at: Vec<TopicIdPartition> = offsets.iter().map(|offset| offset.at).collect();
+    ) -> Result<Vec<RejectedCommit>, ApiError> {
+        let partition_ids: Vec<TopicIdPartition> =
+            offsets.iter().map(|offset| offset.topic_partition).collect();
         let time_ms = self.now_ms();
-        let commit = match by {
-            By::Own(by) => GroupCommand::Commit(Commit { by, offsets, time_ms }),
-            By::Kafka(by) => GroupCommand::CommitAsKafka(KafkaCommit { by, offsets, time_ms }),
+        let commit = match origin {
+            CommitOrigin::Native(committer) => {
+                GroupCommand::Commit(CommitCommand { committer, offsets, time_ms })
+            }
+            CommitOrigin::Kafka(committer) => {
+                GroupCommand::CommitAsKafka(KafkaCommit { committer, offsets, time_ms })
+            }
         };
-        let refused = self.parts().metadata.commit(group.clone(), commit, deadline).await?;
-        if refused.is_empty() {
+        let rejected = self.deps().metadata.commit(group.clone(), commit, deadline).await?;
+        if rejected.is_empty() {
             return Ok(Vec::new());
         }
-        let image = self.parts().metadata.image();
-        let named = refused.into_iter().filter_map(|refused| {
-            let at = *at.get(usize::try_from(refused.at).ok()?)?;
-            let topic = assignment::topic_name(&image, at.topic).unwrap_or_default();
-            let of = TopicPartition { topic, partition: at.partition };
-            Some(RefusedCommit { of, error: refused.error.into() })
+        let image = self.deps().metadata.image();
+        let rejections = rejected.into_iter().filter_map(|rejected| {
+            let partition_id = *partition_ids.get(usize::try_from(rejected.index).ok()?)?;
+            let topic = assignment::topic_name(&image, partition_id.topic).unwrap_or_default();
+            let topic_partition = TopicPartition { topic, partition: partition_id.partition };
+            Some(RejectedCommit { topic_partition, error: rejected.error.into() })
         });
-        Ok(named.collect())
+        Ok(rejections.collect())
     }
 
     /// Returns the committed offsets of the requested partitions, or of all partitions if none are given.
@@ -291,76 +323,92 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<Vec<CommittedOffset>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.admit(&context, Operation::FetchOffsets, &[&request.group]);
-        let known = self.may_know(&context, &request.partitions);
-        self.serve(admitted.and_then(|pass| known.map(|()| pass)), async move {
-            let group = check::group_id(&request.group)?;
+        let authorized = self.authorize_describe_partitions(&context, &request.partitions);
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            let group = check::parse_group_id(&request.group)?;
             if request.linearizable {
-                self.parts().metadata.refresh(deadline).await?;
+                self.deps().metadata.refresh(deadline).await?;
             }
-            let image = self.parts().metadata.image();
-            let is_pending = |of: &TopicPartition| {
-                request.stable
-                    && check::partition(&image, of).is_ok_and(|at| image.transactions.holds(&group, &at))
+            let image = self.deps().metadata.image();
+            let is_pending = |tp: &TopicPartition| {
+                request.require_stable
+                    && check::resolve_partition(&image, tp).is_ok_and(|partition_id| {
+                        image.transactions.has_pending_offset(&group, &partition_id)
+                    })
             };
-            let reject_pending = |CommittedOffset { of, result }| CommittedOffset {
-                result: if is_pending(&of) { Err(undecided(&of)) } else { result },
-                of,
+            let reject_pending = |CommittedOffset { topic_partition: tp, result }| CommittedOffset {
+                result: if is_pending(&tp) { Err(pending_offset_error(&tp)) } else { result },
+                topic_partition: tp,
             };
             let entry = match image.consumer_groups.get(&group) {
                 Some(entry) => Arc::clone(entry),
                 // The transaction creates the group when it commits.
                 None if request.partitions.iter().any(is_pending) => Arc::default(),
-                None => return Err(check::unknown(&group)),
+                None => return Err(check::unknown_group(&group)),
             };
             if request.partitions.is_empty() {
-                let all = entry.offsets.iter().flat_map(|(topic, of_topic)| {
+                let all = entry.offsets.iter().flat_map(|(topic, topic_offsets)| {
                     let name = assignment::topic_name(&image, *topic);
-                    of_topic.iter().filter_map(move |(partition, at)| {
-                        let of = TopicPartition { topic: name.clone()?, partition: *partition };
-                        Some(CommittedOffset { of, result: Ok(Some(at.clone())) })
+                    topic_offsets.iter().filter_map(move |(partition, committed)| {
+                        let tp = TopicPartition { topic: name.clone()?, partition: *partition };
+                        Some(CommittedOffset { topic_partition: tp, result: Ok(Some(committed.clone())) })
                     })
                 });
-                let seen = |one: &CommittedOffset| self.sees(&context, ResourceKind::Topic, &one.of.topic);
-                return Ok(all.filter(seen).map(reject_pending).collect());
+                let is_visible = |offset: &CommittedOffset| {
+                    self.may_describe(&context, ResourceKind::Topic, &offset.topic_partition.topic)
+                };
+                return Ok(all.filter(is_visible).map(reject_pending).collect());
             }
-            check::count(request.partitions.len())?;
-            let named = request.partitions.into_iter().map(|of| {
-                let result = check::partition(&image, &of).map(|at| entry.committed(at).cloned());
-                CommittedOffset { of, result }
+            check::check_partition_count(request.partitions.len())?;
+            let offsets = request.partitions.into_iter().map(|tp| {
+                let result = check::resolve_partition(&image, &tp)
+                    .map(|partition_id| entry.committed(partition_id).cloned());
+                CommittedOffset { topic_partition: tp, result }
             });
-            let mut named: Vec<CommittedOffset> = named.map(reject_pending).collect();
-            if request.begins_later && entry.members() > 0 {
-                self.begin_later(&image, &group, &mut named, deadline).await?;
+            let mut offsets: Vec<CommittedOffset> = offsets.map(reject_pending).collect();
+            if request.fill_new_partitions && entry.member_count() > 0 {
+                self.fill_new_partition_offsets(&image, &group, &mut offsets, deadline).await?;
             }
-            Ok(named)
+            Ok(offsets)
         })
     }
 
     /// Fills in the log start offset for partitions that were created after the group started consuming.
     /// Fails if a live leader does not report that offset: with no offset the member would start at the end,
     /// and a guessed one could be out of range and reset it to the end.
-    async fn begin_later(
+    async fn fill_new_partition_offsets(
         &self,
         image: &MetadataImage,
         group: &GroupId,
-        named: &mut [CommittedOffset],
+        offsets: &mut [CommittedOffset],
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let is_later =
-            |of: &TopicPartition| check::partition(image, of).is_ok_and(|at| image.is_later(group, at));
-        let mut later: Vec<&mut CommittedOffset> =
-            named.iter_mut().filter(|one| one.result == Ok(None) && is_later(&one.of)).collect();
-        let query =
-            |one: &&mut CommittedOffset| BoundsQuery { of: one.of.clone(), age_of: None, timestamp_ms: None };
-        let queries: Vec<BoundsQuery> = later.iter().map(query).collect();
-        let bounds = self.bounds(image, &queries, false, deadline.min(Instant::now() + ENDS_WITHIN)).await;
-        let is_led = |of: &TopicPartition| {
-            let partition = image.topic(&of.topic).and_then(|topic| topic.partition(of.partition));
+        let is_new_partition = |tp: &TopicPartition| {
+            check::resolve_partition(image, tp)
+                .is_ok_and(|partition_id| image.is_newer_than_group(group, partition_id))
+        };
+        let mut unset: Vec<&mut CommittedOffset> = offsets
+            .iter_mut()
+            .filter(|offset| offset.result == Ok(None) && is_new_partition(&offset.topic_partition))
+            .collect();
+        let query = |offset: &&mut CommittedOffset| OffsetRangeQuery {
+            topic_partition: offset.topic_partition.clone(),
+            age_at_offset: None,
+            timestamp_ms: None,
+        };
+        let queries: Vec<OffsetRangeQuery> = unset.iter().map(query).collect();
+        let ranges = self
+            .offset_ranges(image, &queries, false, deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT))
+            .await;
+        let has_leader = |tp: &TopicPartition| {
+            let partition = image.topic(&tp.topic).and_then(|topic| topic.partition(tp.partition));
             partition
                 .and_then(|partition| image.leader_broker(partition))
                 .is_some_and(|leader| !leader.fenced)
         };
-        later.iter_mut().zip(bounds).try_for_each(|(one, bounds)| one.begin_at(bounds, is_led(&one.of)))
+        unset.iter_mut().zip(ranges).try_for_each(|(offset, range)| {
+            offset.set_to_log_start(range, has_leader(&offset.topic_partition))
+        })
     }
 
     /// Deletes the committed offsets of partitions that no member owns.
@@ -373,12 +421,12 @@ impl ConsumerGroups {
         request: DeleteOffsetsRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::DeleteOffsets, &[&request.group]), async move {
-            let group = check::group_id(&request.group)?;
-            check::count(request.partitions.len())?;
-            let image = self.parts().metadata.image();
-            let at = |named: &TopicPartition| check::partition(&image, named);
-            let partitions = request.partitions.iter().map(at).collect::<Result<_, _>>()?;
+        self.run_admitted(self.admit(context, Operation::DeleteOffsets, &[&request.group]), async move {
+            let group = check::parse_group_id(&request.group)?;
+            check::check_partition_count(request.partitions.len())?;
+            let image = self.deps().metadata.image();
+            let resolve = |tp: &TopicPartition| check::resolve_partition(&image, tp);
+            let partitions = request.partitions.iter().map(resolve).collect::<Result<_, _>>()?;
             self.change_group(&group, GroupCommand::DeleteOffsets { partitions }, deadline).await?;
             Ok(())
         })
@@ -386,56 +434,61 @@ impl ConsumerGroups {
 }
 
 /// Builds the `Committer` for a commit over Altair's native protocol.
-pub(crate) fn committer_of(member: Option<MemberIdentity>) -> Result<Committer, ApiError> {
-    let Some(member) = member else { return Ok(Committer::Nobody) };
-    Ok(Committer::Member { member: check::member_id(&member.id)?, epoch: member.epoch })
+pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<Committer, ApiError> {
+    let Some(member) = member else { return Ok(Committer::NonMember) };
+    Ok(Committer::Member { member: check::parse_member_id(&member.id)?, epoch: member.epoch })
 }
 
-fn undecided(of: &TopicPartition) -> ApiError {
-    let message =
-        format!("an open transaction has a pending offset commit for {}/{}", of.topic, of.partition);
+fn pending_offset_error(topic_partition: &TopicPartition) -> ApiError {
+    let message = format!(
+        "an open transaction has a pending offset commit for {}/{}",
+        topic_partition.topic, topic_partition.partition
+    );
     ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100)
 }
 
 /// Splits offsets into chunks that each fit into one metadata command.
 #[derive(Default)]
-struct Chunks {
+struct CommitChunks {
     full: Vec<Vec<CommitOffset>>,
-    open: Vec<CommitOffset>,
+    current: Vec<CommitOffset>,
     bytes: usize,
     /// The chunk index and the position within that chunk of each partition, so that a later offset for the
     /// same partition replaces the earlier one.
-    places: BTreeMap<TopicIdPartition, (usize, usize)>,
+    positions: BTreeMap<TopicIdPartition, (usize, usize)>,
 }
 
-impl Chunks {
+impl CommitChunks {
     fn push(&mut self, offset: CommitOffset) {
-        if let Some((chunk, place)) = self.places.get(&offset.at).copied() {
-            let chunk = self.full.get_mut(chunk).unwrap_or(&mut self.open);
-            if let Some(earlier) = chunk.get_mut(place) {
+        if let Some((chunk, position)) = self.positions.get(&offset.topic_partition).copied() {
+            let chunk = self.full.get_mut(chunk).unwrap_or(&mut self.current);
+            if let Some(earlier) = chunk.get_mut(position) {
                 *earlier = offset;
             }
             return;
         }
-        if self.open.len() >= CHUNK_OFFSETS || self.bytes >= CHUNK_BYTES {
-            self.full.push(std::mem::take(&mut self.open));
+        if self.current.len() >= MAX_CHUNK_OFFSETS || self.bytes >= MAX_CHUNK_BYTES {
+            self.full.push(std::mem::take(&mut self.current));
             self.bytes = 0;
         }
         self.bytes += offset.metadata.len();
-        self.places.insert(offset.at, (self.full.len(), self.open.len()));
-        self.open.push(offset);
+        self.positions.insert(offset.topic_partition, (self.full.len(), self.current.len()));
+        self.current.push(offset);
     }
 
-    fn done(mut self) -> Vec<Vec<CommitOffset>> {
-        if !self.open.is_empty() {
-            self.full.push(self.open);
+    fn finish(mut self) -> Vec<Vec<CommitOffset>> {
+        if !self.current.is_empty() {
+            self.full.push(self.current);
         }
         self.full
     }
 }
 
-pub(crate) fn offset(image: &MetadataImage, commit: &PartitionCommit) -> Result<CommitOffset, ApiError> {
-    let at = check::partition(image, &commit.of)?;
+pub(crate) fn resolve_commit(
+    image: &MetadataImage,
+    commit: &PartitionCommit,
+) -> Result<CommitOffset, ApiError> {
+    let partition_id = check::resolve_partition(image, &commit.topic_partition)?;
     let bytes = commit.metadata.len();
     if bytes > COMMIT_METADATA_BYTES_MAX {
         let message = format!(
@@ -444,7 +497,7 @@ pub(crate) fn offset(image: &MetadataImage, commit: &PartitionCommit) -> Result<
         return Err(ApiError::new(ErrorCode::CommitMetadataTooLarge, message));
     }
     Ok(CommitOffset {
-        at,
+        topic_partition: partition_id,
         offset: commit.offset,
         leader_epoch: commit.leader_epoch,
         metadata: commit.metadata.clone(),
@@ -458,46 +511,61 @@ mod tests {
 
     use super::*;
 
-    fn one(partition: u32, offset: u64, text: usize) -> CommitOffset {
+    fn commit_offset(partition: u32, offset: u64, metadata_len: usize) -> CommitOffset {
         CommitOffset {
-            at: TopicIdPartition { topic: TopicId(Uuid::nil()), partition: PartitionIndex(partition) },
+            topic_partition: TopicIdPartition {
+                topic: TopicId(Uuid::nil()),
+                partition: PartitionIndex(partition),
+            },
             offset: Offset(offset),
             leader_epoch: None,
-            metadata: "x".repeat(text),
+            metadata: "x".repeat(metadata_len),
         }
     }
 
     #[test]
-    fn offsets_go_in_pieces_and_of_two_words_the_later_counts() {
-        let mut chunks = Chunks::default();
-        (0..200).for_each(|n| chunks.push(one(n, 1, 4_000)));
-        chunks.push(one(0, 9, 1));
-        chunks.push(one(199, 8, 1));
-        let chunks = chunks.done();
+    fn offsets_are_chunked_and_last_duplicate_wins() {
+        let mut chunks = CommitChunks::default();
+        (0..200).for_each(|n| chunks.push(commit_offset(n, 1, 4_000)));
+        chunks.push(commit_offset(0, 9, 1));
+        chunks.push(commit_offset(199, 8, 1));
+        let chunks = chunks.finish();
         assert!(chunks.len() > 2, "{}", chunks.len());
         assert_eq!(chunks.iter().map(Vec::len).sum::<usize>(), 200);
         assert_eq!(chunks[0][0].offset, Offset(9));
         assert_eq!(chunks.last().unwrap().last().unwrap().offset, Offset(8));
-        assert!(Chunks::default().done().is_empty());
+        assert!(CommitChunks::default().finish().is_empty());
     }
 
     #[test]
-    fn where_a_later_partition_begins_is_guessed_only_while_nobody_can_read_it() {
-        let of = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let begun_of = |bounds, is_led| {
-            let mut one = CommittedOffset { of: of.clone(), result: Ok(None) };
-            let begun = one.begin_at(bounds, is_led);
-            begun.map(|()| one.result.unwrap().map(|begins| begins.offset)).map_err(|error| error.retriable())
+    fn new_partition_defaults_to_offset_zero_only_without_a_leader() {
+        let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+        let start_offset = |bounds, has_leader| {
+            let mut entry = CommittedOffset { topic_partition: topic_partition.clone(), result: Ok(None) };
+            let outcome = entry.set_to_log_start(bounds, has_leader);
+            outcome
+                .map(|()| entry.result.unwrap().map(|committed| committed.offset))
+                .map_err(|error| error.retriable())
         };
-        let begun = |bounds| begun_of(bounds, true);
-        let answer = |code| Err(ApiError::new(code, ""));
-        assert_eq!(begun(Ok(Bounds { log_start: Offset(7), ..Bounds::default() })), Ok(Some(Offset(7))));
-        assert_eq!(begun(answer(ErrorCode::Unavailable)), Err(true), "the leader does not respond");
+        let start_with_leader = |bounds| start_offset(bounds, true);
+        let failure = |code| Err(ApiError::new(code, ""));
         assert_eq!(
-            begun_of(answer(ErrorCode::Unavailable), false),
+            start_with_leader(Ok(PartitionOffsetRange {
+                log_start: Offset(7),
+                ..PartitionOffsetRange::default()
+            })),
+            Ok(Some(Offset(7)))
+        );
+        assert_eq!(
+            start_with_leader(failure(ErrorCode::Unavailable)),
+            Err(true),
+            "the leader does not respond"
+        );
+        assert_eq!(
+            start_offset(failure(ErrorCode::Unavailable), false),
             Ok(Some(Offset(0))),
             "the partition has no leader"
         );
-        assert_eq!(begun(answer(ErrorCode::UnknownTopic)), Ok(None));
+        assert_eq!(start_with_leader(failure(ErrorCode::UnknownTopic)), Ok(None));
     }
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::GroupCommand;
 use engine::metadata::image::MetadataImage;
-use engine::security::{ResourceKind, Right};
+use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicIdPartition, TopicPartition};
 
-use crate::groups::bounds::{Bounds, BoundsQuery};
+use crate::groups::bounds::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::{ConsumerGroups, assignment, check, describe};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
@@ -24,7 +24,7 @@ pub struct ResetOffsetsRequest {
     /// The partitions to reset. If empty, all partitions of the topics that the group consumes.
     pub scope: Vec<ResetScope>,
     /// The position to reset to.
-    pub to: ResetTarget,
+    pub target: ResetTarget,
     /// Return the new offsets without committing them.
     pub dry_run: bool,
 }
@@ -58,9 +58,9 @@ pub enum ResetTarget {
 
 /// The result of an offset reset, or of its dry run, for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ResetOffset {
+pub struct PartitionReset {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The previous committed offset, if any.
     pub before: Option<Offset>,
     /// The new committed offset.
@@ -82,85 +82,102 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         request: ResetOffsetsRequest,
-    ) -> BoxFuture<'_, Result<Vec<ResetOffset>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionReset>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.admit(&context, Operation::ResetOffsets, &[&request.group]);
-        let topics: Vec<&str> = request.scope.iter().map(|part| part.topic.as_str()).collect();
-        let known = self.allow(&context, (Right::Describe, ResourceKind::Topic), &topics);
-        self.serve(admitted.and_then(|pass| known.map(|()| pass)), async move {
-            let group = check::group_id(&request.group)?;
-            let image = self.parts().metadata.image();
-            let mut places = scope(&image, &group, &request.scope)?;
-            places.retain(|_, of| self.sees(&context, ResourceKind::Topic, &of.topic));
-            if places.is_empty() && request.scope.is_empty() {
+        let topics: Vec<&str> = request.scope.iter().map(|selection| selection.topic.as_str()).collect();
+        let authorized =
+            self.check_permission(&context, (AclOperation::Describe, ResourceKind::Topic), &topics);
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            let group = check::parse_group_id(&request.group)?;
+            let image = self.deps().metadata.image();
+            let mut partitions = resolve_scope(&image, &group, &request.scope)?;
+            partitions.retain(|_, topic_partition| {
+                self.may_describe(&context, ResourceKind::Topic, &topic_partition.topic)
+            });
+            if partitions.is_empty() && request.scope.is_empty() {
                 let message = format!("group {group} has no offsets to reset: specify a topic");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
-            check::count(places.len())?;
-            let timestamp_ms = if let ResetTarget::TimestampMs(ms) = request.to { Some(ms) } else { None };
-            let query = |of: &TopicPartition| BoundsQuery { of: of.clone(), age_of: None, timestamp_ms };
-            let queries: Vec<BoundsQuery> = places.values().map(query).collect();
-            let bounds = self.bounds(&image, &queries, true, deadline).await;
-            let (mut offsets, mut moves) = (Vec::new(), Vec::with_capacity(places.len()));
-            for ((at, of), bounds) in places.into_iter().zip(bounds) {
+            check::check_partition_count(partitions.len())?;
+            let timestamp_ms =
+                if let ResetTarget::TimestampMs(ms) = request.target { Some(ms) } else { None };
+            let query = |topic_partition: &TopicPartition| OffsetRangeQuery {
+                topic_partition: topic_partition.clone(),
+                age_at_offset: None,
+                timestamp_ms,
+            };
+            let queries: Vec<OffsetRangeQuery> = partitions.values().map(query).collect();
+            let ranges = self.offset_ranges(&image, &queries, true, deadline).await;
+            let (mut offsets, mut resets) = (Vec::new(), Vec::with_capacity(partitions.len()));
+            for ((partition_id, topic_partition), range) in partitions.into_iter().zip(ranges) {
                 let entry = image.consumer_groups.get(&group);
-                let before = entry.and_then(|entry| entry.committed(at)).map(|committed| committed.offset);
-                let moved = moved(of, before, request.to, bounds?);
-                offsets.push((at, moved.after));
-                moves.push(moved);
+                let before =
+                    entry.and_then(|entry| entry.committed(partition_id)).map(|committed| committed.offset);
+                let reset = compute_reset(topic_partition, before, request.target, range?);
+                offsets.push((partition_id, reset.after));
+                resets.push(reset);
             }
             if !request.dry_run {
                 let time_ms = self.now_ms();
                 self.change_group(&group, GroupCommand::Reset { offsets, time_ms }, deadline).await?;
             }
-            Ok(moves)
+            Ok(resets)
         })
     }
 }
 
 /// Returns the partitions in `scope` or, if it is empty, all partitions that the group consumes.
-fn scope(
+fn resolve_scope(
     image: &MetadataImage,
     group: &GroupId,
     scope: &[ResetScope],
 ) -> Result<BTreeMap<TopicIdPartition, TopicPartition>, ApiError> {
-    let mut places = BTreeSet::new();
+    let mut partitions = BTreeSet::new();
     if scope.is_empty() {
-        let entry = image.consumer_groups.get(group).ok_or_else(|| check::unknown(group))?;
-        places = describe::partitions_of(image, entry);
+        let entry = image.consumer_groups.get(group).ok_or_else(|| check::unknown_group(group))?;
+        partitions = describe::group_partitions(image, entry);
     }
-    for part in scope {
-        let topic = route::topic(image, &part.topic)?;
-        if part.partitions.is_empty() {
+    for selection in scope {
+        let topic = route::topic(image, &selection.topic)?;
+        if selection.partitions.is_empty() {
             let all = topic.partitions.iter();
-            places.extend(all.map(|one| TopicIdPartition { topic: topic.id, partition: one.index }));
+            partitions.extend(
+                all.map(|partition_meta| TopicIdPartition {
+                    topic: topic.id,
+                    partition: partition_meta.index,
+                }),
+            );
         }
-        for index in &part.partitions {
+        for index in &selection.partitions {
             let partition = route::partition(topic, *index)?.index;
-            places.insert(TopicIdPartition { topic: topic.id, partition });
+            partitions.insert(TopicIdPartition { topic: topic.id, partition });
         }
     }
-    Ok(places.into_iter().filter_map(|at| Some((at, assignment::name(image, at)?))).collect())
+    Ok(partitions
+        .into_iter()
+        .filter_map(|partition_id| Some((partition_id, assignment::to_topic_partition(image, partition_id)?)))
+        .collect())
 }
 
 /// Computes the new committed offset of one partition.
-pub(crate) fn moved(
-    of: TopicPartition,
+pub(crate) fn compute_reset(
+    topic_partition: TopicPartition,
     before: Option<Offset>,
-    to: ResetTarget,
-    bounds: Bounds,
-) -> ResetOffset {
-    let Bounds { log_start, high_watermark, offset_at_time, .. } = bounds;
-    let wanted = match to {
+    target: ResetTarget,
+    range: PartitionOffsetRange,
+) -> PartitionReset {
+    let PartitionOffsetRange { log_start, high_watermark, offset_at_time, .. } = range;
+    let requested = match target {
         ResetTarget::Earliest => log_start,
         ResetTarget::Latest => high_watermark,
         ResetTarget::Offset(offset) => offset,
         ResetTarget::TimestampMs(_) => offset_at_time.unwrap_or(high_watermark),
         ResetTarget::BeforeEnd(count) => Offset(high_watermark.0.saturating_sub(count)),
-        ResetTarget::ShiftBy(by) => Offset(before.unwrap_or(log_start).0.saturating_add_signed(by)),
+        ResetTarget::ShiftBy(delta) => Offset(before.unwrap_or(log_start).0.saturating_add_signed(delta)),
     };
-    let after = wanted.clamp(log_start, high_watermark.max(log_start));
-    ResetOffset { of, before, after, log_start, high_watermark }
+    let after = requested.clamp(log_start, high_watermark.max(log_start));
+    PartitionReset { topic_partition, before, after, log_start, high_watermark }
 }
 
 #[cfg(test)]
@@ -168,10 +185,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_target_ends_inside_the_log() {
-        let of = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+    fn every_reset_target_is_clamped_to_the_log() {
+        let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
         let (log_start, high_watermark) = (Offset(10), Offset(100));
-        let bounds = Bounds { log_start, high_watermark, offset_at_time: Some(Offset(40)), age_ms: None };
+        let range = PartitionOffsetRange {
+            log_start,
+            high_watermark,
+            offset_at_time: Some(Offset(40)),
+            age_ms: None,
+        };
         let cases = [
             (ResetTarget::Earliest, Some(50), 10),
             (ResetTarget::Latest, None, 100),
@@ -187,13 +209,13 @@ mod tests {
             (ResetTarget::ShiftBy(i64::MIN), Some(50), 10),
             (ResetTarget::ShiftBy(i64::MAX), Some(50), 100),
         ];
-        for (to, before, after) in cases {
-            let moved = moved(of.clone(), before.map(Offset), to, bounds);
-            assert_eq!(moved.after, Offset(after), "{to:?} from {before:?}");
+        for (target, before, after) in cases {
+            let reset = compute_reset(topic_partition.clone(), before.map(Offset), target, range);
+            assert_eq!(reset.after, Offset(after), "{target:?} from {before:?}");
         }
-        let late = Bounds { offset_at_time: None, ..bounds };
+        let no_match = PartitionOffsetRange { offset_at_time: None, ..range };
         assert_eq!(
-            moved(of, None, ResetTarget::TimestampMs(9), late).after,
+            compute_reset(topic_partition, None, ResetTarget::TimestampMs(9), no_match).after,
             Offset(100),
             "a timestamp after the last record resets to the end"
         );

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use engine::group::{Committed, GroupEntry};
+use engine::group::{GroupEntry, OffsetAndMetadata};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::partition::{Fetched, Isolation};
-use engine::security::Meter;
+use engine::partition::{FetchResult, Isolation};
+use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use tokio::time::timeout_at;
 use wire::api_error::ApiError;
@@ -17,7 +17,7 @@ use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, filler};
 
 use crate::groups::ConsumerGroups;
-use crate::records::restoring::not_while_restoring;
+use crate::records::restoring::reject_if_restoring;
 use crate::{Operation, RequestContext};
 
 /// Maximum bytes per read. Leaves enough headroom for one more batch below the message size limit.
@@ -42,7 +42,7 @@ pub struct GroupSnapshot {
     /// True if the group is paused.
     pub paused: bool,
     /// Its committed offsets.
-    pub offsets: Vec<(TopicPartition, Committed)>,
+    pub offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
 }
 
 /// Arguments of [`ConsumerGroups::read_partition`].
@@ -91,24 +91,26 @@ impl ConsumerGroups {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         let admitted = self.admit(context, Operation::SnapshotTransactions, &names);
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(admitted, async move {
-            self.knows_level(
+        self.run_admitted(admitted, async move {
+            self.require_feature_level(
                 level::COMMIT_STAMPS,
                 "the cluster does not support transactionally consistent snapshots yet",
                 deadline,
             )
             .await?;
-            self.parts().metadata.refresh(deadline).await?;
-            let image = self.parts().metadata.image();
+            self.deps().metadata.refresh(deadline).await?;
+            let image = self.deps().metadata.image();
             let mut by_id = BTreeMap::new();
             for name in topics {
                 let id = self.topic(&image, &name)?.id;
                 by_id.insert(id, name);
             }
-            let ending = unmarked(&image, &by_id);
-            let mut images = self.parts().metadata.watch();
-            let is_marked = |later: &Arc<MetadataImage>| unmarked(later, &by_id).is_disjoint(&ending);
-            if !matches!(timeout_at(deadline, images.wait_for(is_marked)).await, Ok(Ok(_))) {
+            let ending = transactions_missing_markers(&image, &by_id);
+            let mut images = self.deps().metadata.watch();
+            let markers_written = |current: &Arc<MetadataImage>| {
+                transactions_missing_markers(current, &by_id).is_disjoint(&ending)
+            };
+            if !matches!(timeout_at(deadline, images.wait_for(markers_written)).await, Ok(Ok(_))) {
                 let error = ApiError::new(ErrorCode::NotReady, "a transaction is still ending");
                 return Err(error.reason("some of its partitions have no leader"));
             }
@@ -117,7 +119,11 @@ impl ConsumerGroups {
             let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
             Ok(TransactionSnapshot {
                 next_number: image.next_producer.0,
-                open: image.transactions.open().filter_map(|(_, one)| one.state.number()).collect(),
+                open: image
+                    .transactions
+                    .open()
+                    .filter_map(|(_, transaction)| transaction.state.number())
+                    .collect(),
                 groups: groups.filter(|group| !group.offsets.is_empty()).collect(),
             })
         })
@@ -132,60 +138,64 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: ReadPartitionRequest,
     ) -> BoxFuture<'_, Result<PartitionChunk, ApiError>> {
-        let admitted = self.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|pass| {
-            self.draw(context, Meter::Fetched, Some(&request.topic), 0)?;
-            Ok(pass)
+        let admitted = self.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|guard| {
+            self.charge_quota(context, QuotaMetric::Fetched, Some(&request.topic), 0)?;
+            Ok(guard)
         });
         let context = context.clone();
-        self.serve(admitted, async move {
-            let image = self.parts().metadata.image();
+        self.run_admitted(admitted, async move {
+            let image = self.deps().metadata.image();
             let topic = self.topic(&image, &request.topic)?;
-            not_while_restoring(topic)?;
+            reject_if_restoring(topic)?;
             let replica = self.replica(&image, topic, request.partition)?;
             let (offset, stable) = (request.offset, replica.read_index(context.deadline).await?);
-            let isolation = if offset < stable { Isolation::Stored } else { Isolation::Uncommitted };
+            let isolation = if offset < stable { Isolation::Stable } else { Isolation::Uncommitted };
             let batches = match usize::try_from(request.max_bytes.min(READ_BYTES_MAX)).unwrap_or_default() {
                 0 => Bytes::new(),
-                max_bytes => without_aborted(&replica.fetch_as(offset, max_bytes, isolation).await?)?,
+                max_bytes => without_aborted(&replica.fetch_isolated(offset, max_bytes, isolation).await?)?,
             };
-            self.drawn(&context, Meter::Fetched, &request.topic, batches.len());
+            self.charge_quota_after_read(&context, QuotaMetric::Fetched, &request.topic, batches.len());
             // Read before `has_transactions`, which must cover everything below it.
             let end = replica.readable_end(Isolation::Uncommitted);
-            let compaction = replica.compaction().state;
+            let compaction = replica.compaction_status().state;
             Ok(PartitionChunk {
                 topic_id: topic.id,
                 batches,
                 end_offset: end,
                 transactional: replica.has_transactions(),
-                compacted_offset: compaction.wanted.upto,
-                tombstones_offset: compaction.wanted.tombstones,
-                compacting: compaction.done != compaction.wanted,
+                compacted_offset: compaction.target.end,
+                tombstones_offset: compaction.target.tombstone_end,
+                compacting: compaction.completed != compaction.target,
             })
         })
     }
 }
 
 /// Numbers of the decided transactions that still lack a marker in one of `topics`.
-fn unmarked(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> BTreeSet<u64> {
-    let states = image.transactions.ending().map(|(_, one)| &one.state);
-    let states = states.filter(|state| state.partitions().any(|at| topics.contains_key(&at.topic)));
+fn transactions_missing_markers(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> BTreeSet<u64> {
+    let states = image.transactions.ending().map(|(_, transaction)| &transaction.state);
+    let states = states
+        .filter(|state| state.partitions().any(|partition_id| topics.contains_key(&partition_id.topic)));
     states.filter_map(|state| state.number()).collect()
 }
 
 fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, String>) -> GroupSnapshot {
-    let named = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
-    let offsets = named.flat_map(|(topic, offsets)| {
+    let selected = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
+    let offsets = selected.flat_map(|(topic, offsets)| {
         offsets.iter().map(move |(partition, committed)| {
-            (TopicPartition { topic: topic.clone(), partition: *partition }, Committed::clone(committed))
+            (
+                TopicPartition { topic: topic.clone(), partition: *partition },
+                OffsetAndMetadata::clone(committed),
+            )
         })
     });
     GroupSnapshot { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
 }
 
 /// Joins the batches, with a filler in place of each aborted one.
-fn without_aborted(fetched: &Fetched) -> Result<Bytes, ApiError> {
+fn without_aborted(fetched: &FetchResult) -> Result<Bytes, ApiError> {
     if fetched.aborted.is_empty() {
-        return Ok(fetched.batches.joined());
+        return Ok(fetched.batches.to_contiguous());
     }
     let mut joined = BytesMut::new();
     for batch in &fetched.batches {
@@ -203,41 +213,45 @@ fn without_aborted(fetched: &Fetched) -> Result<Bytes, ApiError> {
 #[cfg(test)]
 mod tests {
     use engine::metadata::command::{Command, CommandReply};
-    use engine::metadata::state::testing::{Cluster, create};
-    use engine::transaction::{Outcome, TransactionCommand, TransactionReply};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::transaction::{TransactionCommand, TransactionReply, TxnOutcome};
     use wire::ids::TopicIdPartition;
 
     use super::*;
 
     #[test]
-    fn an_ending_transaction_keeps_its_decision_time_once_markers_carry_it() {
+    fn ending_transaction_keeps_its_decision_time_with_commit_stamps() {
         for (level, changed_ms) in [(level::TRANSACTIONS, 9), (level::COMMIT_STAMPS, 5)] {
-            let mut cluster = Cluster::of(1);
-            cluster.fine(Command::RaiseLevel { level });
-            cluster.fine(Command::CreateTopic(create(1, "orders", 1, 1)));
+            let mut cluster = MetadataFixture::with_brokers(1);
+            cluster.apply_ok(Command::RaiseLevel { level });
+            cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 1, 1)));
             let topic = cluster.state.image().topic("orders").unwrap().id;
             let mut apply =
                 |command| cluster.apply(Command::Transaction { id: "pay".to_owned(), command }).unwrap();
-            let begin =
-                TransactionCommand::Begin { known: None, timeout_ms: 60_000, time_ms: 0, request: None };
-            let CommandReply::Transaction(TransactionReply::Begun(by)) = apply(begin) else {
+            let begin = TransactionCommand::InitProducer {
+                previous: None,
+                timeout_ms: 60_000,
+                time_ms: 0,
+                request_checksum: None,
+            };
+            let CommandReply::Transaction(TransactionReply::Initialized(producer)) = apply(begin) else {
                 panic!("expected the producer to be initialized")
             };
             let partitions = vec![TopicIdPartition { topic, partition: PartitionIndex(0) }];
-            apply(TransactionCommand::Join { by, after: 0, partitions, time_ms: 1 });
+            apply(TransactionCommand::AddPartitions { producer, last_ended: 0, partitions, time_ms: 1 });
             for time_ms in [5, 9] {
                 apply(TransactionCommand::End {
-                    by,
-                    after: 0,
-                    outcome: Outcome::Commit,
-                    renews: false,
+                    producer,
+                    last_ended: 0,
+                    outcome: TxnOutcome::Commit,
+                    bump_epoch: false,
                     time_ms,
                 });
             }
             let image = cluster.state.image();
             assert_eq!(image.transactions.get("pay").unwrap().changed_ms, changed_ms);
-            assert_eq!(unmarked(image, &[(topic, "orders".to_owned())].into()).len(), 1);
-            assert!(unmarked(image, &BTreeMap::new()).is_empty());
+            assert_eq!(transactions_missing_markers(image, &[(topic, "orders".to_owned())].into()).len(), 1);
+            assert!(transactions_missing_markers(image, &BTreeMap::new()).is_empty());
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::group::{GroupCommand, Join, Subscription};
+use engine::group::{GroupCommand, JoinCommand, Subscription};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{GroupId, MemberEpoch, MemberId};
@@ -16,7 +16,7 @@ use crate::groups::{ConsumerGroups, check};
 
 /// A subscription as the client sends it: topic names and patterns.
 #[derive(Debug, Clone, Default)]
-pub struct WantedTopics {
+pub struct RequestedSubscription {
     /// Topic names. The topics do not have to exist yet.
     pub topics: Vec<String>,
     /// Topic patterns.
@@ -26,56 +26,62 @@ pub struct WantedTopics {
 impl ConsumerGroups {
     /// Fails unless the caller may read every named topic, and each pattern can match a topic that the caller
     /// may read.
-    pub(super) fn may_join(&self, context: &RequestContext, wanted: &WantedTopics) -> Result<(), ApiError> {
-        let names: Vec<&str> = wanted.topics.iter().map(String::as_str).collect();
-        self.allow(context, READ_TOPIC, &names)?;
-        wanted.patterns.iter().try_for_each(|pattern| self.may_read_some(context, pattern))
+    pub(super) fn authorize_subscription(
+        &self,
+        context: &RequestContext,
+        requested: &RequestedSubscription,
+    ) -> Result<(), ApiError> {
+        let names: Vec<&str> = requested.topics.iter().map(String::as_str).collect();
+        self.check_permission(context, READ_TOPIC, &names)?;
+        requested.patterns.iter().try_for_each(|pattern| self.authorize_read_any(context, pattern))
     }
 
     /// Builds a member's subscription. A pattern that also covers topics the caller may not read is replaced
     /// by the names of the matching readable topics.
-    pub(super) fn subscription(
+    pub(super) fn resolve_subscription(
         &self,
         context: &RequestContext,
-        wanted: WantedTopics,
+        requested: RequestedSubscription,
     ) -> Result<Subscription, ApiError> {
-        let mut subscription = check::subscription(wanted.topics, &wanted.patterns)?;
-        let may_read_all = |pattern: &TopicPattern| self.may_read_all(context, pattern.as_str());
-        let (whole, partly): (BTreeSet<_>, BTreeSet<_>) =
+        let mut subscription = check::parse_subscription(requested.topics, &requested.patterns)?;
+        let may_read_all = |pattern: &TopicPattern| self.may_read_pattern(context, pattern.as_str());
+        let (unrestricted, restricted): (BTreeSet<_>, BTreeSet<_>) =
             std::mem::take(&mut subscription.patterns).into_iter().partition(may_read_all);
-        subscription.patterns = whole;
-        if !partly.is_empty() {
-            let image = self.parts().metadata.image();
-            let is_found = |name: &&String| {
-                partly.iter().any(|pattern| pattern.matches(name)) && self.may_read(context, name)
+        subscription.patterns = unrestricted;
+        if !restricted.is_empty() {
+            let image = self.deps().metadata.image();
+            let is_readable_match = |name: &&String| {
+                restricted.iter().any(|pattern| pattern.matches(name)) && self.may_read(context, name)
             };
-            subscription.topics.extend(image.names.keys().filter(is_found).cloned());
-            check::fits(&subscription)?;
+            subscription.topics.extend(image.names.keys().filter(is_readable_match).cloned());
+            check::check_subscription_size(&subscription)?;
         }
         Ok(subscription)
     }
 
     /// Updates a member's subscription with the topics that its patterns currently match. Does nothing if the
     /// request has no patterns.
-    pub(super) async fn find_topics(
+    pub(super) async fn refresh_pattern_subscription(
         &self,
         context: &RequestContext,
-        (group, id, told): (&GroupId, MemberId, MemberEpoch),
-        wanted: WantedTopics,
+        (group, id, known_epoch): (&GroupId, MemberId, MemberEpoch),
+        requested: RequestedSubscription,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        if wanted.patterns.is_empty() || self.may_join(context, &wanted).is_err() {
+        if requested.patterns.is_empty() || self.authorize_subscription(context, &requested).is_err() {
             return Ok(());
         }
-        let subscription = self.subscription(context, wanted)?;
-        let image = self.parts().metadata.image();
+        let subscription = self.resolve_subscription(context, requested)?;
+        let image = self.deps().metadata.image();
         let entry = image.consumer_groups.get(group);
-        let Some(member) = entry.and_then(|entry| entry.group.fenced(id, told).ok()) else { return Ok(()) };
+        let Some(member) = entry.and_then(|entry| entry.group.validate_member(id, known_epoch).ok()) else {
+            return Ok(());
+        };
         if member.subscription == subscription {
             return Ok(());
         }
         let member = member.clone();
-        let join = Join {
+        let join = JoinCommand {
             member: id,
             instance: member.instance,
             client_id: member.client_id,

@@ -5,9 +5,10 @@ use std::time::Duration;
 use engine::group::{CommitOffset, Committer};
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::level;
-use engine::security::{ResourceKind, Right};
+use engine::security::{AclOperation, ResourceKind};
 use engine::transaction::{
-    Identity, ONCE, Outcome as End, State, TransactionCommand, TransactionError, TransactionReply,
+    INTERNAL_ID_PREFIX, ProducerIdentity, TransactionCommand, TransactionError, TransactionReply,
+    TxnOutcome as End, TxnState,
 };
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
@@ -15,24 +16,26 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 
-use super::open_transactions::name_of;
+use super::open_transactions::to_topic_partition_including_deleted;
 use crate::classic::KafkaCommitRequest;
-use crate::groups::{ConsumerGroups, PartitionCommit, RefusedCommit, group_id, offset_of, partition_of};
+use crate::groups::{
+    ConsumerGroups, PartitionCommit, RejectedCommit, offset_of, parse_group_id, partition_of,
+};
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
 
 /// How long to wait for a transaction's markers to be written before responding to the producer.
-const ENDED_WITHIN: Duration = Duration::from_secs(2);
+const MARKER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a transactional id, in bytes.
-const ID_BYTES_MAX: usize = 1_000;
+const MAX_TRANSACTIONAL_ID_BYTES: usize = 1_000;
 
 /// A request to initialize a transactional producer.
 #[derive(Debug, Clone, Default)]
-pub struct BeginProducerRequest {
+pub struct InitTransactionalProducerRequest {
     /// The transactional id.
     pub id: String,
     /// The producer's current id and epoch, if it is recovering from an error.
-    pub known: Option<Identity>,
+    pub current_producer: Option<ProducerIdentity>,
     /// The transaction timeout. A transaction that stays open longer is aborted.
     pub timeout_ms: u32,
 }
@@ -47,44 +50,50 @@ impl ConsumerGroups {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo changes that were already submitted.
-    pub fn begin_producer(
+    pub fn init_transactional_producer(
         &self,
         context: &RequestContext,
-        request: BeginProducerRequest,
-    ) -> BoxFuture<'_, Result<Identity, ApiError>> {
+        request: InitTransactionalProducerRequest,
+    ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let (deadline, principal) = (context.deadline, context.principal.clone());
-        let BeginProducerRequest { id, known, timeout_ms } = request;
-        self.serve(self.admit(context, Operation::BeginProducer, &[&id]), async move {
-            if id.is_empty() || id.len() > ID_BYTES_MAX || id.starts_with(ONCE) {
-                let message = format!("invalid transactional id: must be 1 to {ID_BYTES_MAX} bytes long");
+        let InitTransactionalProducerRequest { id, current_producer, timeout_ms } = request;
+        self.run_admitted(self.admit(context, Operation::BeginProducer, &[&id]), async move {
+            if id.is_empty() || id.len() > MAX_TRANSACTIONAL_ID_BYTES || id.starts_with(INTERNAL_ID_PREFIX) {
+                let message =
+                    format!("invalid transactional id: must be 1 to {MAX_TRANSACTIONAL_ID_BYTES} bytes long");
                 return Err(invalid(&message, "choose a different transactional id"));
             }
-            let begin = self.begin_command(&principal, known, timeout_ms, None);
-            match self.transact(&id, begin, deadline).await? {
-                TransactionReply::Begun(identity) => Ok(identity),
-                _ => Err(other_answer()),
+            let begin = self.init_producer_command(&principal, current_producer, timeout_ms, None);
+            match self.apply_transaction_command(&id, begin, deadline).await? {
+                TransactionReply::Initialized(identity) => Ok(identity),
+                _ => Err(unexpected_reply()),
             }
         })
     }
 
     /// Builds the command that initializes a producer, in the form that the cluster's feature level allows.
-    pub(crate) fn begin_command(
+    pub(crate) fn init_producer_command(
         &self,
         principal: &Principal,
-        known: Option<Identity>,
+        current_producer: Option<ProducerIdentity>,
         timeout_ms: u32,
         request: Option<u32>,
     ) -> TransactionCommand {
-        let (image, time_ms) = (self.parts().metadata.image(), self.now_ms());
+        let (image, time_ms) = (self.deps().metadata.image(), self.now_ms());
         if image.feature_level < level::PRODUCER_OWNERS {
-            return TransactionCommand::Begin { known, timeout_ms, time_ms, request };
+            return TransactionCommand::InitProducer {
+                previous: current_producer,
+                timeout_ms,
+                time_ms,
+                request_checksum: request,
+            };
         }
-        TransactionCommand::BeginAs {
+        TransactionCommand::InitProducerWithOwner {
             owner: producer_owner(&image, principal),
-            known,
+            previous: current_producer,
             timeout_ms,
             time_ms,
-            request,
+            request_checksum: request,
         }
     }
 
@@ -96,27 +105,31 @@ impl ConsumerGroups {
     ///
     /// # Cancel safety
     /// Same as [`ConsumerGroups::init_transactional_producer`].
-    pub fn join_transaction(
+    pub fn add_partitions_to_transaction(
         &self,
         context: &RequestContext,
-        (id, by): (String, Identity),
+        (id, producer): (String, ProducerIdentity),
         partitions: Vec<TopicPartition>,
-    ) -> BoxFuture<'_, Result<Vec<RefusedCommit>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::JoinTransaction, &[&id]), async move {
-            let image = self.parts().metadata.image();
-            let (mut found, mut refused) = (Vec::new(), Vec::new());
-            for of in partitions {
-                let may = self.allow(&context, (Right::Write, ResourceKind::Topic), &[&of.topic]);
-                match may.and_then(|()| partition_of(&image, &of)) {
-                    Ok(at) => found.push(at),
-                    Err(error) => refused.push(RefusedCommit { of, error }),
+        self.run_admitted(self.admit(&context, Operation::JoinTransaction, &[&id]), async move {
+            let image = self.deps().metadata.image();
+            let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
+            for topic_partition in partitions {
+                let authorized = self.check_permission(
+                    &context,
+                    (AclOperation::Write, ResourceKind::Topic),
+                    &[&topic_partition.topic],
+                );
+                match authorized.and_then(|()| partition_of(&image, &topic_partition)) {
+                    Ok(partition_id) => accepted.push(partition_id),
+                    Err(error) => rejected.push(RejectedCommit { topic_partition, error }),
                 }
             }
-            if refused.is_empty() {
-                self.join_partitions((&id, by), found, deadline).await?;
+            if rejected.is_empty() {
+                self.add_transaction_partitions((&id, producer), accepted, deadline).await?;
             }
-            Ok(refused)
+            Ok(rejected)
         })
     }
 
@@ -124,7 +137,7 @@ impl ConsumerGroups {
     /// commits. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
-    /// Those of [`ConsumerGroups::commit_as_kafka`] and
+    /// Those of [`ConsumerGroups::commit_kafka_offsets`] and
     /// [`ConsumerGroups::add_partitions_to_transaction`]; `TransactionNotOpen`.
     ///
     /// # Cancel safety
@@ -132,58 +145,83 @@ impl ConsumerGroups {
     pub fn commit_in_transaction(
         &self,
         context: &RequestContext,
-        (id, by): (String, Identity),
+        (id, producer): (String, ProducerIdentity),
         request: KafkaCommitRequest,
-    ) -> BoxFuture<'_, Result<Vec<RefusedCommit>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.admit(&context, Operation::CommitInTransaction, &[&id]);
-        let may_commit = self.allow(&context, (Right::Read, ResourceKind::Group), &[&request.group]);
-        self.serve(admitted.and_then(|pass| may_commit.map(|()| pass)), async move {
-            let (mut offsets, mut refused) = (Vec::new(), Vec::new());
+        let authorized =
+            self.check_permission(&context, (AclOperation::Read, ResourceKind::Group), &[&request.group]);
+        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            let (mut offsets, mut rejected) = (Vec::new(), Vec::new());
             for commit in request.offsets {
-                match self.allow(&context, (Right::Read, ResourceKind::Topic), &[&commit.of.topic]) {
+                match self.check_permission(
+                    &context,
+                    (AclOperation::Read, ResourceKind::Topic),
+                    &[&commit.topic_partition.topic],
+                ) {
                     Ok(()) => offsets.push(commit),
-                    Err(error) => refused.push(RefusedCommit { of: commit.of, error }),
+                    Err(error) => {
+                        rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })
+                    }
                 }
             }
-            let group = group_id(&request.group)?;
-            self.parts().metadata.coordinator_begun().await;
-            let member = match &request.by {
-                Some(by) => self.transactional_committer(&group, by)?,
+            let group = parse_group_id(&request.group)?;
+            self.deps().metadata.wait_for_coordinator_load().await;
+            let member = match &request.identity {
+                Some(committer) => self.transactional_committer(&group, committer)?,
                 None => None,
             };
-            refused.extend(self.hold_offsets((&id, by), (group, member, false), offsets, deadline).await?);
-            Ok(refused)
+            rejected.extend(
+                self.add_pending_offsets((&id, producer), (group, member, false), offsets, deadline).await?,
+            );
+            Ok(rejected)
         })
     }
 
     /// Adds pending offsets to an open transaction. Returns the rejected partitions.
-    pub(crate) async fn hold_offsets(
+    pub(crate) async fn add_pending_offsets(
         &self,
-        (id, by): (&str, Identity),
+        (id, producer): (&str, ProducerIdentity),
         (group, member, is_owner): (GroupId, Option<Committer>, bool),
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
-    ) -> Result<Vec<RefusedCommit>, ApiError> {
-        let after = self.ended_before(id, deadline).await?;
-        let image = self.parts().metadata.image();
-        let (mut found, mut refused) = (Vec::<CommitOffset>::new(), Vec::new());
+    ) -> Result<Vec<RejectedCommit>, ApiError> {
+        let last_ended = self.last_ended_transaction(id, deadline).await?;
+        let image = self.deps().metadata.image();
+        let (mut accepted, mut rejected) = (Vec::<CommitOffset>::new(), Vec::new());
         for commit in offsets {
             match offset_of(&image, &commit) {
-                Ok(offset) => found.push(offset),
-                Err(error) => refused.push(RefusedCommit { of: commit.of, error }),
+                Ok(offset) => accepted.push(offset),
+                Err(error) => {
+                    rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })
+                }
             }
         }
-        let places: Vec<TopicIdPartition> = found.iter().map(|offset| offset.at).collect();
+        let partition_ids: Vec<TopicIdPartition> =
+            accepted.iter().map(|offset| offset.topic_partition).collect();
         let time_ms = self.now_ms();
-        let hold = TransactionCommand::Hold { by, after, group, member, is_owner, offsets: found, time_ms };
-        if let TransactionReply::Held { refused: more } = self.transact(id, hold, deadline).await? {
-            refused.extend(more.into_iter().filter_map(|refused| {
-                let at = places.get(usize::try_from(refused.at).ok()?)?;
-                Some(RefusedCommit { of: name_of(&image, at)?, error: refused.error.into() })
+        let command = TransactionCommand::AddOffsets {
+            producer,
+            last_ended,
+            group,
+            member,
+            requires_ownership: is_owner,
+            offsets: accepted,
+            time_ms,
+        };
+        if let TransactionReply::OffsetsAdded { rejected: rejections } =
+            self.apply_transaction_command(id, command, deadline).await?
+        {
+            rejected.extend(rejections.into_iter().filter_map(|rejected| {
+                let partition_id = partition_ids.get(usize::try_from(rejected.index).ok()?)?;
+                Some(RejectedCommit {
+                    topic_partition: to_topic_partition_including_deleted(&image, partition_id)?,
+                    error: rejected.error.into(),
+                })
             }));
         }
-        Ok(refused)
+        Ok(rejected)
     }
 
     /// Aborts the open transaction of a transactional id, and fences its producer.
@@ -199,13 +237,15 @@ impl ConsumerGroups {
         id: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::AbortTransaction, &[&id]), async move {
-            self.parts().metadata.refresh(deadline).await?;
-            let image = self.parts().metadata.image();
-            let one = image.transactions.get(&id).ok_or(TransactionError::Unknown)?;
-            let State::Open { number, .. } = one.state else { return Err(TransactionError::NotOpen.into()) };
+        self.run_admitted(self.admit(context, Operation::AbortTransaction, &[&id]), async move {
+            self.deps().metadata.refresh(deadline).await?;
+            let image = self.deps().metadata.image();
+            let transaction = image.transactions.get(&id).ok_or(TransactionError::Unknown)?;
+            let TxnState::Open { number, .. } = transaction.state else {
+                return Err(TransactionError::NotOpen.into());
+            };
             let abort = TransactionCommand::TimeOut { number, time_ms: self.now_ms() };
-            self.transact(&id, abort, deadline).await.map(drop)
+            self.apply_transaction_command(&id, abort, deadline).await.map(drop)
         })
     }
 
@@ -223,62 +263,68 @@ impl ConsumerGroups {
     pub fn end_transaction(
         &self,
         context: &RequestContext,
-        (id, by): (String, Identity),
-        (outcome, renews): (End, bool),
-    ) -> BoxFuture<'_, Result<Identity, ApiError>> {
+        (id, producer): (String, ProducerIdentity),
+        (outcome, bump_epoch): (End, bool),
+    ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::EndTransaction, &[&id]), async move {
-            self.end_now((&id, by), (outcome, renews), deadline).await
+        self.run_admitted(self.admit(context, Operation::EndTransaction, &[&id]), async move {
+            self.end_transaction_and_wait((&id, producer), (outcome, bump_epoch), deadline).await
         })
     }
 
     /// Adds partitions to a transaction, starting one if none is open.
-    pub(crate) async fn join_partitions(
+    pub(crate) async fn add_transaction_partitions(
         &self,
-        (id, by): (&str, Identity),
+        (id, producer): (&str, ProducerIdentity),
         partitions: Vec<TopicIdPartition>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let time_ms = self.now_ms();
-        let join = |after| TransactionCommand::Join { by, after, partitions: partitions.clone(), time_ms };
+        let join = |last_ended| TransactionCommand::AddPartitions {
+            producer,
+            last_ended,
+            partitions: partitions.clone(),
+            time_ms,
+        };
         // The local image usually knows the last ended transaction already. If it is stale, the command is
         // rejected and retried below.
-        if let Some(known) = self.parts().metadata.image().transactions.get(id) {
-            match self.transact(id, join(known.ended), deadline).await {
+        if let Some(transaction) = self.deps().metadata.image().transactions.get(id) {
+            match self.apply_transaction_command(id, join(transaction.last_ended), deadline).await {
                 Err(error) if error.code == ErrorCode::TransactionNotOpen => {}
-                joined => return joined.map(drop),
+                result => return result.map(drop),
             }
         }
-        let after = self.ended_before(id, deadline).await?;
-        self.transact(id, join(after), deadline).await.map(drop)
+        let last_ended = self.last_ended_transaction(id, deadline).await?;
+        self.apply_transaction_command(id, join(last_ended), deadline).await.map(drop)
     }
 
     /// Ends a transaction and waits briefly until the outcome is visible to consumers.
-    pub(crate) async fn end_now(
+    pub(crate) async fn end_transaction_and_wait(
         &self,
-        (id, by): (&str, Identity),
-        (outcome, renews): (End, bool),
+        (id, producer): (&str, ProducerIdentity),
+        (outcome, bump_epoch): (End, bool),
         deadline: Instant,
-    ) -> Result<Identity, ApiError> {
-        let after = self.ended_before(id, deadline).await?;
-        let end = TransactionCommand::End { by, after, outcome, renews, time_ms: self.now_ms() };
-        let reply = self.transact(id, end, deadline).await?;
-        self.has_ended_soon(id, deadline).await;
-        Ok(if let TransactionReply::Begun(next) = reply { next } else { by })
+    ) -> Result<ProducerIdentity, ApiError> {
+        let last_ended = self.last_ended_transaction(id, deadline).await?;
+        let end =
+            TransactionCommand::End { producer, last_ended, outcome, bump_epoch, time_ms: self.now_ms() };
+        let reply = self.apply_transaction_command(id, end, deadline).await?;
+        self.wait_briefly_for_markers(id, deadline).await;
+        Ok(if let TransactionReply::Initialized(next) = reply { next } else { producer })
     }
 
     /// Returns the number of the last ended transaction of a transactional id. Commands carry this number so
     /// that a delayed command cannot affect a later transaction.
-    async fn ended_before(&self, id: &str, deadline: Instant) -> Result<u64, ApiError> {
-        self.parts().metadata.refresh(deadline).await?;
-        let image = self.parts().metadata.image();
-        Ok(image.transactions.get(id).ok_or(TransactionError::Unknown)?.ended)
+    async fn last_ended_transaction(&self, id: &str, deadline: Instant) -> Result<u64, ApiError> {
+        self.deps().metadata.refresh(deadline).await?;
+        let image = self.deps().metadata.image();
+        Ok(image.transactions.get(id).ok_or(TransactionError::Unknown)?.last_ended)
     }
 
     /// Waits briefly until a transaction's outcome is visible to consumers. A timeout is ignored: the outcome
     /// is decided, and the remaining markers are written in the background.
-    pub(crate) async fn has_ended_soon(&self, id: &str, deadline: Instant) {
-        let _ = self.has_ended(id, deadline.min(Instant::now() + ENDED_WITHIN)).await;
+    pub(crate) async fn wait_briefly_for_markers(&self, id: &str, deadline: Instant) {
+        let _ = self.wait_for_markers(id, deadline.min(Instant::now() + MARKER_WAIT_TIMEOUT)).await;
     }
 
     /// Returns true if this broker is the one that clients are sent to for transactions.
@@ -289,54 +335,62 @@ impl ConsumerGroups {
         let coordinator = self.controller().ok_or_else(|| {
             ApiError::new(ErrorCode::NoCoordinator, "there is no transaction coordinator").retry_after_ms(100)
         })?;
-        Ok(coordinator == self.me)
+        Ok(coordinator == self.broker_id)
     }
 
     /// Returns the cluster's feature level if that level supports transactions.
     #[must_use]
     pub fn level_with_transactions(&self) -> Option<u32> {
-        Some(self.parts().metadata.image().feature_level).filter(|level| *level >= level::TRANSACTIONS)
+        Some(self.deps().metadata.image().feature_level).filter(|level| *level >= level::TRANSACTIONS)
     }
 
     /// Returns true if the producer's transaction is already open in the local replica of the partition.
     #[must_use]
-    pub fn is_open_in_partition(&self, of: &TopicPartition, by: Identity) -> bool {
-        let image = self.parts().metadata.image();
-        let Ok(at) = partition_of(&image, of) else { return false };
-        let replica = self.parts().partitions.get(at.topic, at.partition);
-        let number = image.transactions.number_of(by, &at);
-        replica.zip(number.ok()).is_some_and(|(replica, number)| replica.is_in_transaction(by, number))
+    pub fn is_open_in_partition(&self, topic_partition: &TopicPartition, producer: ProducerIdentity) -> bool {
+        let image = self.deps().metadata.image();
+        let Ok(partition_id) = partition_of(&image, topic_partition) else { return false };
+        let replica = self.deps().partitions.get(partition_id.topic, partition_id.partition);
+        let number = image.transactions.open_transaction_number(producer, &partition_id);
+        replica.zip(number.ok()).is_some_and(|(replica, number)| replica.is_in_transaction(producer, number))
     }
 
     /// Applies a command for a transactional id. If the previous transaction is still ending, waits for it
     /// and retries.
-    pub(crate) async fn transact(
+    pub(crate) async fn apply_transaction_command(
         &self,
         id: &str,
         command: TransactionCommand,
         deadline: Instant,
     ) -> Result<TransactionReply, ApiError> {
         // Older brokers would halt on this command.
-        self.knows_level(level::TRANSACTIONS, "the cluster does not support transactions yet", deadline)
-            .await?;
+        self.require_feature_level(
+            level::TRANSACTIONS,
+            "the cluster does not support transactions yet",
+            deadline,
+        )
+        .await?;
         loop {
             let change = Command::Transaction { id: id.to_owned(), command: command.clone() };
-            match self.change(change, deadline).await? {
-                CommandReply::Transaction(TransactionReply::Wait) => self.has_ended(id, deadline).await?,
+            match self.propose_metadata(change, deadline).await? {
+                CommandReply::Transaction(TransactionReply::RetryLater) => {
+                    self.wait_for_markers(id, deadline).await?
+                }
                 CommandReply::Transaction(reply) => return Ok(reply),
-                _ => return Err(other_answer()),
+                _ => return Err(unexpected_reply()),
             }
         }
     }
 
     /// Waits until all partitions of an ending transaction have written its marker.
-    async fn has_ended(&self, id: &str, deadline: Instant) -> Result<(), ApiError> {
-        let mut images = self.parts().metadata.watch();
+    async fn wait_for_markers(&self, id: &str, deadline: Instant) -> Result<(), ApiError> {
+        let mut images = self.deps().metadata.watch();
         let ended = async {
             loop {
                 let image = images.borrow_and_update().clone();
-                let is_ending =
-                    image.transactions.get(id).is_some_and(|one| matches!(one.state, State::Ending { .. }));
+                let is_ending = image
+                    .transactions
+                    .get(id)
+                    .is_some_and(|transaction| matches!(transaction.state, TxnState::Ending { .. }));
                 if !is_ending || images.changed().await.is_err() {
                     return;
                 }
@@ -350,6 +404,6 @@ impl ConsumerGroups {
     }
 }
 
-pub(crate) fn other_answer() -> ApiError {
+pub(crate) fn unexpected_reply() -> ApiError {
     ApiError::new(ErrorCode::Internal, "the metadata group returned an unexpected reply type")
 }

@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 /// A gauge with a floating-point value.
-pub(crate) type Fraction = Gauge<f64, AtomicU64>;
+pub(crate) type FloatGauge = Gauge<f64, AtomicU64>;
 
 /// Labels of the consumer lag gauges.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, EncodeLabelSet)]
@@ -23,10 +23,10 @@ pub(crate) struct GroupMetrics {
     pub(crate) groups: Gauge,
     pub(crate) members: Gauge,
     pub(crate) lag_messages: Family<GroupLabels, Gauge>,
-    pub(crate) lag_seconds: Family<GroupLabels, Fraction>,
+    pub(crate) lag_seconds: Family<GroupLabels, FloatGauge>,
     pub(crate) lost_messages: Family<GroupLabels, Gauge>,
     pub(crate) open_transactions: Gauge,
-    pub(crate) transaction_seconds: Fraction,
+    pub(crate) transaction_seconds: FloatGauge,
 }
 
 impl GroupMetrics {

@@ -12,9 +12,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use wire::error_code::ErrorCode;
 
-pub(crate) use groups::{Fraction, GroupLabels, GroupMetrics};
+pub(crate) use groups::{FloatGauge, GroupLabels, GroupMetrics};
 pub(crate) use queues::{QueueLabel, QueueMetrics};
-pub(crate) use topics::{Compacted, TopicMetrics};
+pub(crate) use topics::{TopicCompactionStats, TopicMetrics};
 
 /// Values of the `limit` label, which are the keys of the connection limits in the `limits` section.
 pub(crate) const ALL_CONNECTIONS: &str = "connections";
@@ -23,7 +23,7 @@ pub(crate) const CONNECTIONS_BEFORE_LOGIN: &str = "connections_before_login";
 
 /// Labels of the failed records counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct FailedLabel {
+struct FailureReasonLabel {
     /// The error code's name. The set of values is bounded.
     reason: &'static str,
 }
@@ -42,7 +42,7 @@ struct ComponentLabel {
 
 /// Labels of the rejected connections counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RefusedLabel {
+struct ConnectionLimitLabel {
     /// The limit that was reached: `connections`, `connections_per_address` or `connections_before_login`.
     limit: &'static str,
 }
@@ -52,9 +52,9 @@ struct RefusedLabel {
 pub struct ApiMetrics {
     pub(crate) messages_received: Counter,
     pub(crate) messages_stored: Counter,
-    messages_failed: Family<FailedLabel, Counter>,
+    messages_failed: Family<FailureReasonLabel, Counter>,
     /// Records that failed because of overload or a server error, not because of the client. Not exported.
-    pub(crate) messages_unserved: Counter,
+    pub(crate) messages_failed_by_broker: Counter,
     pub(crate) batch_size: Histogram,
     produce_seconds: [Histogram; 3],
     pub(crate) fetch_seconds: Histogram,
@@ -63,12 +63,12 @@ pub struct ApiMetrics {
     pub(crate) produced_bytes: Counter,
     /// Size of the acknowledged batches, used for the live traffic view. Not exported at `/metrics`.
     pub(crate) stored_bytes: Counter,
-    pub(crate) health_status: Fraction,
-    component_health: Family<ComponentLabel, Fraction>,
+    pub(crate) health_status: FloatGauge,
+    component_health: Family<ComponentLabel, FloatGauge>,
     pub(crate) active_connections: Gauge,
     pub(crate) connections: Counter,
     pub(crate) connection_errors: Counter,
-    connections_refused: Family<RefusedLabel, Counter>,
+    connections_refused: Family<ConnectionLimitLabel, Counter>,
     pub(crate) disk_free_bytes: Gauge,
     pub(crate) disk_total_bytes: Gauge,
     pub(crate) memory_bytes: Gauge,
@@ -84,28 +84,28 @@ pub struct ApiMetrics {
 }
 
 /// A latency histogram with buckets from 50 µs to about 26 s.
-fn seconds() -> Histogram {
+fn latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(50e-6, 2.0, 20))
 }
 
 impl ApiMetrics {
     /// Creates the metrics and registers them with `registry`.
     pub fn new(registry: &mut Registry) -> Self {
-        let by_acks: Family<AcksLabel, Histogram> = Family::new_with_constructor(seconds);
+        let by_acks: Family<AcksLabel, Histogram> = Family::new_with_constructor(latency_histogram);
         let acks = |acks| by_acks.get_or_create_owned(&AcksLabel { acks });
         let metrics = Self {
             messages_received: Counter::default(),
             messages_stored: Counter::default(),
             messages_failed: Family::default(),
-            messages_unserved: Counter::default(),
+            messages_failed_by_broker: Counter::default(),
             batch_size: Histogram::new(exponential_buckets(1.0, 2.0, 16)),
             produce_seconds: [acks("0"), acks("leader"), acks("all")],
-            fetch_seconds: seconds(),
+            fetch_seconds: latency_histogram(),
             fetched_bytes: Counter::default(),
             messages_fetched: Counter::default(),
             produced_bytes: Counter::default(),
             stored_bytes: Counter::default(),
-            health_status: Fraction::default(),
+            health_status: FloatGauge::default(),
             component_health: Family::default(),
             active_connections: Gauge::default(),
             connections: Counter::default(),
@@ -130,7 +130,7 @@ impl ApiMetrics {
         for code in
             [ErrorCode::CorruptBatch, ErrorCode::NotLeader, ErrorCode::OutcomeUnknown, ErrorCode::Overloaded]
         {
-            metrics.failed(code, 0);
+            metrics.record_failed(code, 0);
         }
         for limit in [ALL_CONNECTIONS, CONNECTIONS_PER_ADDRESS, CONNECTIONS_BEFORE_LOGIN] {
             drop(metrics.connections_refused(limit));
@@ -239,14 +239,14 @@ impl ApiMetrics {
     }
 
     pub(crate) fn connections_refused(&self, limit: &'static str) -> Counter {
-        self.connections_refused.get_or_create_owned(&RefusedLabel { limit })
+        self.connections_refused.get_or_create_owned(&ConnectionLimitLabel { limit })
     }
 
-    pub(crate) fn failed(&self, code: ErrorCode, records: u64) {
+    pub(crate) fn record_failed(&self, code: ErrorCode, records: u64) {
         if code == ErrorCode::Overloaded || code.http_status() >= 500 {
-            self.messages_unserved.inc_by(records);
+            self.messages_failed_by_broker.inc_by(records);
         }
-        self.messages_failed.get_or_create_owned(&FailedLabel { reason: code.name() }).inc_by(records);
+        self.messages_failed.get_or_create_owned(&FailureReasonLabel { reason: code.name() }).inc_by(records);
     }
 
     pub(crate) fn produce_seconds(&self, acks: engine::partition::Acks) -> &Histogram {
@@ -259,7 +259,9 @@ impl ApiMetrics {
         }
     }
 
-    pub(crate) fn component(&self, component: &'static str, health: f64) {
-        self.component_health.get_or_create_owned(&ComponentLabel { component }).set(health);
+    pub(crate) fn set_component_health(&self, set_component_health: &'static str, health: f64) {
+        self.component_health
+            .get_or_create_owned(&ComponentLabel { component: set_component_health })
+            .set(health);
     }
 }

@@ -5,7 +5,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::groups::Fraction;
+use crate::metrics::groups::FloatGauge;
 
 /// Labels of the per-queue gauges.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -16,10 +16,10 @@ pub(crate) struct QueueLabel {
 /// Queue and delayed record metrics.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QueueMetrics {
-    pub(crate) open: Family<QueueLabel, Gauge>,
+    pub(crate) backlog: Family<QueueLabel, Gauge>,
     pub(crate) leased: Family<QueueLabel, Gauge>,
-    pub(crate) oldest: Family<QueueLabel, Fraction>,
-    pub(crate) dead: Family<QueueLabel, Gauge>,
+    pub(crate) oldest_age_seconds: Family<QueueLabel, FloatGauge>,
+    pub(crate) dead_lettered: Family<QueueLabel, Gauge>,
     pub(crate) scheduled: Gauge,
 }
 
@@ -29,7 +29,7 @@ impl QueueMetrics {
         registry.register(
             "altair_queue_open",
             "Queue backlog: unfinished records in partitions that this broker leads",
-            self.open.clone(),
+            self.backlog.clone(),
         );
         registry.register(
             "altair_queue_leased",
@@ -39,12 +39,12 @@ impl QueueMetrics {
         registry.register(
             "altair_queue_oldest_seconds",
             "Age of the oldest unfinished record, in partitions that this broker leads",
-            self.oldest.clone(),
+            self.oldest_age_seconds.clone(),
         );
         registry.register(
             "altair_queue_dead",
             "Records dead-lettered since this broker became the leader of their partitions",
-            self.dead.clone(),
+            self.dead_lettered.clone(),
         );
         registry.register(
             "altair_schedule_waiting",

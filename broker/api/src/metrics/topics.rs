@@ -18,18 +18,18 @@ const TOPICS_MAX: usize = 1_000;
 
 /// Traffic counters and disk usage of one topic on this broker.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct TopicCounters {
     stored_records: AtomicU64,
     stored_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
     pub(crate) size_bytes: AtomicU64,
     /// `None` if the topic is not compacted.
-    compaction: Mutex<Option<Compacted>>,
+    compaction: Mutex<Option<TopicCompactionStats>>,
 }
 
 /// Compaction statistics of a topic on this broker.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Compacted {
+pub(crate) struct TopicCompactionStats {
     pub(crate) dirty_bytes: u64,
     /// Time since the last compaction, as the maximum over all partitions.
     pub(crate) age_seconds: u64,
@@ -37,14 +37,14 @@ pub(crate) struct Compacted {
     pub(crate) freed_bytes: u64,
 }
 
-impl Traffic {
-    fn compaction(&self) -> Option<Compacted> {
+impl TopicCounters {
+    fn compaction(&self) -> Option<TopicCompactionStats> {
         *locked(&self.compaction)
     }
 }
 
-fn number(number: &AtomicU64) -> Option<u64> {
-    Some(number.load(Ordering::Relaxed))
+fn counter_value(counter_value: &AtomicU64) -> Option<u64> {
+    Some(counter_value.load(Ordering::Relaxed))
 }
 
 /// Partition and topic metrics. Clones share the same values.
@@ -52,11 +52,11 @@ fn number(number: &AtomicU64) -> Option<u64> {
 pub(crate) struct TopicMetrics {
     pub(crate) leaderless: Gauge,
     pub(crate) under_replicated: Gauge,
-    traffic: TrafficByTopic,
+    counters: CountersByTopic,
 }
 
 #[derive(Debug, Clone, Default)]
-struct TrafficByTopic(Arc<RwLock<BTreeMap<String, Traffic>>>);
+struct CountersByTopic(Arc<RwLock<BTreeMap<String, TopicCounters>>>);
 
 impl TopicMetrics {
     /// Registers the metrics with `registry`.
@@ -71,126 +71,126 @@ impl TopicMetrics {
             "Partitions with fewer in-sync replicas than their replication factor (cluster-wide)",
             self.under_replicated.clone(),
         );
-        registry.register_collector(Box::new(self.traffic.clone()));
+        registry.register_collector(Box::new(self.counters.clone()));
     }
 
     /// Counts acknowledged records and the size of their batches.
-    pub(crate) fn stored(&self, topic: &str, records: u64, bytes: u64) {
-        self.traffic.with(topic, |traffic| {
-            traffic.stored_records.fetch_add(records, Ordering::Relaxed);
-            traffic.stored_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn record_stored(&self, topic: &str, records: u64, bytes: u64) {
+        self.counters.update(topic, |counters| {
+            counters.stored_records.fetch_add(records, Ordering::Relaxed);
+            counters.stored_bytes.fetch_add(bytes, Ordering::Relaxed);
         });
     }
 
     /// Counts the size of the batches sent to consumers.
-    pub(crate) fn fetched(&self, topic: &str, bytes: u64) {
-        self.traffic.with(topic, |traffic| {
-            traffic.fetched_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn record_fetched(&self, topic: &str, bytes: u64) {
+        self.counters.update(topic, |counters| {
+            counters.fetched_bytes.fetch_add(bytes, Ordering::Relaxed);
         });
     }
 }
 
 impl TopicMetrics {
     /// Sets a topic's disk usage and compaction statistics on this broker.
-    pub(crate) fn keeps(&self, topic: &str, bytes: u64, compaction: Option<Compacted>) {
-        self.traffic.with(topic, |traffic| {
-            traffic.size_bytes.store(bytes, Ordering::Relaxed);
-            *locked(&traffic.compaction) = compaction;
+    pub(crate) fn set_storage(&self, topic: &str, bytes: u64, compaction: Option<TopicCompactionStats>) {
+        self.counters.update(topic, |counters| {
+            counters.size_bytes.store(bytes, Ordering::Relaxed);
+            *locked(&counters.compaction) = compaction;
         });
     }
 
     /// Removes the metrics of all topics except `names`.
     pub(crate) fn retain(&self, names: &BTreeSet<&str>) {
-        self.traffic.write().retain(|topic, _| names.contains(topic.as_str()));
+        self.counters.write().retain(|topic, _| names.contains(topic.as_str()));
     }
 }
 
-impl TrafficByTopic {
-    fn with(&self, topic: &str, count: impl Fn(&Traffic)) {
+impl CountersByTopic {
+    fn update(&self, topic: &str, apply: impl Fn(&TopicCounters)) {
         {
-            let all = self.read();
-            match all.get(topic) {
-                Some(traffic) => return count(traffic),
+            let topics = self.read();
+            match topics.get(topic) {
+                Some(counters) => return apply(counters),
                 // This runs for every produce and fetch, so a topic beyond the limit must not take the write
                 // lock.
-                None if all.len() >= TOPICS_MAX => return,
+                None if topics.len() >= TOPICS_MAX => return,
                 None => {}
             }
         }
-        let mut all = self.write();
-        if all.len() < TOPICS_MAX || all.contains_key(topic) {
-            count(all.entry(topic.to_owned()).or_default());
+        let mut topics = self.write();
+        if topics.len() < TOPICS_MAX || topics.contains_key(topic) {
+            apply(topics.entry(topic.to_owned()).or_default());
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Traffic>> {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, TopicCounters>> {
         // Poisoning can be ignored, because no code panics while holding the lock.
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<String, Traffic>> {
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<String, TopicCounters>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Collector for TrafficByTopic {
+impl Collector for CountersByTopic {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        type Value = fn(&Traffic) -> Option<u64>;
-        let shown: [(&str, &str, MetricType, Value); 8] = [
+        type Value = fn(&TopicCounters) -> Option<u64>;
+        let descriptors: [(&str, &str, MetricType, Value); 8] = [
             (
                 "altair_topic_stored_records",
                 "Records acknowledged to producers, per topic.",
                 MetricType::Counter,
-                |traffic| number(&traffic.stored_records),
+                |counters| counter_value(&counters.stored_records),
             ),
             (
                 "altair_topic_stored_bytes",
                 "Size of the acknowledged batches, per topic.",
                 MetricType::Counter,
-                |traffic| number(&traffic.stored_bytes),
+                |counters| counter_value(&counters.stored_bytes),
             ),
             (
                 "altair_topic_fetched_bytes",
                 "Size of the batches sent to consumers, per topic.",
                 MetricType::Counter,
-                |traffic| number(&traffic.fetched_bytes),
+                |counters| counter_value(&counters.fetched_bytes),
             ),
             (
                 "altair_topic_size_bytes",
                 "Disk usage of the topic on this broker.",
                 MetricType::Gauge,
-                |traffic| number(&traffic.size_bytes),
+                |counters| counter_value(&counters.size_bytes),
             ),
             (
                 "altair_topic_dirty_bytes",
                 "Data written to a compacted topic since its last compaction.",
                 MetricType::Gauge,
-                |traffic| traffic.compaction().map(|of| of.dirty_bytes),
+                |counters| counters.compaction().map(|compaction| compaction.dirty_bytes),
             ),
             (
                 "altair_topic_compaction_age_seconds",
                 "Longest time since this broker compacted a partition of the topic.",
                 MetricType::Gauge,
-                |traffic| traffic.compaction().map(|of| of.age_seconds),
+                |counters| counters.compaction().map(|compaction| compaction.age_seconds),
             ),
             (
                 "altair_topic_compacted_records",
                 "Records kept by the latest compaction of each partition, per topic.",
                 MetricType::Gauge,
-                |traffic| traffic.compaction().map(|of| of.records),
+                |counters| counters.compaction().map(|compaction| compaction.records),
             ),
             (
                 "altair_topic_compaction_freed_bytes",
                 "Space freed by compaction since startup, per topic.",
                 MetricType::Counter,
-                |traffic| traffic.compaction().map(|of| of.freed_bytes),
+                |counters| counters.compaction().map(|compaction| compaction.freed_bytes),
             ),
         ];
-        let all = self.read();
-        for (name, help, kind, value) in shown {
+        let topics = self.read();
+        for (name, help, kind, value) in descriptors {
             let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-            for (topic, traffic) in all.iter() {
-                let Some(value) = value(traffic) else { continue };
+            for (topic, counters) in topics.iter() {
+                let Some(value) = value(counters) else { continue };
                 let labels = [("topic", topic.as_str())];
                 let mut series = metric.encode_family(&labels)?;
                 match kind {
@@ -210,15 +210,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topics_beyond_the_bound_are_not_shown_and_those_that_are_go_on_counting() {
+    fn topics_beyond_limit_are_omitted_while_tracked_topics_keep_counting() {
         let (metrics, mut registry) = (TopicMetrics::default(), Registry::default());
         metrics.register(&mut registry);
         for n in 0..=TOPICS_MAX {
-            metrics.stored(&format!("t{n}"), 1, 10);
+            metrics.record_stored(&format!("t{n}"), 1, 10);
         }
-        metrics.stored("t0", 2, 20);
-        metrics.fetched("t0", 7);
-        metrics.keeps("t0", 5, Some(Compacted { records: 3, ..Compacted::default() }));
+        metrics.record_stored("t0", 2, 20);
+        metrics.record_fetched("t0", 7);
+        metrics.set_storage(
+            "t0",
+            5,
+            Some(TopicCompactionStats { records: 3, ..TopicCompactionStats::default() }),
+        );
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
         for line in [

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use engine::metadata::command::{Command, StoredQueue};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::queue::{Paused, Queue, QueueId, QueueSettings, Secret, SigningSecret};
-use engine::security::{ResourceKind, Right};
+use engine::queue::{PauseInfo, Queue, QueueId, QueueSettings, Secret, SigningSecret};
+use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -17,24 +17,24 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::access::trail::AuditNote;
+use crate::access::trail::AuditTicket;
 use crate::queues::requests::{
-    NamedQueue, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
+    DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
-use crate::queues::{Attempt, Queues, check, route};
+use crate::queues::{Queues, WebhookAttempt, check, route};
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
 /// when they return.
-pub(super) const BEGUN_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks of whether the leaders have initialized a queue.
-const PAUSE: Duration = Duration::from_millis(20);
+const INIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Default time for which the previous signing secret stays valid after a rotation.
-const OVERLAP: Duration = Duration::from_hours(24);
+const DEFAULT_SECRET_OVERLAP: Duration = Duration::from_hours(24);
 /// Maximum number of signing secrets of one endpoint that are valid at the same time.
 const SECRETS_MAX: usize = 5;
 /// Length of a new signing key, in bytes.
-const KEY_BYTES: usize = 32;
+const SIGNING_KEY_BYTES: usize = 32;
 
 impl Queues {
     /// Creates a queue. Records written after this returns are delivered by the queue, whatever its start
@@ -49,7 +49,7 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let admitted = self.admit(context, Operation::CreateQueue, &[&request.name]);
-        self.new_queue(context, (admitted, None), request)
+        self.create_queue_inner(context, (admitted, None), request)
     }
 
     /// Creates a queue in the paused state. It delivers no records until it is resumed.
@@ -63,36 +63,36 @@ impl Queues {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let reason = "it came out of a backup".to_owned();
         let admitted = self.admit(context, Operation::CreatePausedQueue, &[&request.name]);
-        self.new_queue(context, (admitted, Some(reason)), request)
+        self.create_queue_inner(context, (admitted, Some(reason)), request)
     }
 
-    fn new_queue(
+    fn create_queue_inner(
         &self,
         context: &RequestContext,
-        (admitted, paused): (Result<AuditNote, ApiError>, Option<String>),
+        (admitted, paused): (Result<AuditTicket, ApiError>, Option<String>),
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(admitted, async move {
-            let name = check::name(&request.name)?;
+        self.run_admitted(admitted, async move {
+            let name = check::queue_name(&request.name)?;
             if name.0.starts_with(INTERNAL_PREFIX) {
                 let message = format!("invalid group id {:?}", request.name);
                 let reason = "names that start with \"__\" are reserved for internal use";
                 return Err(ApiError::new(ErrorCode::InvalidGroupId, message).reason(reason));
             }
-            self.knows_queues(deadline).await?;
-            let image = self.parts().metadata.image();
+            self.require_queue_support(deadline).await?;
+            let image = self.deps().metadata.image();
             // A queue that is restored from a backup keeps its stored filter.
-            let filter = request.wishes.filter.clone();
+            let filter = request.update.filter.clone();
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
-            let mut settings = check::settings(&image, defaults, request.wishes, true)?;
-            self.may_read_for_queue(&context, &image, (&request.name, &settings))?;
-            self.knows_terms(&settings, deadline).await?;
+            let mut settings = check::apply_update(&image, defaults, request.update, true)?;
+            self.authorize_settings(&context, &image, (&request.name, &settings))?;
+            self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
-            let new_secrets = self.add_secret(&mut settings);
-            settings.paused = paused.map(|reason| Paused { reason, since_ms: self.now_ms() });
-            let id = QueueId(self.parts().seams.random.uuid());
+            let new_secrets = self.ensure_secret(&mut settings);
+            settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.now_ms() });
+            let id = QueueId(self.deps().env.random.uuid());
             let queue = Queue { id, name, version: 1, created_ms: self.now_ms(), settings };
             self.check_endpoint(&queue).await?;
             if request.dry_run {
@@ -104,11 +104,11 @@ impl Queues {
                         format!("group {:?} already exists", request.name),
                     ));
                 }
-                return Ok(QueueDescription::of(Arc::new(queue), false));
+                return Ok(QueueDescription::from_queue(Arc::new(queue), false));
             }
             let queue = self.put_queue(queue, deadline).await?;
-            self.wait_begun(&queue, deadline.min(Instant::now() + BEGUN_WITHIN)).await;
-            Ok(QueueDescription::of(queue, new_secrets))
+            self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
+            Ok(QueueDescription::from_queue(queue, new_secrets))
         })
     }
 
@@ -123,20 +123,20 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::UpdateQueue, &[&request.name]), async move {
-            let known = self.users_queue(&request.name, deadline).await?;
-            let image = self.parts().metadata.image();
-            let mut settings = check::settings(&image, known.settings.clone(), request.wishes, false)?;
-            self.may_read_for_queue(&context, &image, (&request.name, &settings))?;
-            self.knows_terms(&settings, deadline).await?;
+        self.run_admitted(self.admit(&context, Operation::UpdateQueue, &[&request.name]), async move {
+            let current = self.find_user_queue(&request.name, deadline).await?;
+            let image = self.deps().metadata.image();
+            let mut settings = check::apply_update(&image, current.settings.clone(), request.update, false)?;
+            self.authorize_settings(&context, &image, (&request.name, &settings))?;
+            self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
-            let new_secrets = self.add_secret(&mut settings);
-            let queue = Queue { version: known.version + 1, settings, ..(*known).clone() };
+            let new_secrets = self.ensure_secret(&mut settings);
+            let queue = Queue { version: current.version + 1, settings, ..(*current).clone() };
             self.check_endpoint(&queue).await?;
             if request.dry_run {
-                return Ok(QueueDescription::of(Arc::new(queue), false));
+                return Ok(QueueDescription::from_queue(Arc::new(queue), false));
             }
-            Ok(QueueDescription::of(self.put_queue(queue, deadline).await?, new_secrets))
+            Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, new_secrets))
         })
     }
 
@@ -147,13 +147,17 @@ impl Queues {
     pub fn delete_queue(
         &self,
         context: &RequestContext,
-        request: NamedQueue,
+        request: DeleteQueueRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::DeleteQueue, &[&request.name]), async move {
-            let queue = self.users_queue(&request.name, deadline).await?;
+        self.run_admitted(self.admit(context, Operation::DeleteQueue, &[&request.name]), async move {
+            let queue = self.find_user_queue(&request.name, deadline).await?;
             if !request.dry_run {
-                self.change(Command::DropQueue { name: queue.name.clone(), id: queue.id }, deadline).await?;
+                self.propose_metadata(
+                    Command::DropQueue { name: queue.name.clone(), id: queue.id },
+                    deadline,
+                )
+                .await?;
             }
             Ok(())
         })
@@ -169,11 +173,11 @@ impl Queues {
         request: PauseQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::PauseQueue, &[&request.name]), async move {
-            let queue = self.users_queue(&request.name, deadline).await?;
+        self.run_admitted(self.admit(&context, Operation::PauseQueue, &[&request.name]), async move {
+            let queue = self.find_user_queue(&request.name, deadline).await?;
             let reason = request.paused.then(|| "somebody paused it".to_owned());
             let queue = self.set_paused(&queue, reason, deadline).await?;
-            Ok(self.shown(&context, QueueDescription::of(queue, false)))
+            Ok(self.redact_endpoint(&context, QueueDescription::from_queue(queue, false)))
         })
     }
 
@@ -181,26 +185,31 @@ impl Queues {
     ///
     /// # Errors
     /// Same as [`Queues::update_queue`].
-    pub fn pause_pushed(&self, queue: &Arc<Queue>, reason: String) -> BoxFuture<'_, Result<(), ApiError>> {
+    pub fn pause_push_queue(
+        &self,
+        queue: &Arc<Queue>,
+        reason: String,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
         let queue = queue.clone();
         Box::pin(async move {
-            let deadline = Instant::now() + crate::METADATA_DEADLINE;
+            let deadline = Instant::now() + crate::DEFAULT_METADATA_TIMEOUT;
             self.set_paused(&queue, Some(reason), deadline).await.map(drop)
         })
     }
 
     async fn set_paused(
         &self,
-        known: &Arc<Queue>,
+        current: &Arc<Queue>,
         reason: Option<String>,
         deadline: Instant,
     ) -> Result<Arc<Queue>, ApiError> {
-        if known.settings.paused.is_some() == reason.is_some() {
-            return Ok(known.clone());
+        if current.settings.paused.is_some() == reason.is_some() {
+            return Ok(current.clone());
         }
-        let paused = reason.map(|reason| Paused { reason, since_ms: self.now_ms() });
-        let settings = QueueSettings { paused, ..known.settings.clone() };
-        self.put_queue(Queue { version: known.version + 1, settings, ..(**known).clone() }, deadline).await
+        let paused = reason.map(|reason| PauseInfo { reason, since_ms: self.now_ms() });
+        let settings = QueueSettings { paused, ..current.settings.clone() };
+        self.put_queue(Queue { version: current.version + 1, settings, ..(**current).clone() }, deadline)
+            .await
     }
 
     /// Adds a new signing secret for webhook requests. The previous secrets stay valid for the overlap
@@ -214,24 +223,24 @@ impl Queues {
         request: RotateSecretRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::RotateSecret, &[&request.name]), async move {
-            let known = self.users_queue(&request.name, deadline).await?;
-            let mut queue = Queue { version: known.version + 1, ..(*known).clone() };
-            let has_secrets = queue.settings.to_topic().is_none();
+        self.run_admitted(self.admit(context, Operation::RotateSecret, &[&request.name]), async move {
+            let current = self.find_user_queue(&request.name, deadline).await?;
+            let mut queue = Queue { version: current.version + 1, ..(*current).clone() };
+            let has_secrets = queue.settings.target_topic().is_none();
             let push = queue.settings.push.as_mut().filter(|_| has_secrets);
-            let push = push.ok_or_else(|| no_endpoint(&request.name))?;
-            let overlap = if request.overlap.is_zero() { OVERLAP } else { request.overlap };
+            let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
+            let overlap = if request.overlap.is_zero() { DEFAULT_SECRET_OVERLAP } else { request.overlap };
             let now_ms = self.now_ms();
             let until_ms = now_ms.saturating_add(i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX));
             let mut secrets = vec![self.new_secret()];
             let still_valid =
-                push.secrets.iter().filter(|one| one.until_ms.is_none_or(|until| until > now_ms));
-            secrets.extend(still_valid.take(SECRETS_MAX - 1).map(|one| SigningSecret {
-                until_ms: Some(one.until_ms.map_or(until_ms, |until| until.min(until_ms))),
-                ..one.clone()
+                push.secrets.iter().filter(|secret| secret.until_ms.is_none_or(|until| until > now_ms));
+            secrets.extend(still_valid.take(SECRETS_MAX - 1).map(|secret| SigningSecret {
+                until_ms: Some(secret.until_ms.map_or(until_ms, |until| until.min(until_ms))),
+                ..secret.clone()
             }));
             push.secrets = secrets;
-            Ok(QueueDescription::of(self.put_queue(queue, deadline).await?, true))
+            Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true))
         })
     }
 
@@ -244,36 +253,40 @@ impl Queues {
         &self,
         context: &RequestContext,
         name: String,
-    ) -> BoxFuture<'_, Result<Attempt, ApiError>> {
+    ) -> BoxFuture<'_, Result<WebhookAttempt, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::TestEndpoint, &[&name]), async move {
-            let queue = self.users_queue(&name, deadline).await?;
-            let is_tried = queue.settings.push.is_some() && queue.settings.to_topic().is_none();
-            match self.hub.pusher().filter(|_| is_tried) {
+        self.run_admitted(self.admit(context, Operation::TestEndpoint, &[&name]), async move {
+            let queue = self.find_user_queue(&name, deadline).await?;
+            let is_webhook = queue.settings.push.is_some() && queue.settings.target_topic().is_none();
+            match self.registry.pusher().filter(|_| is_webhook) {
                 Some(pusher) => Ok(pusher.test(queue).await),
-                None => Err(no_endpoint(&name)),
+                None => Err(no_endpoint_error(&name)),
             }
         })
     }
 
     /// Looks up a user-created queue. Internal queues are reported as not found.
-    pub(super) async fn users_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
-        let queue = self.known_queue(name, deadline).await?;
-        if queue.name.0.starts_with(INTERNAL_PREFIX) { Err(check::unknown(name)) } else { Ok(queue) }
+    pub(super) async fn find_user_queue(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Arc<Queue>, ApiError> {
+        let queue = self.resolve_queue(name, deadline).await?;
+        if queue.name.0.starts_with(INTERNAL_PREFIX) { Err(check::queue_not_found(name)) } else { Ok(queue) }
     }
 
     /// Stores a queue in the metadata. The local metadata image includes it when this returns.
     async fn put_queue(&self, queue: Queue, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let stored = StoredQueue::new(&queue);
         let stored = stored.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-        self.change(Command::PutQueue(stored), deadline).await?;
+        self.propose_metadata(Command::PutQueue(stored), deadline).await?;
         Ok(Arc::new(queue))
     }
 
     async fn check_endpoint(&self, queue: &Queue) -> Result<(), ApiError> {
-        match (&queue.settings.push, self.hub.pusher()) {
+        match (&queue.settings.push, self.registry.pusher()) {
             (None, _) => Ok(()),
-            _ if queue.settings.to_topic().is_some() => Ok(()),
+            _ if queue.settings.target_topic().is_some() => Ok(()),
             (Some(_), Some(pusher)) => pusher.check(queue).await,
             (Some(_), None) => {
                 Err(ApiError::new(ErrorCode::NotSupported, "this broker does not support webhook delivery"))
@@ -287,105 +300,115 @@ impl Queues {
         settings: &QueueSettings,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        if settings.to_topic().is_none() {
+        if settings.target_topic().is_none() {
             // A dead-letter topic can also create a cycle.
-            return route::check(&self.parts().metadata.image(), name, settings);
+            return route::check_targets(&self.deps().metadata.image(), name, settings);
         }
-        let lacks = "some brokers do not support topic-to-topic routes yet";
-        self.knows_level(level::ROUTES, lacks, deadline).await?;
+        let unsupported = "some brokers do not support topic-to-topic routes yet";
+        self.require_feature_level(level::ROUTES, unsupported, deadline).await?;
         // The target topic or another route may have just been created through another broker. A failed
         // refresh is ignored, because the change cannot be committed without a quorum anyway.
-        let metadata = &self.parts().metadata;
-        drop(metadata.refresh(deadline.min(Instant::now() + BEGUN_WITHIN)).await);
-        route::check(&metadata.image(), name, settings)
+        let metadata = &self.deps().metadata;
+        drop(metadata.refresh(deadline.min(Instant::now() + INIT_TIMEOUT)).await);
+        route::check_targets(&metadata.image(), name, settings)
     }
 
     /// Generates a signing secret if the queue has a webhook endpoint without one. Returns true if it did.
-    fn add_secret(&self, settings: &mut QueueSettings) -> bool {
-        let has_none = settings.to_topic().is_none();
-        let push = settings.push.as_mut().filter(|push| has_none && push.secrets.is_empty());
+    fn ensure_secret(&self, settings: &mut QueueSettings) -> bool {
+        let is_webhook = settings.target_topic().is_none();
+        let push = settings.push.as_mut().filter(|push| is_webhook && push.secrets.is_empty());
         push.map(|push| push.secrets = vec![self.new_secret()]).is_some()
     }
 
     fn new_secret(&self) -> SigningSecret {
-        let uuid = || self.parts().seams.random.uuid().into_bytes();
+        let uuid = || self.deps().env.random.uuid().into_bytes();
         let key = [uuid(), uuid()].concat();
         debug_assert_eq!(
             key.len(),
-            KEY_BYTES,
+            SIGNING_KEY_BYTES,
             "the signing key must be as long as the output of the hash function"
         );
         SigningSecret { secret: Secret(format!("whsec_{}", STANDARD.encode(key))), until_ms: None }
     }
 
     /// Fails until all brokers support queues.
-    pub(super) async fn knows_queues(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.knows_level(level::QUEUES, "the cluster does not support queues yet", deadline).await
+    pub(super) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
+        self.require_feature_level(level::QUEUES, "the cluster does not support queues yet", deadline).await
     }
 
     /// Fails if the settings have non-default connection options that some brokers do not support yet and
     /// would drop.
-    async fn knows_terms(&self, settings: &QueueSettings, deadline: Instant) -> Result<(), ApiError> {
-        if settings.push.as_ref().is_none_or(|push| push.terms.is_usual()) {
+    async fn require_push_options(
+        &self,
+        settings: &QueueSettings,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
             return Ok(());
         }
-        let lacks = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
+        let unsupported = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
                  probe_every yet";
-        self.knows_level(level::PUSH_TERMS, lacks, deadline).await
+        self.require_feature_level(level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
     }
 
     /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs
     /// permission to read them, to write to the dead-letter and target topics, and to manage the subscription
     /// if there is one.
-    fn may_read_for_queue(
+    fn authorize_settings(
         &self,
         context: &RequestContext,
         image: &MetadataImage,
         (name, settings): (&str, &QueueSettings),
     ) -> Result<(), ApiError> {
-        if !self.is_secured() {
+        if !self.is_security_enabled() {
             return Ok(());
         }
         let covered = image.covered_topics(&settings.topics);
         let topics = covered.into_iter().map(|topic| topic.name.as_str());
         let topics = topics.chain(settings.topics.topics.iter().map(String::as_str));
-        self.may_subscribe(context, topics, settings.topics.patterns.iter().map(TopicPattern::as_str))?;
-        if let Some(letters) = &settings.dead_letters {
-            self.allow(context, (Right::Write, ResourceKind::Topic), &[letters])?;
+        self.authorize_topics_and_patterns(
+            context,
+            topics,
+            settings.topics.patterns.iter().map(TopicPattern::as_str),
+        )?;
+        if let Some(dlq_topic) = &settings.dead_letters {
+            self.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[dlq_topic])?;
         }
-        if let Some(target) = settings.to_topic() {
-            self.allow(context, (Right::Write, ResourceKind::Topic), &[target])?;
+        if let Some(target) = settings.target_topic() {
+            self.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[target])?;
         }
         match settings.push {
-            Some(_) => self.allow(context, (Right::Alter, ResourceKind::Subscription), &[name]),
+            Some(_) => {
+                self.check_permission(context, (AclOperation::Alter, ResourceKind::Subscription), &[name])
+            }
             None => Ok(()),
         }
     }
 
     /// Waits until all partition leaders have initialized the queue, or until the deadline.
-    pub(super) async fn wait_begun(&self, queue: &Queue, until: Instant) {
+    pub(super) async fn wait_until_initialized(&self, queue: &Queue, until: Instant) {
         loop {
-            let standing = self.standing_of(queue, until).await;
-            let image = self.parts().metadata.image();
+            let status = self.partition_statuses(queue, until).await;
+            let image = self.deps().metadata.image();
             let topics = image.covered_topics(&queue.settings.topics);
             let partitions: usize = topics.into_iter().map(|topic| topic.partitions.len()).sum();
-            let begun = standing.values().filter(|standing| standing.has_begun).count();
-            if begun >= partitions || Instant::now() + PAUSE >= until {
+            let initialized = status.values().filter(|status| status.is_initialized).count();
+            if initialized >= partitions || Instant::now() + INIT_POLL_INTERVAL >= until {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(INIT_POLL_INTERVAL).await;
         }
     }
 }
 
-fn no_endpoint(name: &str) -> ApiError {
+fn no_endpoint_error(name: &str) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, format!("queue {name:?} has no webhook endpoint"))
         .hint("use a webhook subscription: a queue that has a URL")
 }
 
 impl QueueDescription {
     /// Creates a description that contains only the queue's settings, without status.
-    pub(super) fn of(queue: Arc<Queue>, new_secrets: bool) -> Self {
-        Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead: 0 }
+    pub(super) fn from_queue(queue: Arc<Queue>, new_secrets: bool) -> Self {
+        Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead_letter_count: 0 }
     }
 }

@@ -5,34 +5,34 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::group::Committer;
-use engine::security::{Meter, ResourceKind, Right};
-use engine::transaction::{Identity, Outcome as End, State, TransactionReply};
+use engine::security::{AclOperation, QuotaMetric, ResourceKind};
+use engine::transaction::{ProducerIdentity, TransactionReply, TxnOutcome as End, TxnState};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
-use crate::access::spans::{Begun, SpanFacts};
-use crate::groups::{PartitionCommit, committer_of, group_id, other_answer, partition_of};
+use crate::access::spans::{ActiveSpan, SpanAttributes};
+use crate::groups::{PartitionCommit, native_committer, parse_group_id, partition_of, unexpected_reply};
 use crate::queues::keyed_transaction::KeyedTransaction;
-use crate::queues::produce::{trace_records, written};
+use crate::queues::produce::{add_trace_headers, produce_span_facts};
 use crate::queues::{Queues, schedule};
 use crate::records::item::WriteOptions;
-use crate::records::keyed::{IdempotencyKey, key_reused};
-use crate::records::produce::CheckedBatches;
-use crate::records::topics::check_is_users;
+use crate::records::keyed::{IdempotencyKey, key_reused_error};
+use crate::records::produce::ValidatedBatches;
+use crate::records::topics::reject_internal_topic;
 use crate::{
     Acks, CommitOffsetsRequest, Operation, Principal, ProduceItem, ProduceOutcome, ProducePayload,
-    ProduceRequest, Reach, Receipt, RequestContext, invalid,
+    ProduceRequest, Receipt, RequestContext, RoutingScope, invalid,
 };
 
 /// Added to the request deadline to get the transaction timeout, in milliseconds. If the broker crashes
 /// mid-request, the open transaction blocks consumers until it times out.
-const TIMEOUT_MS: u32 = 1_000;
+const TXN_TIMEOUT_MARGIN_MS: u32 = 1_000;
 /// Timeout for aborting a transaction that cannot be committed. If the abort fails, the transaction times out
 /// instead.
-const ABORT_WITHIN: Duration = Duration::from_secs(5);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Queues {
     /// Atomically appends all records of a request and commits the given offsets.
@@ -50,25 +50,28 @@ impl Queues {
         request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
     ) -> BoxFuture<'_, Result<Vec<ProduceOutcome>, ApiError>> {
-        let may = |item: &ProduceItem| {
-            self.may(context, Operation::ProduceAtomically, &item.topic)?;
+        let authorize_item = |item: &ProduceItem| {
+            self.authorize(context, Operation::ProduceAtomically, &item.topic)?;
             if context.principal != Principal::Broker {
-                check_is_users(&item.topic)?;
+                reject_internal_topic(&item.topic)?;
             }
-            self.draw(context, Meter::Produced, Some(&item.topic), item.payload.bytes())
+            self.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
         };
-        let may_commit = |commit: &CommitOffsetsRequest| {
-            self.allow(context, (Right::Read, ResourceKind::Group), &[&commit.group])?;
-            self.may_know(context, commit.offsets.iter().map(|one| &one.of))
+        let authorize_commit = |commit: &CommitOffsetsRequest| {
+            self.check_permission(context, (AclOperation::Read, ResourceKind::Group), &[&commit.group])?;
+            self.authorize_describe_partitions(
+                context,
+                commit.offsets.iter().map(|entry| &entry.topic_partition),
+            )
         };
-        let admitted = self.admit(context, Operation::ProduceAtomically, &[]).and_then(|pass| {
-            request.items.iter().try_for_each(may)?;
-            commit.iter().try_for_each(may_commit)?;
-            Ok(pass)
+        let admitted = self.admit(context, Operation::ProduceAtomically, &[]).and_then(|audit| {
+            request.items.iter().try_for_each(authorize_item)?;
+            commit.iter().try_for_each(authorize_commit)?;
+            Ok(audit)
         });
-        let (begun, context) = (self.spans().begin(|| context.trace), context.clone());
-        self.serve(admitted, async move {
-            if schedule::is_wanted(&request.items) {
+        let (span, context) = (self.spans().begin(|| context.trace), context.clone());
+        self.run_admitted(admitted, async move {
+            if schedule::has_delay_or_ttl(&request.items) {
                 return Err(invalid(
                     "records with a delay, delivery time or TTL cannot be part of a transaction",
                     "send such records in a separate, non-atomic request",
@@ -80,7 +83,7 @@ impl Queues {
                     "send plain records instead",
                 ));
             }
-            self.write_atomically(&context, begun, request, commit).await
+            self.write_atomically(&context, span, request, commit).await
         })
     }
 
@@ -88,7 +91,7 @@ impl Queues {
     pub(super) async fn write_atomically(
         &self,
         context: &RequestContext,
-        begun: Option<Begun>,
+        span: Option<ActiveSpan>,
         request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
@@ -97,12 +100,14 @@ impl Queues {
             Some(key) => self.write_with_key(context, &key, request, commit).await,
             None => self.write_without_key(context, request, commit).await,
         };
-        if let Some(begun) = begun {
+        if let Some(span) = span {
             let facts = match &result {
-                Ok(outcomes) => written(outcomes),
-                Err(error) => SpanFacts { topic, fault: error.code.to_string(), ..written(&[]) },
+                Ok(outcomes) => produce_span_facts(outcomes),
+                Err(error) => {
+                    SpanAttributes { topic, error_type: error.code.to_string(), ..produce_span_facts(&[]) }
+                }
             };
-            self.spans().end(begun, facts);
+            self.spans().end(span, facts);
         }
         result
     }
@@ -113,15 +118,15 @@ impl Queues {
         mut request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
-        trace_records(context, &mut request);
-        let id = self.own_ids.take(self.me.0);
+        add_trace_headers(context, &mut request);
+        let id = self.txn_ids.acquire(self.broker_id.0);
         let written = self
-            .write_all_or_none(&context.principal, (&id, None, None), request.items, commit, context.deadline)
+            .run_transaction(&context.principal, (&id, None, None), request.items, commit, context.deadline)
             .await;
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         // An id whose transaction is unfinished is not reused: the next request would wait for unrelated partitions.
-        if image.transactions.get(&id).is_none_or(|one| one.state == State::Idle) {
-            self.own_ids.put_back(id);
+        if image.transactions.get(&id).is_none_or(|entry| entry.state == TxnState::Idle) {
+            self.txn_ids.release(id);
         }
         written
     }
@@ -133,35 +138,35 @@ impl Queues {
         mut request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
-        let (principal, deadline, metadata) = (&context.principal, context.deadline, &self.parts().metadata);
-        IdempotencyKey::check(key)?;
+        let (principal, deadline, metadata) = (&context.principal, context.deadline, &self.deps().metadata);
+        IdempotencyKey::new_internal(key)?;
         // A stale image could name a topic that has been replaced, or lack an earlier attempt.
         metadata.refresh(deadline).await?;
         let image = metadata.image();
-        let checked = IdempotencyKey::of(key, principal, &image)?;
+        let scoped_key = IdempotencyKey::for_client(key, principal, &image)?;
         // Compute the checksum before adding trace headers, because each attempt can belong to a different
         // trace.
         let keyed = KeyedTransaction::new(&image, (principal, key), &request.items, commit.as_ref());
-        trace_records(context, &mut request);
+        add_trace_headers(context, &mut request);
         if !keyed.is_used {
-            let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
+            let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
             let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
-            let known = self.probe_key(&checked, &items, options).await?;
-            if known.contains(&true) {
+            let already_written = self.probe_key(&scoped_key, &items, options).await?;
+            if already_written.contains(&true) {
                 // A plain request has used the key. Repeating it is safe only if that cannot write anything.
-                if known.contains(&false) || commit.is_some() {
-                    return Err(key_reused());
+                if already_written.contains(&false) || commit.is_some() {
+                    return Err(key_reused_error());
                 }
-                let outcomes = self.append(items, Some(&checked), options).await;
+                let outcomes = self.append(items, Some(&scoped_key), options).await;
                 let error = outcomes.iter().find_map(|outcome| outcome.result.clone().err());
                 return error.map_or(Ok(outcomes), Err);
             }
         }
-        let identity = (keyed.id.as_str(), Some(&checked), Some(keyed.checksum));
-        self.write_all_or_none(principal, identity, request.items, commit, deadline).await
+        let identity = (keyed.id.as_str(), Some(&scoped_key), Some(keyed.checksum));
+        self.run_transaction(principal, identity, request.items, commit, deadline).await
     }
 
-    async fn write_all_or_none(
+    async fn run_transaction(
         &self,
         principal: &Principal,
         (id, key, request): (&str, Option<&IdempotencyKey>, Option<u32>),
@@ -169,57 +174,62 @@ impl Queues {
         commit: Option<CommitOffsetsRequest>,
         deadline: Instant,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
-        let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
-        let mut parts = self.prepare_all(items, key)?;
-        let left_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
-        let timeout_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).saturating_add(TIMEOUT_MS);
-        let begin = self.begin_command(principal, None, timeout_ms, request);
-        let by = match self.transact(id, begin, deadline).await? {
-            TransactionReply::Begun(by) => by,
+        let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+        let mut parts = self.prepare_atomic_items(items, key)?;
+        let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
+        let timeout_ms =
+            u32::try_from(remaining_ms).unwrap_or(u32::MAX).saturating_add(TXN_TIMEOUT_MARGIN_MS);
+        let begin = self.init_producer_command(principal, None, timeout_ms, request);
+        let producer = match self.apply_transaction_command(id, begin, deadline).await? {
+            TransactionReply::Initialized(producer) => producer,
             TransactionReply::Ended => {
-                self.has_ended_soon(id, deadline).await;
-                return Ok(parts.into_iter().map(written_before).collect());
+                self.wait_briefly_for_markers(id, deadline).await;
+                return Ok(parts.into_iter().map(duplicate_outcome).collect());
             }
-            _ => return Err(other_answer()),
+            _ => return Err(unexpected_reply()),
         };
         let written = async {
-            let image = self.parts().metadata.image();
-            let mut next: BTreeMap<(String, PartitionIndex), u32> = BTreeMap::new();
+            let image = self.deps().metadata.image();
+            let mut next_sequences: BTreeMap<(String, PartitionIndex), u32> = BTreeMap::new();
             let mut partitions = Vec::new();
             for part in &mut parts {
-                let place = (part.topic.clone(), part.partition);
-                partitions.push(partition_of(&image, &part.of())?);
-                part.join(by, next.entry(place).or_default())?;
+                let destination = (part.topic.clone(), part.partition);
+                partitions.push(partition_of(&image, &part.topic_partition())?);
+                part.mark_transactional(producer, next_sequences.entry(destination).or_default())?;
             }
-            self.join_partitions((id, by), partitions, deadline).await?;
+            self.add_transaction_partitions((id, producer), partitions, deadline).await?;
             if let Some(commit) = commit {
-                self.hold(id, by, commit, deadline).await?;
+                self.stage_commit(id, producer, commit, deadline).await?;
             }
             let prepared = parts.into_iter().map(Ok).collect();
-            let outcomes = self.hand_over_in_rows(&image, prepared, options).await;
+            let outcomes = self.submit_in_partition_order(&image, prepared, options).await;
             match outcomes.iter().find_map(|outcome| outcome.result.as_ref().err()) {
                 Some(error) => Err(error.clone()),
                 None => Ok(outcomes),
             }
         };
         let error = match written.await {
-            Ok(outcomes) => match self.end_now((id, by), (End::Commit, false), deadline).await {
-                Ok(_) => return Ok(outcomes),
-                // The commit may have succeeded. A client that retries the request finds out.
-                Err(error) if !error.definite() => return Err(error),
-                Err(error) => error,
-            },
+            Ok(outcomes) => {
+                match self.end_transaction_and_wait((id, producer), (End::Commit, false), deadline).await {
+                    Ok(_) => return Ok(outcomes),
+                    // The commit may have succeeded. A client that retries the request finds out.
+                    Err(error) if !error.definite() => return Err(error),
+                    Err(error) => error,
+                }
+            }
             Err(error) => error,
         };
         // If the abort fails, the transaction times out.
-        let aborted = self.end_now((id, by), (End::Abort, false), Instant::now() + ABORT_WITHIN).await;
+        let aborted = self
+            .end_transaction_and_wait((id, producer), (End::Abort, false), Instant::now() + ABORT_TIMEOUT)
+            .await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
         if request.is_some() && (is_fenced(&error) || aborted.is_err_and(|error| is_fenced(&error))) {
             let message = "another attempt of this request may be in progress";
             let error = ApiError::new(ErrorCode::OutcomeUnknown, message);
             return Err(error
                 .hint("retry the request: it is idempotent and will be written only once")
-                .retry_after_ms(TIMEOUT_MS / 10));
+                .retry_after_ms(TXN_TIMEOUT_MARGIN_MS / 10));
         }
         if error.definite() {
             return Err(error);
@@ -229,25 +239,26 @@ impl Queues {
         Err(ApiError::new(ErrorCode::Unavailable, message).reason(error.to_string()))
     }
 
-    async fn hold(
+    async fn stage_commit(
         &self,
         id: &str,
-        by: Identity,
+        producer: ProducerIdentity,
         commit: CommitOffsetsRequest,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let group = group_id(&commit.group)?;
-        let member: Committer = committer_of(commit.member)?;
+        let group = parse_group_id(&commit.group)?;
+        let member: Committer = native_committer(commit.member)?;
         let offsets: Vec<PartitionCommit> = commit.offsets;
-        let refused = self.hold_offsets((id, by), (group, Some(member), true), offsets, deadline).await?;
-        refused.into_iter().next().map_or(Ok(()), |refused| Err(refused.error))
+        let rejected =
+            self.add_pending_offsets((id, producer), (group, Some(member), true), offsets, deadline).await?;
+        rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
     }
 }
 
 /// The outcome of records that an earlier attempt of the same request committed.
-fn written_before(part: CheckedBatches) -> ProduceOutcome {
-    let record_count = part.records();
-    part.outcome(Ok(Receipt {
+fn duplicate_outcome(part: ValidatedBatches) -> ProduceOutcome {
+    let record_count = part.record_count();
+    part.into_outcome(Ok(Receipt {
         level: Acks::All,
         base_offset: None,
         record_count,

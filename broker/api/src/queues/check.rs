@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use engine::group::{SUBSCRIPTIONS_MAX, Subscription};
 use engine::metadata::image::MetadataImage;
-use engine::queue::{Mode, Start, TO_TOPIC};
 use engine::queue::{PushSettings, QueueSettings, Secret};
+use engine::queue::{QueueMode, QueueStart, TOPIC_URL_PREFIX};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
@@ -14,19 +14,20 @@ use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
 use crate::groups;
-use crate::queues::requests::{PushWishes, QueueWishes};
-use crate::records::filtered::filter_of;
+use crate::queues::requests::{PushUpdate, QueueUpdate};
+use crate::records::filtered::parse_filter;
 
 /// Allowed lease durations.
-const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(12);
+const LEASE_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(12);
 /// Allowed response and connect timeouts for a webhook endpoint.
-const ANSWER: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(5);
+const TIMEOUT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(5);
 /// Allowed intervals between connection probes of an idle endpoint.
-const PROBES: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
+const PROBE_INTERVAL_RANGE: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_hours(24);
 /// Maximum backoff between two delivery attempts.
-pub(super) const PAUSE_MAX: Duration = Duration::from_hours(24 * 7);
+pub(super) const MAX_BACKOFF: Duration = Duration::from_hours(24 * 7);
 /// Maximum number of records in one push request.
-const BATCH_MAX: u32 = 1_000;
+const MAX_BATCH_RECORDS: u32 = 1_000;
 /// Maximum number of custom headers in a webhook request, and their maximum total size.
 const HEADERS_MAX: usize = 50;
 const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -36,136 +37,136 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 /// Validates a queue name, which must be a valid group id.
-pub(super) fn name(text: &str) -> Result<GroupId, ApiError> {
-    groups::group_id(text)
+pub(super) fn queue_name(text: &str) -> Result<GroupId, ApiError> {
+    groups::parse_group_id(text)
 }
 
-pub(super) fn unknown(name: &str) -> ApiError {
-    let shown: String = name.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownGroup, format!("queue {shown:?} does not exist"))
+pub(super) fn queue_not_found(name: &str) -> ApiError {
+    let truncated: String = name.chars().take(60).collect();
+    ApiError::new(ErrorCode::UnknownGroup, format!("queue {truncated:?} does not exist"))
 }
 
-pub(super) fn is_stream(name: &str) -> ApiError {
+pub(super) fn not_a_queue(name: &str) -> ApiError {
     ApiError::new(ErrorCode::GroupModeDiffers, format!("group {name:?} is a consumer group, not a queue"))
         .reason("its members are assigned whole partitions")
 }
 
 /// Validates a lease duration.
-pub(super) fn lease(time: Duration) -> Result<Duration, ApiError> {
-    if LEASE.contains(&time) {
-        return Ok(time);
+pub(super) fn lease_duration(duration: Duration) -> Result<Duration, ApiError> {
+    if LEASE_RANGE.contains(&duration) {
+        return Ok(duration);
     }
-    Err(invalid(format!("invalid lease duration {time:?}: must be between 1s and 12h")))
+    Err(invalid(format!("invalid lease duration {duration:?}: must be between 1s and 12h")))
 }
 
-pub(super) fn too_long(pause: Duration) -> ApiError {
-    invalid(format!("invalid retry backoff {pause:?}: must be at most 7 days"))
+pub(super) fn backoff_too_long(delay: Duration) -> ApiError {
+    invalid(format!("invalid retry backoff {delay:?}: must be at most 7 days"))
 }
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn millis_32(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+fn millis_u32(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Applies an update to the settings and validates the result.
-pub(super) fn settings(
+pub(super) fn apply_update(
     image: &MetadataImage,
     mut settings: QueueSettings,
-    wishes: QueueWishes,
+    update: QueueUpdate,
     is_new: bool,
 ) -> Result<QueueSettings, ApiError> {
-    if !wishes.topics.is_empty() {
-        settings.topics = subscription(wishes.topics)?;
+    if !update.topics.is_empty() {
+        settings.topics = parse_subscription(update.topics)?;
     }
     if settings.topics.is_empty() {
         return Err(invalid("the queue has no topics")
             .hint("specify at least one topic, or a pattern such as orders.>"));
     }
-    let has_mode = wishes.mode.is_some();
-    if let Some(text) = wishes.mode {
-        settings.mode = mode(&text, (!is_new).then_some(settings.mode))?;
+    let has_mode = update.mode.is_some();
+    if let Some(text) = update.mode {
+        settings.mode = parse_mode(&text, (!is_new).then_some(settings.mode))?;
     }
-    settings.start = match (wishes.start.as_deref(), is_new) {
-        (Some("earliest"), true) => Start::Earliest,
-        (Some("latest"), true) => Start::Latest,
+    settings.start = match (update.start.as_deref(), is_new) {
+        (Some("earliest"), true) => QueueStart::Earliest,
+        (Some("latest"), true) => QueueStart::Latest,
         (Some(other), true) => {
-            let shown: String = other.chars().take(60).collect();
-            return Err(invalid(format!("invalid start position {shown:?}: must be earliest or latest"))
+            let truncated: String = other.chars().take(60).collect();
+            return Err(invalid(format!("invalid start position {truncated:?}: must be earliest or latest"))
                 .hint("create the queue, then seek to the desired position"));
         }
         (Some(_), false) => {
             return Err(invalid("the start position of an existing queue cannot be changed")
                 .hint("seek to the desired position instead"));
         }
-        (None, true) if wishes.push.is_some() => Start::Latest,
+        (None, true) if update.push.is_some() => QueueStart::Latest,
         (None, _) => settings.start,
     };
-    if let Some(time) = wishes.lease {
-        settings.lease_ms = millis_32(lease(time)?);
+    if let Some(duration) = update.lease {
+        settings.lease_ms = millis_u32(lease_duration(duration)?);
     }
-    if let Some(attempts) = wishes.max_attempts {
+    if let Some(attempts) = update.max_attempts {
         settings.max_attempts = attempts;
     }
-    for pause in [wishes.backoff_first, wishes.backoff_most].into_iter().flatten() {
-        if pause > PAUSE_MAX {
-            return Err(too_long(pause));
+    for delay in [update.initial_backoff, update.max_backoff].into_iter().flatten() {
+        if delay > MAX_BACKOFF {
+            return Err(backoff_too_long(delay));
         }
     }
     let backoff = &mut settings.backoff;
-    backoff.first_ms = wishes.backoff_first.map_or(backoff.first_ms, millis);
-    backoff.most_ms = wishes.backoff_most.map_or(backoff.most_ms, millis);
-    if backoff.first_ms > backoff.most_ms {
-        let (first, most) = (backoff.first_ms, backoff.most_ms);
-        return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {most} ms")));
+    backoff.first_ms = update.initial_backoff.map_or(backoff.first_ms, millis);
+    backoff.max_ms = update.max_backoff.map_or(backoff.max_ms, millis);
+    if backoff.first_ms > backoff.max_ms {
+        let (first, max) = (backoff.first_ms, backoff.max_ms);
+        return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {max} ms")));
     }
-    if let Some(ttl) = wishes.ttl {
+    if let Some(ttl) = update.ttl {
         settings.ttl_ms = (!ttl.is_zero()).then(|| millis(ttl));
     }
-    if let Some(topic) = wishes.dead_letters {
+    if let Some(topic) = update.dead_letters {
         settings.dead_letters = (!topic.is_empty()).then_some(topic);
     }
-    if let Some(text) = wishes.filter {
+    if let Some(text) = update.filter {
         // A stored filter stays valid even if it would be rejected as new input.
         if settings.filter.as_ref() != Some(&text) {
-            filter_of(&text)?;
+            parse_filter(&text)?;
         }
         settings.filter = (!text.trim().is_empty()).then_some(text);
     }
-    if let Some(push) = wishes.push {
-        settings.push = Some(endpoint(settings.push.unwrap_or_default(), push)?);
+    if let Some(push) = update.push {
+        settings.push = Some(apply_push_update(settings.push.unwrap_or_default(), push)?);
     }
-    if is_new && !has_mode && settings.to_topic().is_some() {
+    if is_new && !has_mode && settings.target_topic().is_some() {
         // Routes default to keyed mode, so that records with the same key keep their order.
-        settings.mode = Mode::KeyedQueue;
+        settings.mode = QueueMode::KeyedQueue;
     }
-    dead_letters(image, &settings)?;
+    check_dlq_topic(image, &settings)?;
     Ok(settings)
 }
 
 /// Parses a queue mode. `current` is the mode of the existing queue, which cannot be changed.
-fn mode(text: &str, known: Option<Mode>) -> Result<Mode, ApiError> {
+fn parse_mode(text: &str, current: Option<QueueMode>) -> Result<QueueMode, ApiError> {
     let mode = match text {
-        "queue" => Mode::Queue,
-        "keyed-queue" | "keyed_queue" => Mode::KeyedQueue,
+        "queue" => QueueMode::Queue,
+        "keyed-queue" | "keyed_queue" => QueueMode::KeyedQueue,
         other => {
-            let shown: String = other.chars().take(60).collect();
-            return Err(invalid(format!("invalid queue mode {shown:?}: must be queue or keyed-queue")));
+            let truncated: String = other.chars().take(60).collect();
+            return Err(invalid(format!("invalid queue mode {truncated:?}: must be queue or keyed-queue")));
         }
     };
-    match known.filter(|known| *known != mode) {
+    match current.filter(|current| *current != mode) {
         None => Ok(mode),
-        Some(known) => Err(ApiError::new(
+        Some(current) => Err(ApiError::new(
             ErrorCode::GroupModeDiffers,
-            format!("the group has mode {}, which cannot be changed", known.name()),
+            format!("the group has mode {}, which cannot be changed", current.name()),
         )
         .hint("create another group for the same topics")),
     }
 }
 
-fn subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
+fn parse_subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
     if names.len() > SUBSCRIPTIONS_MAX {
         let message =
             format!("a queue can read at most {SUBSCRIPTIONS_MAX} topics and patterns, got {}", names.len());
@@ -181,7 +182,7 @@ fn subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
 
 /// Validates the dead-letter topic. It is required if `max_attempts` is set, and it must exist, not be
 /// compacted, and not be read by the queue itself.
-fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
+fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
     let Some(topic) = &settings.dead_letters else {
         if settings.max_attempts == 0 {
             return Ok(());
@@ -197,7 +198,7 @@ fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), A
         let message = format!("topic {topic:?} cannot be the dead-letter topic because the queue reads it");
         return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("choose another topic"));
     }
-    if image.topic(topic).is_some_and(|known| known.is_compacted()) {
+    if image.topic(topic).is_some_and(|existing| existing.is_compacted()) {
         let message = format!("topic {topic:?} is compacted and would keep only one dead letter per key");
         return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("choose another topic"));
     }
@@ -210,19 +211,19 @@ fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), A
 }
 
 /// Applies an update to the push settings and performs the checks that need no DNS lookup.
-fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, ApiError> {
-    let was_topic = push.url.starts_with(TO_TOPIC);
-    match wishes.url.as_ref().map(|url| url.starts_with(TO_TOPIC)) {
+fn apply_push_update(mut push: PushSettings, update: PushUpdate) -> Result<PushSettings, ApiError> {
+    let was_topic = push.url.starts_with(TOPIC_URL_PREFIX);
+    match update.url.as_ref().map(|url| url.starts_with(TOPIC_URL_PREFIX)) {
         // Routes use the maximum batch size, because no external endpoint has to parse the request.
-        Some(true) if !was_topic => push.batch = BATCH_MAX,
+        Some(true) if !was_topic => push.batch = MAX_BATCH_RECORDS,
         Some(false) if was_topic => push.batch = PushSettings::default().batch,
         _ => {}
     }
-    push.url = wishes.url.unwrap_or(push.url);
+    push.url = update.url.unwrap_or(push.url);
     if push.url.is_empty() {
         return Err(ApiError::new(ErrorCode::InvalidEndpoint, "the subscription has no URL"));
     }
-    if let Some(headers) = wishes.headers {
+    if let Some(headers) = update.headers {
         let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         if headers.len() > HEADERS_MAX || bytes > HEADER_BYTES_MAX {
             return Err(invalid(format!(
@@ -232,39 +233,40 @@ fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, 
         push.headers =
             headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), Secret(value))).collect();
     }
-    push.batch = wishes.batch.unwrap_or(push.batch);
-    if !(1..=BATCH_MAX).contains(&push.batch) {
+    push.batch = update.batch.unwrap_or(push.batch);
+    if !(1..=MAX_BATCH_RECORDS).contains(&push.batch) {
         return Err(invalid(format!(
-            "invalid batch size {}: must be between 1 and {BATCH_MAX} records",
+            "invalid batch size {}: must be between 1 and {MAX_BATCH_RECORDS} records",
             push.batch
         )));
     }
-    push.rate = wishes.rate.unwrap_or(push.rate);
-    if let Some(timeout) = wishes.timeout {
-        if !ANSWER.contains(&timeout) {
+    push.rate = update.rate.unwrap_or(push.rate);
+    if let Some(timeout) = update.timeout {
+        if !TIMEOUT_RANGE.contains(&timeout) {
             return Err(invalid(format!(
                 "invalid response timeout {timeout:?}: must be between 100ms and 5m"
             )));
         }
-        push.timeout_ms = millis_32(timeout);
+        push.timeout_ms = millis_u32(timeout);
     }
-    let terms = &mut push.terms;
-    terms.max_in_flight = wishes.max_in_flight.unwrap_or(terms.max_in_flight);
-    if let Some(timeout) = wishes.connect_timeout {
-        if !ANSWER.contains(&timeout) {
+    let options = &mut push.terms;
+    options.max_in_flight = update.max_in_flight.unwrap_or(options.max_in_flight);
+    if let Some(timeout) = update.connect_timeout {
+        if !TIMEOUT_RANGE.contains(&timeout) {
             return Err(invalid(format!(
                 "invalid connect timeout {timeout:?}: must be between 100ms and 5m"
             )));
         }
-        terms.connect_timeout_ms = millis_32(timeout);
+        options.connect_timeout_ms = millis_u32(timeout);
     }
-    if let Some(every) = wishes.probe_every {
-        if !every.is_zero() && !PROBES.contains(&every) {
+    if let Some(interval) = update.probe_every {
+        if !interval.is_zero() && !PROBE_INTERVAL_RANGE.contains(&interval) {
             return Err(invalid(format!(
-                "invalid probe interval {every:?}: must be between 1s and 24h, or 0 to disable probing"
+                "invalid probe interval {interval:?}: must be between 1s and 24h, or 0 to disable \
+                     probing"
             )));
         }
-        terms.probe_every_ms = millis_32(every);
+        options.probe_every_ms = millis_u32(interval);
     }
     Ok(push)
 }
@@ -273,82 +275,83 @@ fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, 
 mod tests {
     use super::*;
     use engine::metadata::command::Command;
-    use engine::metadata::state::testing::{Cluster, create};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
-    fn check(wishes: QueueWishes) -> Result<QueueSettings, ErrorCode> {
-        let mut cluster = Cluster::of(1);
-        cluster.fine(Command::CreateTopic(create(1, "orders.dlq", 1, 1)));
-        let topics = if wishes.topics.is_empty() { vec!["orders".to_owned()] } else { wishes.topics.clone() };
-        settings(cluster.state.image(), QueueSettings::default(), QueueWishes { topics, ..wishes }, true)
+    fn check(update: QueueUpdate) -> Result<QueueSettings, ErrorCode> {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders.dlq", 1, 1)));
+        let topics = if update.topics.is_empty() { vec!["orders".to_owned()] } else { update.topics.clone() };
+        apply_update(cluster.state.image(), QueueSettings::default(), QueueUpdate { topics, ..update }, true)
             .map_err(|error| error.code)
     }
 
     #[test]
-    fn wishes_become_settings_or_a_named_error() {
+    fn update_yields_settings_or_specific_error_code() {
         let text = |text: &str| Some(text.to_owned());
         let dlq =
-            QueueWishes { max_attempts: Some(3), dead_letters: text("orders.dlq"), ..QueueWishes::default() };
+            QueueUpdate { max_attempts: Some(3), dead_letters: text("orders.dlq"), ..QueueUpdate::default() };
         assert_eq!(check(dlq.clone()).unwrap().max_attempts, 3);
-        let itself = QueueWishes { topics: vec!["orders.>".into()], ..dlq.clone() };
-        let missing = QueueWishes { dead_letters: text("no.dlq"), ..dlq.clone() };
-        let nowhere = QueueWishes { dead_letters: None, ..dlq };
-        for wishes in [itself, missing, nowhere] {
-            assert_eq!(check(wishes), Err(ErrorCode::NoDeadLetterTopic));
+        let self_consuming = QueueUpdate { topics: vec!["orders.>".into()], ..dlq.clone() };
+        let missing = QueueUpdate { dead_letters: text("no.dlq"), ..dlq.clone() };
+        let no_dlq = QueueUpdate { dead_letters: None, ..dlq };
+        for update in [self_consuming, missing, no_dlq] {
+            assert_eq!(check(update), Err(ErrorCode::NoDeadLetterTopic));
         }
-        let wrong = [
-            (QueueWishes { mode: text("stream"), ..QueueWishes::default() }, ErrorCode::InvalidRequest),
-            (QueueWishes { start: text("@-1h"), ..QueueWishes::default() }, ErrorCode::InvalidRequest),
+        let rejected = [
+            (QueueUpdate { mode: text("stream"), ..QueueUpdate::default() }, ErrorCode::InvalidRequest),
+            (QueueUpdate { start: text("@-1h"), ..QueueUpdate::default() }, ErrorCode::InvalidRequest),
             (
-                QueueWishes { lease: Some(Duration::from_millis(999)), ..QueueWishes::default() },
+                QueueUpdate { lease: Some(Duration::from_millis(999)), ..QueueUpdate::default() },
                 ErrorCode::InvalidRequest,
             ),
             (
-                QueueWishes { backoff_first: Some(Duration::from_hours(1)), ..QueueWishes::default() },
+                QueueUpdate { initial_backoff: Some(Duration::from_hours(1)), ..QueueUpdate::default() },
                 ErrorCode::InvalidRequest,
             ),
-            (QueueWishes { filter: text("key ="), ..QueueWishes::default() }, ErrorCode::InvalidFilter),
+            (QueueUpdate { filter: text("key ="), ..QueueUpdate::default() }, ErrorCode::InvalidFilter),
             (
-                QueueWishes { topics: vec!["a b".into()], ..QueueWishes::default() },
+                QueueUpdate { topics: vec!["a b".into()], ..QueueUpdate::default() },
                 ErrorCode::InvalidTopicName,
             ),
             (
-                QueueWishes { push: Some(PushWishes::default()), ..QueueWishes::default() },
+                QueueUpdate { push: Some(PushUpdate::default()), ..QueueUpdate::default() },
                 ErrorCode::InvalidEndpoint,
             ),
         ];
-        for (wishes, code) in wrong {
-            assert_eq!(check(wishes.clone()), Err(code), "{wishes:?}");
+        for (update, code) in rejected {
+            assert_eq!(check(update.clone()), Err(code), "{update:?}");
         }
-        let push = PushWishes { url: text("https://example.com"), ..PushWishes::default() };
-        let settings = check(QueueWishes { push: Some(push), ..QueueWishes::default() }).unwrap();
-        assert_eq!(settings.start, Start::Latest, "a subscription should default to new records only");
-        let moved =
+        let push = PushUpdate { url: text("https://example.com"), ..PushUpdate::default() };
+        let settings = check(QueueUpdate { push: Some(push), ..QueueUpdate::default() }).unwrap();
+        assert_eq!(settings.start, QueueStart::Latest, "a subscription should default to new records only");
+        let switched =
             ["topic:copy", "https://example.com"].into_iter().fold(PushSettings::default(), |push, url| {
-                let wishes = PushWishes { url: text(url), ..PushWishes::default() };
-                endpoint(push, wishes).unwrap()
+                let update = PushUpdate { url: text(url), ..PushUpdate::default() };
+                apply_push_update(push, update).unwrap()
             });
         assert_eq!(
-            moved.batch,
+            switched.batch,
             PushSettings::default().batch,
             "only routes should default to the maximum batch size"
         );
-        let reached = |connect_timeout, probe_every| {
-            let push = PushWishes {
+        let with_options = |connect_timeout, probe_every| {
+            let push = PushUpdate {
                 url: text("https://example.com"),
                 connect_timeout,
                 probe_every,
-                ..PushWishes::default()
+                ..PushUpdate::default()
             };
-            check(QueueWishes { push: Some(push), ..QueueWishes::default() })
+            check(QueueUpdate { push: Some(push), ..QueueUpdate::default() })
                 .map(|settings| settings.push.unwrap().terms)
         };
-        assert_eq!(reached(None, Some(Duration::ZERO)).unwrap().probe_every_ms, 0);
-        assert!(reached(None, None).unwrap().is_usual());
-        for (connecting, probing) in
+        assert_eq!(with_options(None, Some(Duration::ZERO)).unwrap().probe_every_ms, 0);
+        assert!(with_options(None, None).unwrap().is_default());
+        for (connect_ms, probe_ms) in
             [(Some(0), None), (Some(400_000), None), (None, Some(999)), (None, Some(90_000_000))]
         {
-            let wrong = reached(connecting.map(Duration::from_millis), probing.map(Duration::from_millis));
-            assert_eq!(wrong, Err(ErrorCode::InvalidRequest), "{connecting:?} {probing:?}");
+            let rejected =
+                with_options(connect_ms.map(Duration::from_millis), probe_ms.map(Duration::from_millis));
+            assert_eq!(rejected, Err(ErrorCode::InvalidRequest), "{connect_ms:?} {probe_ms:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
-use engine::queue::Ranges;
+use engine::queue::OffsetRanges;
 use engine::queue::{PushSettings, Queue, QueueSettings};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
@@ -14,34 +14,34 @@ use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 
-use crate::groups::BoundsQuery;
+use crate::groups::OffsetRangeQuery;
 use crate::queues::Queues;
-use crate::queues::ask::Ask;
+use crate::queues::ask::QueueCommand;
 use crate::queues::endpoint::EndpointReport;
-use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartition, QueueStanding};
+use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartition, QueuePartitionStatus};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
 /// Timeout for counting the dead letters of a queue.
-const COUNTED_WITHIN: Duration = Duration::from_secs(2);
+const DLQ_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of recent webhook attempts in a queue description.
-const ATTEMPTS_MAX: usize = 20;
+const MAX_REPORTED_ATTEMPTS: usize = 20;
 
 /// One broker's report on a queue, covering the partitions that it leads.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct QueueWord {
-    pub(crate) partitions: BTreeMap<TopicPartition, (QueueStanding, Ranges)>,
+pub(crate) struct LeaderQueueReport {
+    pub(crate) partitions: BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>,
     pub(crate) endpoint: Option<EndpointReport>,
-    pub(crate) dead: u64,
+    pub(crate) dead_lettered: u64,
     /// Status of the requested record: attempt count, state description, and due or lease expiry time.
     pub(crate) record: Option<(u32, String, Option<i64>)>,
 }
 
 /// Optional details to include in a [`LeaderQueueReport`].
 #[derive(Debug, Clone, Default)]
-pub(crate) struct QueueQuestion {
+pub(crate) struct QueueReportQuery {
     pub(crate) record: Option<(TopicPartition, Offset)>,
-    pub(crate) with_done: bool,
+    pub(crate) with_acked: bool,
 }
 
 impl Queues {
@@ -55,16 +55,18 @@ impl Queues {
         request: ListQueuesRequest,
     ) -> BoxFuture<'_, Result<Vec<QueueDescription>, ApiError>> {
         let context = context.clone();
-        self.serve(self.admit(&context, Operation::ListQueues, &[]), async move {
-            let image = self.parts().metadata.image();
-            let is_wanted = |queue: &&Arc<Queue>| {
+        self.run_admitted(self.admit(&context, Operation::ListQueues, &[]), async move {
+            let image = self.deps().metadata.image();
+            let is_listed = |queue: &&Arc<Queue>| {
                 queue.name.0.contains(&request.filter)
                     && (!request.push_only || queue.settings.push.is_some())
-                    && self.sees(&context, ResourceKind::Group, &queue.name.0)
+                    && self.may_describe(&context, ResourceKind::Group, &queue.name.0)
             };
-            let queues = image.queues.values().filter(is_wanted);
-            let shown = |queue: &Arc<Queue>| self.shown(&context, QueueDescription::of(queue.clone(), false));
-            Ok(queues.map(shown).collect())
+            let queues = image.queues.values().filter(is_listed);
+            let describe = |queue: &Arc<Queue>| {
+                self.redact_endpoint(&context, QueueDescription::from_queue(queue.clone(), false))
+            };
+            Ok(queues.map(describe).collect())
         })
     }
 
@@ -78,49 +80,53 @@ impl Queues {
         name: String,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::DescribeQueue, &[&name]), async move {
-            let queue = self.users_queue(&name, deadline).await?;
-            let image = self.parts().metadata.image();
-            let words = self.words_of(&image, &queue, &QueueQuestion::default(), deadline).await;
-            let mut description = QueueDescription::of(queue.clone(), false);
-            let mut known = BTreeMap::new();
-            for word in words {
-                description.dead += word.dead;
-                merge(&mut description.endpoint, word.endpoint);
-                known.extend(word.partitions);
+        self.run_admitted(self.admit(&context, Operation::DescribeQueue, &[&name]), async move {
+            let queue = self.find_user_queue(&name, deadline).await?;
+            let image = self.deps().metadata.image();
+            let reports = self.leader_reports(&image, &queue, &QueueReportQuery::default(), deadline).await;
+            let mut description = QueueDescription::from_queue(queue.clone(), false);
+            let mut statuses = BTreeMap::new();
+            for report in reports {
+                description.dead_letter_count += report.dead_lettered;
+                merge_endpoint_report(&mut description.endpoint, report.endpoint);
+                statuses.extend(report.partitions);
             }
             for topic in image.covered_topics(&queue.settings.topics) {
                 for partition in &topic.partitions {
-                    let of = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                    let silent = || route::elsewhere(&image, topic, partition);
-                    let result = known.remove(&of).map(|(standing, _)| standing).ok_or_else(silent);
+                    let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                    let no_report = || route::redirect_to_leader(&image, topic, partition);
+                    let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
                     description.partitions.push(QueuePartition {
-                        topic: of.topic,
-                        partition: of.partition,
+                        topic: tp.topic,
+                        partition: tp.partition,
                         result,
                     });
                 }
             }
             // Each leader counts only the records that it dead-lettered itself, so prefer the count from the
             // dead-letter topic.
-            let until = deadline.min(Instant::now() + COUNTED_WITHIN);
-            if let Ok(Some(letters)) = timeout_at(until, self.letters_from(&queue, until)).await {
-                description.dead = letters;
+            let until = deadline.min(Instant::now() + DLQ_COUNT_TIMEOUT);
+            if let Ok(Some(count)) = timeout_at(until, self.count_dead_letters(&queue, until)).await {
+                description.dead_letter_count = count;
             }
             self.add_ages(&image, &mut description.partitions, deadline).await;
-            Ok(self.shown(&context, description))
+            Ok(self.redact_endpoint(&context, description))
         })
     }
 
     /// Redacts a description for the caller. Without permission on the subscription, the endpoint's full URL,
     /// which may contain a secret, and its responses are hidden.
-    pub(super) fn shown(&self, context: &RequestContext, description: QueueDescription) -> QueueDescription {
+    pub(super) fn redact_endpoint(
+        &self,
+        context: &RequestContext,
+        description: QueueDescription,
+    ) -> QueueDescription {
         let QueueDescription { queue, .. } = &description;
         let Some(push) = &queue.settings.push else { return description };
-        if self.sees(context, ResourceKind::Subscription, &queue.name.0) {
+        if self.may_describe(context, ResourceKind::Subscription, &queue.name.0) {
             return description;
         }
-        let push = PushSettings { url: place(&push.url), ..push.clone() };
+        let push = PushSettings { url: redact_url(&push.url), ..push.clone() };
         let settings = QueueSettings { push: Some(push), ..queue.settings.clone() };
         let queue = Arc::new(Queue { settings, ..Queue::clone(queue) });
         let endpoint = description.endpoint.map(|report| EndpointReport { attempts: Vec::new(), ..report });
@@ -129,104 +135,116 @@ impl Queues {
 
     /// Fills in the age of the oldest unacknowledged record of each partition.
     async fn add_ages(&self, image: &MetadataImage, partitions: &mut [QueuePartition], deadline: Instant) {
-        let open = |partition: &&mut QueuePartition| {
-            partition.result.as_ref().is_ok_and(|standing| standing.open > 0)
+        let backlogged = |partition: &&mut QueuePartition| {
+            partition.result.as_ref().is_ok_and(|status| status.backlog > 0)
         };
-        let mut open: Vec<&mut QueuePartition> = partitions.iter_mut().filter(open).collect();
-        let query = |partition: &&mut QueuePartition| BoundsQuery {
-            of: TopicPartition { topic: partition.topic.clone(), partition: partition.partition },
-            age_of: partition.result.as_ref().ok().map(|standing| Offset(standing.floor)),
+        let mut backlogged: Vec<&mut QueuePartition> = partitions.iter_mut().filter(backlogged).collect();
+        let query = |partition: &&mut QueuePartition| OffsetRangeQuery {
+            topic_partition: TopicPartition {
+                topic: partition.topic.clone(),
+                partition: partition.partition,
+            },
+            age_at_offset: partition.result.as_ref().ok().map(|status| Offset(status.floor)),
             timestamp_ms: None,
         };
-        let queries: Vec<BoundsQuery> = open.iter().map(query).collect();
-        let ages = self.bounds(image, &queries, false, deadline).await;
-        for (partition, bounds) in open.iter_mut().zip(ages) {
-            if let (Ok(standing), Ok(bounds)) = (&mut partition.result, bounds) {
-                standing.oldest_ms = bounds.age_ms.unwrap_or_default();
+        let queries: Vec<OffsetRangeQuery> = backlogged.iter().map(query).collect();
+        let ages = self.offset_ranges(image, &queries, false, deadline).await;
+        for (partition, bounds) in backlogged.iter_mut().zip(ages) {
+            if let (Ok(status), Ok(bounds)) = (&mut partition.result, bounds) {
+                status.oldest_ms = bounds.age_ms.unwrap_or_default();
             }
         }
     }
 
     /// The status of a queue in each partition whose leader responds.
-    pub(super) async fn standing_of(
+    pub(super) async fn partition_statuses(
         &self,
         queue: &Queue,
         deadline: Instant,
-    ) -> BTreeMap<TopicPartition, QueueStanding> {
-        let image = self.parts().metadata.image();
-        let words = self.words_of(&image, queue, &QueueQuestion::default(), deadline).await;
-        words.into_iter().flat_map(|word| word.partitions).map(|(of, (standing, _))| (of, standing)).collect()
+    ) -> BTreeMap<TopicPartition, QueuePartitionStatus> {
+        let image = self.deps().metadata.image();
+        let reports = self.leader_reports(&image, queue, &QueueReportQuery::default(), deadline).await;
+        reports
+            .into_iter()
+            .flat_map(|report| report.partitions)
+            .map(|(tp, (status, _))| (tp, status))
+            .collect()
     }
 
     /// Collects reports on a queue from all of its partition leaders that respond.
-    pub(super) async fn words_of(
+    pub(super) async fn leader_reports(
         &self,
         image: &MetadataImage,
         queue: &Queue,
-        question: &QueueQuestion,
+        query: &QueueReportQuery,
         deadline: Instant,
-    ) -> Vec<QueueWord> {
-        let asked = self.leaders_of_queue(image, queue).into_iter().map(|leader: BrokerId| async move {
-            if leader == self.me {
-                Some(self.queue_word(queue, question).await)
+    ) -> Vec<LeaderQueueReport> {
+        let requests = self.leaders_of_queue(image, queue).into_iter().map(|leader: BrokerId| async move {
+            if leader == self.broker_id {
+                Some(self.local_queue_report(queue, query).await)
             } else {
-                self.ask_queue_word(leader, &queue.name.0, question, deadline).await.ok()
+                self.remote_queue_report(leader, &queue.name.0, query, deadline).await.ok()
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Builds this broker's report on a queue.
-    pub(crate) async fn queue_word(&self, queue: &Queue, question: &QueueQuestion) -> QueueWord {
-        let endpoint = self.hub.pusher().and_then(|pusher| pusher.report(queue));
-        let mut word = QueueWord { endpoint, ..QueueWord::default() };
-        let Some(task) = self.hub.task_of(queue.id) else { return word };
-        let (reply, answer) = oneshot::channel();
-        if task.ask(Ask::Standing(question.with_done, reply)).await
-            && let Ok((partitions, dead)) = answer.await
+    pub(crate) async fn local_queue_report(
+        &self,
+        queue: &Queue,
+        query: &QueueReportQuery,
+    ) -> LeaderQueueReport {
+        let endpoint = self.registry.pusher().and_then(|pusher| pusher.report(queue));
+        let mut report = LeaderQueueReport { endpoint, ..LeaderQueueReport::default() };
+        let Some(task) = self.registry.task_handle(queue.id) else { return report };
+        let (reply, response) = oneshot::channel();
+        if task.send(QueueCommand::GetStatus(query.with_acked, reply)).await
+            && let Ok((partitions, dead)) = response.await
         {
-            (word.partitions, word.dead) = (partitions, dead);
+            (report.partitions, report.dead_lettered) = (partitions, dead);
         }
-        if let Some((of, offset)) = &question.record {
-            let (reply, answer) = oneshot::channel();
-            if task.ask(Ask::Word(of.clone(), offset.0, reply)).await {
-                let found = answer.await.ok().flatten();
-                word.record = found.map(|(attempts, word, until_ms)| (attempts, word.to_owned(), until_ms));
+        if let Some((tp, offset)) = &query.record {
+            let (reply, response) = oneshot::channel();
+            if task.send(QueueCommand::GetRecordStatus(tp.clone(), offset.0, reply)).await {
+                let found = response.await.ok().flatten();
+                report.record =
+                    found.map(|(attempts, state, until_ms)| (attempts, state.to_owned(), until_ms));
             }
         }
-        word
+        report
     }
 }
 
 /// Reduces a URL to its scheme and host. An ellipsis, which no valid URL contains, marks the omission, so
 /// that the result is not mistaken for the full URL.
-fn place(url: &str) -> String {
+fn redact_url(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let host = rest.split(['/', '?']).next().unwrap_or_default();
     if host.len() == rest.len() { url.to_owned() } else { format!("{scheme}://{host}/…") }
 }
 
 /// Merges another broker's report on an endpoint into `merged`.
-fn merge(known: &mut Option<EndpointReport>, other: Option<EndpointReport>) {
+fn merge_endpoint_report(merged: &mut Option<EndpointReport>, other: Option<EndpointReport>) {
     let Some(other) = other else { return };
-    let Some(known) = known else {
-        *known = Some(other);
+    let Some(merged) = merged else {
+        *merged = Some(other);
         return;
     };
     // Prefer the fault reported by a broker whose circuit breaker is open.
-    if known.last_fault.is_empty() || (other.is_open && !known.is_open) {
-        known.last_fault = other.last_fault;
+    if merged.last_fault.is_empty() || (other.is_circuit_open && !merged.is_circuit_open) {
+        merged.last_fault = other.last_fault;
     }
-    known.is_open |= other.is_open;
+    merged.is_circuit_open |= other.is_circuit_open;
     // Only one broker probes the endpoint.
-    known.silent_since_ms = known.silent_since_ms.or(other.silent_since_ms);
-    known.open_since_ms = known.open_since_ms.into_iter().chain(other.open_since_ms).min();
-    known.in_flight += other.in_flight;
-    known.window += other.window;
-    known.delivered += other.delivered;
-    known.failed += other.failed;
-    known.pause_ms = known.pause_ms.max(other.pause_ms);
-    known.attempts.extend(other.attempts);
-    known.attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.time_ms));
-    known.attempts.truncate(ATTEMPTS_MAX);
+    merged.unreachable_since_ms = merged.unreachable_since_ms.or(other.unreachable_since_ms);
+    merged.open_since_ms = merged.open_since_ms.into_iter().chain(other.open_since_ms).min();
+    merged.in_flight += other.in_flight;
+    merged.window += other.window;
+    merged.delivered += other.delivered;
+    merged.failed += other.failed;
+    merged.pause_ms = merged.pause_ms.max(other.pause_ms);
+    merged.attempts.extend(other.attempts);
+    merged.attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.time_ms));
+    merged.attempts.truncate(MAX_REPORTED_ATTEMPTS);
 }

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 
 /// The result of one request to a webhook endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Attempt {
+pub struct WebhookAttempt {
     /// When the request was sent, in Unix milliseconds.
     pub time_ms: i64,
     /// The value of the request's `webhook-id` header.
@@ -23,18 +23,18 @@ pub struct Attempt {
     /// success.
     pub fault: String,
     /// The start of the response body, as text.
-    pub answer: String,
+    pub response_body: String,
 }
 
 /// The health of a webhook endpoint, as seen by one broker or merged across all brokers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EndpointReport {
     /// True if the circuit breaker is open: only occasional probe requests are sent.
-    pub is_open: bool,
+    pub is_circuit_open: bool,
     /// When the circuit breaker opened, in Unix milliseconds.
     pub open_since_ms: Option<i64>,
     /// Since when an idle endpoint has not accepted probe connections, in Unix milliseconds.
-    pub silent_since_ms: Option<i64>,
+    pub unreachable_since_ms: Option<i64>,
     /// The [`WebhookAttempt::fault`] of the last request that failed since the last success, or of the last
     /// failed connection. Empty if there is none.
     pub last_fault: String,
@@ -43,7 +43,7 @@ pub struct EndpointReport {
     /// Current limit on concurrent requests.
     pub window: u32,
     /// The most recent requests, newest first.
-    pub attempts: Vec<Attempt>,
+    pub attempts: Vec<WebhookAttempt>,
     /// Number of successful requests since the broker started.
     pub delivered: u64,
     /// Number of failed requests since the broker started.
@@ -54,7 +54,7 @@ pub struct EndpointReport {
 
 /// One broker's delivery statistics across all webhook endpoints.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct PushStanding {
+pub struct PushStats {
     /// Number of endpoints whose queues have partitions that this broker leads.
     pub endpoints: u64,
     /// Number of those endpoints that are failing.
@@ -64,7 +64,7 @@ pub struct PushStanding {
     /// Number of requests completed since the broker started.
     pub requests: u64,
     /// Number of completed requests that succeeded.
-    pub done: u64,
+    pub succeeded: u64,
 }
 
 /// Sends requests to webhook endpoints. An injected dependency: the `push` crate implements it, and tests of
@@ -77,11 +77,11 @@ pub trait Pusher: Send + Sync + 'static {
     fn check(&self, queue: &Queue) -> BoxFuture<'_, Result<(), ApiError>>;
 
     /// Sends a synthetic test record and returns the result.
-    fn test(&self, queue: Arc<Queue>) -> BoxFuture<'_, Attempt>;
+    fn test(&self, queue: Arc<Queue>) -> BoxFuture<'_, WebhookAttempt>;
 
     /// The health of the queue's endpoint, as seen by this broker.
     fn report(&self, queue: &Queue) -> Option<EndpointReport>;
 
     /// This broker's delivery statistics across all endpoints.
-    fn standing(&self) -> PushStanding;
+    fn stats(&self) -> PushStats;
 }

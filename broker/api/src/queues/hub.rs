@@ -11,62 +11,62 @@ use tokio_util::sync::CancellationToken;
 
 use crate::queues::ask::{LedPartition, QueueHandle};
 use crate::queues::endpoint::Pusher;
-use crate::queues::partition::ReadAhead;
+use crate::queues::partition::ReadAheadBudget;
 
 /// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
 /// the memory limit.
-const READ_AHEAD_MAX: usize = 256 << 20;
+const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
 
 /// This broker's queue tasks and their shared resources.
-pub(crate) struct Hub {
-    pub(super) queue_tasks: Mutex<BTreeMap<QueueId, Open>>,
-    pub(super) pushed: watch::Sender<Arc<Vec<Arc<Queue>>>>,
-    pub(super) read_ahead: Arc<ReadAhead>,
+pub(crate) struct QueueRegistry {
+    pub(super) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
+    pub(super) push_queues: watch::Sender<Arc<Vec<Arc<Queue>>>>,
+    pub(super) read_ahead: Arc<ReadAheadBudget>,
     pub(super) pusher: OnceLock<Arc<dyn Pusher>>,
     pub(super) tasks: OnceLock<Tasks>,
-    turn: AtomicUsize,
+    round_robin: AtomicUsize,
 }
 
 /// A running queue task, with the settings and partitions that were last sent to it.
 #[derive(Clone)]
-pub(super) struct Open {
+pub(super) struct QueueTaskEntry {
     pub(super) handle: QueueHandle,
     pub(super) queue: Arc<Queue>,
     pub(super) led: Vec<LedPartition>,
     pub(super) stop: CancellationToken,
 }
 
-impl Default for Hub {
+impl Default for QueueRegistry {
     fn default() -> Self {
         Self {
             queue_tasks: Mutex::default(),
-            pushed: watch::Sender::default(),
-            read_ahead: Arc::new(ReadAhead::new(memory_limit().part(16, READ_AHEAD_MAX))),
+            push_queues: watch::Sender::default(),
+            read_ahead: Arc::new(ReadAheadBudget::new(memory_limit().fraction(16, MAX_READ_AHEAD_BYTES))),
             pusher: OnceLock::new(),
             tasks: OnceLock::new(),
-            turn: AtomicUsize::new(0),
+            round_robin: AtomicUsize::new(0),
         }
     }
 }
 
-impl Hub {
-    pub(super) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, Open>> {
+impl QueueRegistry {
+    pub(super) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The handle of a queue's task, or `None` if this broker runs no task for the queue.
-    pub(super) fn task_of(&self, queue: QueueId) -> Option<QueueHandle> {
-        self.queue_tasks().get(&queue).map(|open| open.handle.clone())
+    pub(super) fn task_handle(&self, queue: QueueId) -> Option<QueueHandle> {
+        self.queue_tasks().get(&queue).map(|entry| entry.handle.clone())
     }
 
     /// The queues that have a task on this broker.
-    pub(super) fn open(&self) -> Vec<Arc<Queue>> {
-        self.queue_tasks().values().map(|open| open.queue.clone()).collect()
+    pub(super) fn active_queues(&self) -> Vec<Arc<Queue>> {
+        self.queue_tasks().values().map(|entry| entry.queue.clone()).collect()
     }
 
     /// Returns the next value of a counter for round-robin selection.
-    pub(super) fn next_turn(&self) -> usize {
-        self.turn.fetch_add(1, Ordering::Relaxed)
+    pub(super) fn next_round_robin(&self) -> usize {
+        self.round_robin.fetch_add(1, Ordering::Relaxed)
     }
 
     /// The task scope for background work on behalf of workers; `None` until [`super::Queues::serve_queues`]

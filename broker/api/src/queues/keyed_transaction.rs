@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::transaction::{ONCE, Outcome, State, Transaction};
+use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnOutcome, TxnState};
 use wire::ids::TopicId;
 
 use crate::{CommitOffsetsRequest, Principal, ProduceItem, ProducePayload};
@@ -29,13 +29,13 @@ impl KeyedTransaction {
         commit: Option<&CommitOffsetsRequest>,
     ) -> Self {
         let with_id = |id: String, checksum| {
-            let is_used = image.transactions.get(&id).is_some_and(|known| is_used(known));
+            let is_used = image.transactions.get(&id).is_some_and(|txn| is_used(txn));
             Self { id, checksum, is_used }
         };
         let id = transactional_id(principal, key);
-        let (known, by_name) = (image.transactions.get(&id), request_checksum(items, commit, None));
+        let (txn, by_name) = (image.transactions.get(&id), request_checksum(items, commit, None));
         if image.feature_level < level::KEY_CHECKSUMS
-            || known.is_some_and(|known| known.request == Some(by_name))
+            || txn.is_some_and(|txn| txn.request_checksum == Some(by_name))
         {
             return with_id(id, by_name);
         }
@@ -45,15 +45,15 @@ impl KeyedTransaction {
         let checksum = request_checksum(items, commit, Some(topic_ids));
         // The key is free again if all topics are newer than its last use. If only some are, the request is rejected, because it would
         // write to the others twice. A retry is recognised by its checksum alone, so clock skew cannot cause a duplicate.
-        let is_free_again = known.is_some_and(|known| {
-            is_used(known)
-                && known.request != Some(checksum)
-                && created_ms.values().min().is_some_and(|oldest_ms| *oldest_ms > known.changed_ms)
+        let is_reusable = txn.is_some_and(|txn| {
+            is_used(txn)
+                && txn.request_checksum != Some(checksum)
+                && created_ms.values().min().is_some_and(|oldest_ms| *oldest_ms > txn.changed_ms)
         });
         // No key contains a space.
         let successor = format!("{id} {topic_ids:08x}");
         let has_successor = image.transactions.get(&successor).is_some();
-        with_id(if is_free_again || has_successor { successor } else { id }, checksum)
+        with_id(if is_reusable || has_successor { successor } else { id }, checksum)
     }
 
     /// True if an atomic request has used the key for these topics. Cheap if no atomic request has used it at all.
@@ -68,11 +68,11 @@ impl KeyedTransaction {
 }
 
 pub(super) fn transactional_id(principal: &Principal, key: &str) -> String {
-    format!("{ONCE}key/{}/{key}", principal.name())
+    format!("{INTERNAL_ID_PREFIX}key/{}/{key}", principal.name())
 }
 
-fn is_used(transaction: &Transaction) -> bool {
-    transaction.last == Some(Outcome::Commit) || matches!(transaction.state, State::Open { .. })
+fn is_used(transaction: &TransactionMetadata) -> bool {
+    transaction.last_outcome == Some(TxnOutcome::Commit) || matches!(transaction.state, TxnState::Open { .. })
 }
 
 /// A checksum of what a request writes and commits, without the timestamps of its records. It is stored, so it must never change.
@@ -111,8 +111,8 @@ fn request_checksum(
     }
     commit.iter().for_each(|commit| add(commit.group.as_bytes()));
     for commit in commit.iter().flat_map(|commit| &commit.offsets) {
-        add(commit.of.topic.as_bytes());
-        add(&commit.of.partition.0.to_le_bytes());
+        add(commit.topic_partition.topic.as_bytes());
+        add(&commit.topic_partition.partition.0.to_le_bytes());
         add(&commit.offset.0.to_le_bytes());
     }
     sum

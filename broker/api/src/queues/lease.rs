@@ -5,7 +5,7 @@
 //! topic. A new leader does not know its predecessor's leases, and must distinguish them from leases of other
 //! queues or of an earlier topic with the same name.
 //!
-//! From [`engine::metadata::level::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
+//! From [`engine::metadata::require_kafka_groups::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
 //! first offset and count in hex: `orders/3@4711:1f000000025e6c1a2b.1267.50`. The checksum covers the run, so a new leader can tell
 //! which records the lease is for. All leases of a run have the same text after the colon, so clients can merge them into ranges.
 
@@ -19,16 +19,16 @@ use wire::ids::{PartitionIndex, TopicId, TopicPartition};
 use wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Maximum number of offsets in one lease range.
-const RANGE_MAX: u64 = 10_000;
+const MAX_RANGE_LEN: u64 = 10_000;
 
 /// A run of consecutive offsets, as (first offset, count).
-pub(super) type Run = (u64, u64);
+pub(super) type OffsetRun = (u64, u64);
 
 /// A lease on one record, or on a range of records that were delivered together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
     /// The partition of the leased records.
-    pub(super) of: TopicPartition,
+    pub(super) topic_partition: TopicPartition,
     /// Offset of the first record.
     pub(super) first: u64,
     /// Offset of the last record, inclusive.
@@ -36,8 +36,8 @@ pub(super) struct Lease {
     /// The lease number.
     pub(super) number: u64,
     /// The run of offsets delivered with this lease, or `None` for the older format that omits it.
-    delivered: Option<Run>,
-    proof: u32,
+    delivered: Option<OffsetRun>,
+    checksum: u32,
 }
 
 impl Lease {
@@ -45,13 +45,13 @@ impl Lease {
     /// covers the topic name, as on older brokers.
     pub(super) fn new(
         (queue, topic): (QueueId, Option<TopicId>),
-        of: TopicPartition,
+        tp: TopicPartition,
         (offset, number): (u64, u64),
-        delivered: Option<Run>,
+        delivered: Option<OffsetRun>,
     ) -> Self {
-        let proven = topic.as_ref().map_or(of.topic.as_bytes(), |topic| topic.0.as_bytes());
-        let proof = proof(queue, proven, (of.partition, number), delivered);
-        Self { of, first: offset, last: offset, number, delivered, proof }
+        let topic_bytes = topic.as_ref().map_or(tp.topic.as_bytes(), |topic| topic.0.as_bytes());
+        let checksum = lease_checksum(queue, topic_bytes, (tp.partition, number), delivered);
+        Self { topic_partition: tp, first: offset, last: offset, number, delivered, checksum }
     }
 
     /// False if the lease shows that this record was not delivered with it.
@@ -61,19 +61,20 @@ impl Lease {
 
     /// True if this queue issued the lease for this topic. Also accepts a checksum over the topic name, as
     /// issued before all brokers supported topic ids in leases.
-    pub(super) fn is_of(&self, queue: QueueId, topic: TopicId) -> bool {
-        let topics = [topic.0.as_bytes().as_slice(), self.of.topic.as_bytes()];
-        topics
-            .iter()
-            .any(|topic| self.proof == proof(queue, topic, (self.of.partition, self.number), self.delivered))
+    pub(super) fn is_issued_by(&self, queue: QueueId, topic: TopicId) -> bool {
+        let topics = [topic.0.as_bytes().as_slice(), self.topic_partition.topic.as_bytes()];
+        topics.iter().any(|topic| {
+            self.checksum
+                == lease_checksum(queue, topic, (self.topic_partition.partition, self.number), self.delivered)
+        })
     }
 }
 
-fn proof(
+fn lease_checksum(
     queue: QueueId,
     topic: &[u8],
     (partition, number): (PartitionIndex, u64),
-    delivered: Option<Run>,
+    delivered: Option<OffsetRun>,
 ) -> u32 {
     let parts: [&[u8]; 4] = [queue.0.as_bytes(), topic, &partition.0.to_le_bytes(), &number.to_le_bytes()];
     let crc = parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
@@ -83,12 +84,19 @@ fn proof(
 
 impl fmt::Display for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { of: TopicPartition { topic, partition }, first, last, number, delivered, proof } = self;
+        let Self {
+            topic_partition: TopicPartition { topic, partition },
+            first,
+            last,
+            number,
+            delivered,
+            checksum,
+        } = self;
         write!(f, "{topic}/{partition}@{first}")?;
         if last > first {
             write!(f, "-{last}")?;
         }
-        write!(f, ":{number:x}{proof:08x}")?;
+        write!(f, ":{number:x}{checksum:08x}")?;
         delivered.map_or(Ok(()), |(first, count)| write!(f, ".{first:x}.{count:x}"))
     }
 }
@@ -98,52 +106,53 @@ impl FromStr for Lease {
 
     fn from_str(text: &str) -> Result<Self, ApiError> {
         let parse = || {
-            let (place, number) = text.rsplit_once(':')?;
-            let (of, offsets) = place.rsplit_once('@')?;
+            let (location, number) = text.rsplit_once(':')?;
+            let (partition_name, offsets) = location.rsplit_once('@')?;
             let (topic, partition) =
-                of.rsplit_once('/').filter(|(topic, _)| topic.len() <= TOPIC_NAME_LEN_MAX)?;
+                partition_name.rsplit_once('/').filter(|(topic, _)| topic.len() <= TOPIC_NAME_LEN_MAX)?;
             let (first, last) = offsets.split_once('-').unwrap_or((offsets, offsets));
-            let (first, last) = (digits(first)?, digits(last)?);
+            let (first, last) = (parse_decimal(first)?, parse_decimal(last)?);
             let (number, delivered) = match number.split_once('.') {
                 None => (number, None),
                 Some((number, run)) => {
                     let (first, count) = run.split_once('.')?;
-                    (number, Some((hex(first)?, hex(count)?)))
+                    (number, Some((parse_hex(first)?, parse_hex(count)?)))
                 }
             };
             let is_hex =
                 (9..=24).contains(&number.len()) && number.bytes().all(|byte| byte.is_ascii_hexdigit());
-            let (number, proof) = number.split_at_checked(number.len().checked_sub(8)?).filter(|_| is_hex)?;
-            let partition = PartitionIndex(u32::try_from(digits(partition)?).ok()?);
+            let (number, checksum) =
+                number.split_at_checked(number.len().checked_sub(8)?).filter(|_| is_hex)?;
+            let partition = PartitionIndex(u32::try_from(parse_decimal(partition)?).ok()?);
             Some(Self {
-                of: TopicPartition { topic: topic.to_owned(), partition },
+                topic_partition: TopicPartition { topic: topic.to_owned(), partition },
                 first,
                 last,
                 number: u64::from_str_radix(number, 16).ok()?,
                 delivered,
-                proof: u32::from_str_radix(proof, 16).ok()?,
+                checksum: u32::from_str_radix(checksum, 16).ok()?,
             })
         };
-        let shown: String = text.chars().take(80).collect();
+        let truncated: String = text.chars().take(80).collect();
         let lease = parse().ok_or_else(|| {
-            ApiError::new(ErrorCode::UnknownLease, format!("invalid lease {shown:?}"))
+            ApiError::new(ErrorCode::UnknownLease, format!("invalid lease {truncated:?}"))
                 .reason("a lease has the form orders/3@4711:1f000000025e6c1a2b")
         })?;
-        if lease.first > lease.last || lease.last - lease.first >= RANGE_MAX {
-            return Err(ApiError::new(ErrorCode::UnknownLease, format!("invalid lease range {shown:?}"))
-                .reason(format!("a range must be ascending and cover at most {RANGE_MAX} records")));
+        if lease.first > lease.last || lease.last - lease.first >= MAX_RANGE_LEN {
+            return Err(ApiError::new(ErrorCode::UnknownLease, format!("invalid lease range {truncated:?}"))
+                .reason(format!("a range must be ascending and cover at most {MAX_RANGE_LEN} records")));
         }
         Ok(lease)
     }
 }
 
 /// Parses a decimal number that has no sign or whitespace.
-fn digits(text: &str) -> Option<u64> {
+fn parse_decimal(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
 /// Parses a hexadecimal number that has no sign or whitespace.
-fn hex(text: &str) -> Option<u64> {
+fn parse_hex(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| u64::from_str_radix(text, 16).ok()).flatten()
 }
 
@@ -154,23 +163,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_a_place_a_number_and_a_proof() {
+    fn lease_text_encodes_position_number_and_checksum() {
         let queue = QueueId(uuid::Uuid::from_u128(7));
-        let of = TopicPartition { topic: "shop.orders-eu".to_owned(), partition: PartitionIndex(3) };
-        let [topic, later] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
+        let tp = TopicPartition { topic: "shop.orders-eu".to_owned(), partition: PartitionIndex(3) };
+        let [topic, recreated] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
         assert!(
-            Lease::new((queue, None), of.clone(), (4711, 7), None).is_of(queue, topic),
+            Lease::new((queue, None), tp.clone(), (4711, 7), None).is_issued_by(queue, topic),
             "a lease in the older format should still be accepted"
         );
-        let lease = Lease::new((queue, Some(topic)), of, (4711, 0x1f_0000_0002), None);
+        let lease = Lease::new((queue, Some(topic)), tp, (4711, 0x1f_0000_0002), None);
         let text = lease.to_string();
         assert!(text.starts_with("shop.orders-eu/3@4711:1f00000002") && text.len() == 40, "{text}");
         assert_eq!(text.parse::<Lease>().unwrap(), lease);
-        assert!(lease.is_of(queue, topic) && !lease.is_of(QueueId(uuid::Uuid::nil()), topic));
-        assert!(!lease.is_of(queue, later), "a recreated topic should not accept leases of the deleted one");
+        assert!(lease.is_issued_by(queue, topic) && !lease.is_issued_by(QueueId(uuid::Uuid::nil()), topic));
+        assert!(
+            !lease.is_issued_by(queue, recreated),
+            "a recreated topic should not accept leases of the deleted one"
+        );
         let range: Lease = text.replace("@4711", "@4711-4790").parse().unwrap();
-        assert_eq!((range.first, range.last, range.is_of(queue, topic)), (4711, 4790, true));
-        let wrong = [
+        assert_eq!((range.first, range.last, range.is_issued_by(queue, topic)), (4711, 4790, true));
+        let invalid = [
             "",
             "orders/0@5",
             "orders/0@5:",
@@ -184,22 +196,25 @@ mod tests {
             "o/0@5:ä12345678",
             &format!("{}/0@5:a12345678", "o".repeat(TOPIC_NAME_LEN_MAX + 1)),
         ];
-        for text in wrong {
+        for text in invalid {
             assert_eq!(text.parse::<Lease>().unwrap_err().code, ErrorCode::UnknownLease, "{text}");
         }
     }
 
     #[test]
-    fn the_checksum_covers_the_delivered_offsets() {
+    fn checksum_covers_delivered_offsets() {
         let (queue, topic) = (QueueId(uuid::Uuid::from_u128(7)), TopicId(uuid::Uuid::from_u128(8)));
-        let of = TopicPartition { topic: "a.b".to_owned(), partition: PartitionIndex(3) };
-        let text = Lease::new((queue, Some(topic)), of, (17, 1 << 32), Some((16, 2))).to_string();
+        let tp = TopicPartition { topic: "a.b".to_owned(), partition: PartitionIndex(3) };
+        let text = Lease::new((queue, Some(topic)), tp, (17, 1 << 32), Some((16, 2))).to_string();
         let lease: Lease = text.parse().unwrap();
-        assert!(lease.is_of(queue, topic));
+        assert!(lease.is_issued_by(queue, topic));
         assert_eq!([15, 16, 17, 18].map(|offset| lease.covers(offset)), [false, true, true, false]);
         let stem = text.strip_suffix(".10.2").unwrap();
         for edited in ["", ".10.3", ".f.2"] {
-            assert!(!format!("{stem}{edited}").parse::<Lease>().unwrap().is_of(queue, topic), "{edited}");
+            assert!(
+                !format!("{stem}{edited}").parse::<Lease>().unwrap().is_issued_by(queue, topic),
+                "{edited}"
+            );
         }
         for malformed in [".", ".10", ".10.", ".+10.2", ".10.2.1"] {
             assert!(format!("{stem}{malformed}").parse::<Lease>().is_err(), "{malformed}");
@@ -208,7 +223,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "[a-z0-9/@:.-]{0,40}|\\PC{0,20}") {
+        fn lease_parser_never_panics(text in "[a-z0-9/@:.-]{0,40}|\\PC{0,20}") {
             if let Ok(lease) = text.parse::<Lease>() {
                 prop_assert_eq!(lease.to_string().parse::<Lease>().unwrap(), lease);
             }

@@ -11,7 +11,7 @@ use disk::mutant::{self, Mutant};
 use engine::group::Subscription;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::partition::Replica;
-use engine::queue::{Arrival, Dead, Ranges};
+use engine::queue::{IncomingRecord, OffsetRanges, PendingDeadLetter};
 use engine::queue::{Queue, QueueId, QueueSettings};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -22,45 +22,45 @@ use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::Queues;
-use crate::queues::describe::QueueQuestion;
-use crate::queues::partition::{not_here, read_some};
-use crate::records::topics::check_is_users;
+use crate::queues::describe::QueueReportQuery;
+use crate::queues::partition::{not_leader_error, read_offsets};
+use crate::records::topics::reject_internal_topic;
 use crate::{FetchItem, FetchRequest, Isolation, Operation, PlainRecord, RequestContext};
 
-pub(crate) use crate::queues::schedule::{ANSWER_BYTES_MAX, EXPIRES};
+pub(crate) use crate::queues::schedule::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
 
-const REASON: &str = "altair-dlq-reason";
-const ATTEMPTS: &str = "altair-dlq-attempts";
-const ERROR: &str = "altair-dlq-error";
-const ORIGIN: &str = "altair-dlq-origin";
-const QUEUE: &str = "altair-dlq-queue";
-const TIME: &str = "altair-dlq-time";
-const LEFT_OUT: &str = "altair-dlq-left-out";
+const REASON_HEADER: &str = "altair-dlq-reason";
+const ATTEMPTS_HEADER: &str = "altair-dlq-attempts";
+const ERROR_HEADER: &str = "altair-dlq-error";
+const ORIGIN_HEADER: &str = "altair-dlq-origin";
+const QUEUE_HEADER: &str = "altair-dlq-queue";
+const TIME_HEADER: &str = "altair-dlq-time";
+const OMITTED_HEADER: &str = "altair-dlq-left-out";
 /// Common prefix of the dead-letter headers.
-const PREFIX: &str = "altair-dlq-";
+const HEADER_PREFIX: &str = "altair-dlq-";
 
 /// Name prefix of the internal queues on dead-letter topics.
-const NAME: &str = "__letters/";
+const QUEUE_NAME_PREFIX: &str = "__letters/";
 /// XOR mask that derives the id of the internal queue from the id of its dead-letter topic.
-const ID: u128 = 0x6c65_7474_6572_7300_0000_0000_0000_0001;
+const QUEUE_ID_MASK: u128 = 0x6c65_7474_6572_7300_0000_0000_0000_0001;
 
 /// Default number of dead letters per page.
-const LIMIT: usize = 100;
-const LIMIT_MAX: usize = 10_000;
+const DEFAULT_LIMIT: usize = 100;
+const MAX_LIMIT: usize = 10_000;
 /// Maximum number of bytes per fetch.
-const READ_BYTES: usize = 1 << 20;
+const MAX_FETCH_BYTES: usize = 1 << 20;
 /// Number of dead letters that are redriven concurrently.
-const AT_ONCE: usize = 256;
+const REDRIVE_CONCURRENCY: usize = 256;
 /// Redrive concurrency when some values are so large that they must be read from the original topic.
-const LARGE_AT_ONCE: usize = 4;
+const LARGE_REDRIVE_CONCURRENCY: usize = 4;
 /// Bytes of source records that are read at a time for dead-lettering, and the number of dead letters written
 /// concurrently.
-const BURIED_BYTES: usize = 4 << 20;
-const BURIED_AT_ONCE: usize = 64;
+const SOURCE_READ_BYTES: usize = 4 << 20;
+const WRITE_CONCURRENCY: usize = 64;
 
 /// Selects dead letters to list, redrive or drop.
 #[derive(Debug, Clone, Default)]
-pub struct LetterQuery {
+pub struct DeadLetterQuery {
     /// The dead-letter topic. If empty, a summary of all dead-letter topics is returned.
     pub topic: String,
     /// Filter by reason: `attempts`, `expired` or `rejected`. Empty matches all.
@@ -89,11 +89,11 @@ pub struct DeadLetters {
 }
 
 /// Whether a dead letter is still pending or has been redriven or dropped.
-pub(super) enum Fate {
+pub(super) enum DeadLetterState {
     /// Neither redriven nor dropped yet.
-    Open,
+    Pending,
     /// Redriven to this position at this time, in Unix milliseconds.
-    SentAgain(String, i64),
+    Redriven(String, i64),
     /// Either redriven or dropped; it is not known which.
     Settled,
 }
@@ -115,7 +115,7 @@ pub struct DeadLetter {
     /// Position of the dead letter, such as `orders.dlq/0@12`.
     pub id: String,
     /// The partition that stores the dead letter.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The original record, without the headers that the broker added.
     pub record: OwnedRecord,
     /// Why the record was dead-lettered: `attempts`, `expired` or `rejected`.
@@ -134,9 +134,9 @@ pub struct DeadLetter {
 
 /// A request to redrive dead letters to their original topics, or to drop them.
 #[derive(Debug, Clone, Default)]
-pub struct SettleLettersRequest {
+pub struct SettleDeadLettersRequest {
     /// Selects the dead letters. Its `limit` and `after` are ignored.
-    pub query: LetterQuery,
+    pub query: DeadLetterQuery,
     /// Restricts the selection to these ids. Empty selects all that match the query.
     pub ids: Vec<String>,
     /// True to redrive the dead letters, false to drop them.
@@ -146,21 +146,21 @@ pub struct SettleLettersRequest {
 }
 
 /// The internal queues of all dead-letter topics that are in use.
-pub(super) fn queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
+pub(super) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
     let mut names: Vec<&String> =
         image.queues.values().filter_map(|queue| queue.settings.dead_letters.as_ref()).collect();
     names.sort_unstable();
     names.dedup();
-    names.into_iter().filter_map(|name| image.topic(name)).map(|topic| queue(topic)).collect()
+    names.into_iter().filter_map(|name| image.topic(name)).map(|topic| dlq_queue(topic)).collect()
 }
 
 /// The internal queue on a dead-letter topic. It tracks which dead letters are settled for as long as the
 /// topic exists.
-pub(super) fn queue(topic: &Topic) -> Arc<Queue> {
+pub(super) fn dlq_queue(topic: &Topic) -> Arc<Queue> {
     let topics = Subscription { topics: [topic.name.clone()].into(), ..Subscription::default() };
     Arc::new(Queue {
         id: queue_id(topic.id),
-        name: GroupId(format!("{NAME}{}", topic.name)),
+        name: GroupId(format!("{QUEUE_NAME_PREFIX}{}", topic.name)),
         version: 1,
         created_ms: topic.created_ms,
         settings: QueueSettings { topics, ..QueueSettings::default() },
@@ -169,70 +169,70 @@ pub(super) fn queue(topic: &Topic) -> Arc<Queue> {
 
 /// The id of the internal queue on a dead-letter topic.
 pub(super) fn queue_id(topic: TopicId) -> QueueId {
-    QueueId(Uuid::from_u128(topic.0.as_u128() ^ ID))
+    QueueId(Uuid::from_u128(topic.0.as_u128() ^ QUEUE_ID_MASK))
 }
 
 /// Looks up the internal queue on a dead-letter topic by its queue name.
-pub(super) fn named(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
-    image.topic(name.strip_prefix(NAME)?).map(|topic| queue(topic))
+pub(super) fn dlq_queue_by_name(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
+    image.topic(name.strip_prefix(QUEUE_NAME_PREFIX)?).map(|topic| dlq_queue(topic))
 }
 
 /// The source of a dead-lettered record: its partition, the leader replica, and the queue's seek count.
-pub(super) type Source<'a> = (&'a TopicPartition, &'a Replica, u32);
+pub(super) type DeadLetterSource<'a> = (&'a TopicPartition, &'a Replica, u32);
 
 /// Writes dead letters for these records, exactly once even if retried. Returns the result for each record.
-pub(super) async fn write(
+pub(super) async fn write_dead_letters(
     api: &Queues,
     queue: &Queue,
-    source: Source<'_>,
-    mut dead: Vec<Dead>,
-) -> Vec<(Dead, Result<(), ApiError>)> {
+    source: DeadLetterSource<'_>,
+    mut dead: Vec<PendingDeadLetter>,
+) -> Vec<(PendingDeadLetter, Result<(), ApiError>)> {
     dead.sort_unstable_by_key(|dead| dead.offset);
     let offsets: Vec<u64> = dead.iter().map(|dead| dead.offset).collect();
-    let (mut dead, mut ended) = (dead.into_iter(), Vec::with_capacity(offsets.len()));
-    while let Some(left) = offsets.get(ended.len()..).filter(|left| !left.is_empty()) {
-        let (records, looked) = match read_some(source.1, left, BURIED_BYTES).await {
-            Ok(read) => read,
+    let (mut dead, mut results) = (dead.into_iter(), Vec::with_capacity(offsets.len()));
+    while let Some(remaining) = offsets.get(results.len()..).filter(|remaining| !remaining.is_empty()) {
+        let (records, scanned) = match read_offsets(source.1, remaining, SOURCE_READ_BYTES).await {
+            Ok(loaded) => loaded,
             Err(error) => {
-                ended.extend(dead.by_ref().map(|dead| (dead, Err(error.clone()))));
+                results.extend(dead.by_ref().map(|dead| (dead, Err(error.clone()))));
                 break;
             }
         };
-        let upto = ended.len() + looked;
-        while ended.len() < upto {
-            let some = (upto - ended.len()).min(BURIED_AT_ONCE);
-            let written = dead.by_ref().take(some).map(|dead| async {
+        let chunk_end = results.len() + scanned;
+        while results.len() < chunk_end {
+            let count = (chunk_end - results.len()).min(WRITE_CONCURRENCY);
+            let written = dead.by_ref().take(count).map(|dead| async {
                 let found = records.binary_search_by_key(&dead.offset, |record| record.offset.0);
-                let record = found.ok().and_then(|at| records.get(at)).map(Arc::as_ref);
+                let record = found.ok().and_then(|index| records.get(index)).map(Arc::as_ref);
                 let result = write_one(api, queue, source, (&dead, record)).await;
                 (dead, result)
             });
-            ended.extend(join_all(written).await);
+            results.extend(join_all(written).await);
         }
     }
-    ended
+    results
 }
 
 /// Writes one dead letter. `record` is `None` if compaction or retention has removed it: the letter then has only origin and reason.
 async fn write_one(
     api: &Queues,
     queue: &Queue,
-    (of, replica, seeks): Source<'_>,
-    (dead, record): (&Dead, Option<&OwnedRecord>),
+    (tp, replica, seeks): DeadLetterSource<'_>,
+    (dead, record): (&PendingDeadLetter, Option<&OwnedRecord>),
 ) -> Result<(), ApiError> {
     let Some(topic) = &queue.settings.dead_letters else { return Ok(()) };
-    let text = |name: &str, value: String| (name.to_owned(), Bytes::from(value));
+    let header = |name: &str, value: String| (name.to_owned(), Bytes::from(value));
     // Drop the expiry header: the dead-letter topic's retention decides how long a dead letter is kept.
     let mut headers: Vec<(String, Bytes)> =
-        record.into_iter().flat_map(own_headers).filter(|(name, _)| name != EXPIRES).collect();
-    headers.push(text(REASON, dead.cause.name().to_owned()));
-    headers.push(text(ATTEMPTS, dead.attempts.to_string()));
-    headers.push(text(ERROR, dead.error.as_deref().unwrap_or_default().to_owned()));
-    headers.push(text(ORIGIN, format!("{of}@{}", dead.offset)));
-    headers.push(text(QUEUE, queue.name.0.clone()));
-    headers.push(text(TIME, api.now_ms().to_string()));
+        record.into_iter().flat_map(original_headers).filter(|(name, _)| name != EXPIRES_AT_HEADER).collect();
+    headers.push(header(REASON_HEADER, dead.cause.name().to_owned()));
+    headers.push(header(ATTEMPTS_HEADER, dead.attempts.to_string()));
+    headers.push(header(ERROR_HEADER, dead.error.as_deref().unwrap_or_default().to_owned()));
+    headers.push(header(ORIGIN_HEADER, format!("{tp}@{}", dead.offset)));
+    headers.push(header(QUEUE_HEADER, queue.name.0.clone()));
+    headers.push(header(TIME_HEADER, api.now_ms().to_string()));
     if record.is_none() {
-        headers.push(text(LEFT_OUT, "record".to_owned()));
+        headers.push(header(OMITTED_HEADER, "record".to_owned()));
     }
     let mut letter = PlainRecord {
         key: record.and_then(|record| record.key.clone()),
@@ -240,23 +240,23 @@ async fn write_one(
         headers,
         ..PlainRecord::default()
     };
-    let again = if mutant::on(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
-    let key = format!("letter:{}:{}:{}:{seeks}:{again}", queue.id.0, replica.group(), dead.offset);
-    match api.write_once(topic, None, letter.clone(), &key).await {
+    let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
+    let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
+    match api.write_internal_record(topic, None, letter.clone(), &key).await {
         // The record was compressed, or the dead-letter topic has a lower size limit than the source topic.
         // Omit the value; the origin header says where to find it.
         Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
-            letter.headers.push(text(LEFT_OUT, "value".to_owned()));
-            api.write_once(topic, None, letter, &key).await.map(drop)
+            letter.headers.push(header(OMITTED_HEADER, "value".to_owned()));
+            api.write_internal_record(topic, None, letter, &key).await.map(drop)
         }
         written => written.map(drop),
     }
 }
 
 /// True if the record is a dead letter.
-pub(super) fn is_letter(record: &OwnedRecord) -> bool {
-    record.headers.iter().any(|(name, _)| name == REASON)
+pub(super) fn is_dead_letter(record: &OwnedRecord) -> bool {
+    record.headers.iter().any(|(name, _)| name == REASON_HEADER)
 }
 
 fn is_too_large(error: &ApiError) -> bool {
@@ -264,47 +264,47 @@ fn is_too_large(error: &ApiError) -> bool {
 }
 
 /// The headers that a record had before it was dead-lettered.
-fn own_headers(record: &OwnedRecord) -> impl Iterator<Item = (String, Bytes)> + '_ {
-    record.headers.iter().filter(|(name, _)| !name.starts_with(PREFIX)).cloned()
+fn original_headers(record: &OwnedRecord) -> impl Iterator<Item = (String, Bytes)> + '_ {
+    record.headers.iter().filter(|(name, _)| !name.starts_with(HEADER_PREFIX)).cloned()
 }
 
 /// True if the value was too large for the dead letter, or the record was already removed.
 fn lacks_value(letter: &DeadLetter) -> bool {
-    letter.record.headers.iter().any(|(name, _)| name == LEFT_OUT)
+    letter.record.headers.iter().any(|(name, _)| name == OMITTED_HEADER)
 }
 
 /// True for headers that are shown with a dead letter's record: the original ones, and the marker for an
 /// omitted value.
-fn is_told(name: &str) -> bool {
-    !name.starts_with(PREFIX) || name == LEFT_OUT
+fn is_visible_header(name: &str) -> bool {
+    !name.starts_with(HEADER_PREFIX) || name == OMITTED_HEADER
 }
 
 impl DeadLetter {
-    fn read(topic: &str, partition: PartitionIndex, record: &OwnedRecord) -> Self {
+    fn from_record(topic: &str, partition: PartitionIndex, record: &OwnedRecord) -> Self {
         let header = |name: &str| {
-            let found = record.headers.iter().rev().find(|(known, _)| known == name);
+            let found = record.headers.iter().rev().find(|(header_name, _)| header_name == name);
             found.map(|(_, value)| String::from_utf8_lossy(value).into_owned()).unwrap_or_default()
         };
         Self {
             id: format!("{topic}/{partition}@{}", record.offset),
-            of: TopicPartition { topic: topic.to_owned(), partition },
-            reason: header(REASON),
-            attempts: header(ATTEMPTS).parse().unwrap_or_default(),
-            error: header(ERROR),
-            origin: header(ORIGIN),
-            queue: header(QUEUE),
-            time_ms: header(TIME).parse().unwrap_or(record.timestamp_ms),
+            topic_partition: TopicPartition { topic: topic.to_owned(), partition },
+            reason: header(REASON_HEADER),
+            attempts: header(ATTEMPTS_HEADER).parse().unwrap_or_default(),
+            error: header(ERROR_HEADER),
+            origin: header(ORIGIN_HEADER),
+            queue: header(QUEUE_HEADER),
+            time_ms: header(TIME_HEADER).parse().unwrap_or(record.timestamp_ms),
             record: OwnedRecord {
-                headers: record.headers.iter().filter(|(name, _)| is_told(name)).cloned().collect(),
+                headers: record.headers.iter().filter(|(name, _)| is_visible_header(name)).cloned().collect(),
                 ..record.clone()
             },
         }
     }
 
-    fn is_meant(&self, query: &LetterQuery, ids: &[String]) -> bool {
-        let bounds = (query.from_ms == 0 || self.time_ms >= query.from_ms)
+    fn matches(&self, query: &DeadLetterQuery, ids: &[String]) -> bool {
+        let in_time_range = (query.from_ms == 0 || self.time_ms >= query.from_ms)
             && (query.until_ms == 0 || self.time_ms < query.until_ms);
-        bounds
+        in_time_range
             && (query.reason.is_empty() || self.reason == query.reason)
             && query.key.as_ref().is_none_or(|key| self.record.key.as_deref() == Some(key.as_slice()))
             && (ids.is_empty() || ids.contains(&self.id))
@@ -312,16 +312,16 @@ impl DeadLetter {
 }
 
 /// The topic as a one-element list, or an empty list if the name is empty.
-fn if_named(topic: &str) -> Vec<&str> {
+fn topic_if_set(topic: &str) -> Vec<&str> {
     Some(topic).filter(|topic| !topic.is_empty()).into_iter().collect()
 }
 
 /// A position in a dead-letter topic: partition and offset.
-type Place = (PartitionIndex, u64);
+type DeadLetterCursor = (PartitionIndex, u64);
 
 /// The topic and partition named in a dead letter's origin header.
-fn origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
-    let origin = letter.origin.rsplit_once('@').and_then(|(of, _)| of.rsplit_once('/'));
+fn parse_origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
+    let origin = letter.origin.rsplit_once('@').and_then(|(tp, _)| tp.rsplit_once('/'));
     origin.ok_or_else(|| {
         ApiError::new(ErrorCode::Conflict, format!("dead letter {} has no valid origin header", letter.id))
     })
@@ -336,59 +336,69 @@ impl Queues {
     pub fn dead_letters(
         &self,
         context: &RequestContext,
-        query: LetterQuery,
+        query: DeadLetterQuery,
     ) -> BoxFuture<'_, Result<DeadLetters, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::ListDeadLetters, &if_named(&query.topic)), async move {
-            if query.topic.is_empty() {
-                let mut topics = self.letter_topics(deadline).await;
-                topics.retain(|topic| self.is_allowed(&context, Operation::ListDeadLetters, &topic.topic));
-                return Ok(DeadLetters { topics, ..DeadLetters::default() });
-            }
-            let limit = if query.limit == 0 { LIMIT } else { query.limit.min(LIMIT_MAX) };
-            let from = place(&query.after)?;
-            let (letters, next) = self.open_letters(&query, (&[], from, limit), deadline).await?;
-            let next = next.map(|(partition, offset)| format!("{partition}@{offset}")).unwrap_or_default();
-            Ok(DeadLetters { topics: Vec::new(), letters, next })
-        })
+        self.run_admitted(
+            self.admit(&context, Operation::ListDeadLetters, &topic_if_set(&query.topic)),
+            async move {
+                if query.topic.is_empty() {
+                    let mut topics = self.dead_letter_topics(deadline).await;
+                    topics
+                        .retain(|topic| self.is_allowed(&context, Operation::ListDeadLetters, &topic.topic));
+                    return Ok(DeadLetters { topics, ..DeadLetters::default() });
+                }
+                let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
+                let from = parse_cursor(&query.after)?;
+                let (letters, next) = self.pending_letters(&query, (&[], from, limit), deadline).await?;
+                let next =
+                    next.map(|(partition, offset)| format!("{partition}@{offset}")).unwrap_or_default();
+                Ok(DeadLetters { topics: Vec::new(), letters, next })
+            },
+        )
     }
 
     /// Finds the dead letter for a record of a queue, and its state. Scans all dead letters, because settled
     /// ones remain in the topic.
-    pub(super) async fn letter_of(
+    pub(super) async fn find_dead_letter(
         &self,
         queue: &Queue,
-        (of, offset): (&TopicPartition, Offset),
+        (tp, offset): (&TopicPartition, Offset),
         deadline: Instant,
-    ) -> Option<(DeadLetter, Fate)> {
-        let image = self.parts().metadata.image();
+    ) -> Option<(DeadLetter, DeadLetterState)> {
+        let image = self.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
-        let question = QueueQuestion { with_done: true, ..QueueQuestion::default() };
-        let words = self.words_of(&image, &self::queue(topic), &question, deadline).await;
-        let origin = format!("{of}@{offset}");
-        let is_its = |letter: &DeadLetter| letter.queue == queue.name.0 && letter.origin == origin;
+        let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+        let reports = self.leader_reports(&image, &self::dlq_queue(topic), &report_query, deadline).await;
+        let origin = format!("{tp}@{offset}");
+        let is_match = |letter: &DeadLetter| letter.queue == queue.name.0 && letter.origin == origin;
         for partition in &topic.partitions {
-            let at = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-            let Some((standing, done)) = words.iter().find_map(|word| word.partitions.get(&at)) else {
+            let dlq_tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+            let Some((status, acked)) = reports.iter().find_map(|report| report.partitions.get(&dlq_tp))
+            else {
                 continue;
             };
             let mut next = 0;
-            while next < standing.high_watermark && Instant::now() < deadline {
-                let (records, behind) =
-                    self.read_open(&at, (next, &Ranges::default()), deadline).await.ok()?;
-                let letters =
-                    records.iter().map(|record| DeadLetter::read(&topic.name, partition.index, record));
-                if let Some(letter) = letters.into_iter().find(is_its) {
-                    let is_open =
-                        letter.record.offset.0 >= standing.floor && !done.contains(letter.record.offset.0);
-                    let fate =
-                        if is_open { Fate::Open } else { self.fate_of(&letter, of, offset, deadline).await };
-                    return Some((letter, fate));
+            while next < status.high_watermark && Instant::now() < deadline {
+                let (records, next_offset) =
+                    self.read_unacked(&dlq_tp, (next, &OffsetRanges::default()), deadline).await.ok()?;
+                let letters = records
+                    .iter()
+                    .map(|record| DeadLetter::from_record(&topic.name, partition.index, record));
+                if let Some(letter) = letters.into_iter().find(is_match) {
+                    let is_pending =
+                        letter.record.offset.0 >= status.floor && !acked.contains(letter.record.offset.0);
+                    let state = if is_pending {
+                        DeadLetterState::Pending
+                    } else {
+                        self.settled_state(&letter, tp, offset, deadline).await
+                    };
+                    return Some((letter, state));
                 }
-                if behind <= next {
+                if next_offset <= next {
                     break;
                 }
-                next = behind;
+                next = next_offset;
             }
         }
         None
@@ -396,68 +406,70 @@ impl Queues {
 
     /// Determines whether a settled dead letter was redriven, by searching the original partition for an
     /// identical record that follows the original and is not older than the dead letter.
-    async fn fate_of(
+    async fn settled_state(
         &self,
         letter: &DeadLetter,
-        of: &TopicPartition,
+        tp: &TopicPartition,
         offset: Offset,
         deadline: Instant,
-    ) -> Fate {
-        let headers = || own_headers(&letter.record).filter(|(name, _)| name != EXPIRES);
+    ) -> DeadLetterState {
+        let headers = || original_headers(&letter.record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
         let mut next = offset.0 + 1;
         while Instant::now() < deadline {
-            let Ok((records, behind)) = self.read_open(of, (next, &Ranges::default()), deadline).await else {
+            let Ok((records, next_offset)) =
+                self.read_unacked(tp, (next, &OffsetRanges::default()), deadline).await
+            else {
                 break;
             };
-            let is_like = |record: &&OwnedRecord| {
+            let is_copy = |record: &&OwnedRecord| {
                 record.timestamp_ms >= letter.time_ms
                     && record.key == letter.record.key
                     && (record.value == letter.record.value || lacks_value(letter))
-                    && headers().eq(own_headers(record))
+                    && headers().eq(original_headers(record))
             };
-            if let Some(again) = records.iter().find(is_like) {
-                return Fate::SentAgain(format!("{of}@{}", again.offset), again.timestamp_ms);
+            if let Some(redriven) = records.iter().find(is_copy) {
+                return DeadLetterState::Redriven(format!("{tp}@{}", redriven.offset), redriven.timestamp_ms);
             }
-            if behind <= next {
+            if next_offset <= next {
                 break;
             }
-            next = behind;
+            next = next_offset;
         }
-        Fate::Settled
+        DeadLetterState::Settled
     }
 
     /// Counts the dead letters of a queue that have been neither redriven nor dropped. `None` if the count is
     /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
     /// scan.
-    pub(super) async fn letters_from(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
-        let image = self.parts().metadata.image();
+    pub(super) async fn count_dead_letters(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
+        let image = self.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
-        let standing = self.standing_of(&self::queue(topic), deadline).await;
-        let all: u64 = standing.values().map(|standing| standing.open).sum();
-        let gives = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic.name);
-        if all == 0 || image.queues.values().filter(gives).count() == 1 {
-            return Some(all);
+        let status = self.partition_statuses(&self::dlq_queue(topic), deadline).await;
+        let total: u64 = status.values().map(|status| status.backlog).sum();
+        let uses_topic = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic.name);
+        if total == 0 || image.queues.values().filter(uses_topic).count() == 1 {
+            return Some(total);
         }
-        if all > LIMIT_MAX as u64 {
+        if total > MAX_LIMIT as u64 {
             return None;
         }
-        let query = LetterQuery { topic: topic.name.clone(), ..LetterQuery::default() };
+        let query = DeadLetterQuery { topic: topic.name.clone(), ..DeadLetterQuery::default() };
         let from = (PartitionIndex(0), 0);
-        let (letters, next) = self.open_letters(&query, (&[], from, LIMIT_MAX), deadline).await.ok()?;
-        let own = letters.iter().filter(|letter| letter.queue == queue.name.0).count();
-        next.is_none().then_some(own as u64)
+        let (letters, next) = self.pending_letters(&query, (&[], from, MAX_LIMIT), deadline).await.ok()?;
+        let count = letters.iter().filter(|letter| letter.queue == queue.name.0).count();
+        next.is_none().then_some(count as u64)
     }
 
-    async fn letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopic> {
-        let image = self.parts().metadata.image();
+    async fn dead_letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopic> {
+        let image = self.deps().metadata.image();
         let mut topics = Vec::new();
-        for queue in queues(&image) {
+        for queue in dlq_queues(&image) {
             let Some(topic) = queue.settings.topics.topics.first().cloned() else { continue };
-            let standing = self.standing_of(&queue, deadline).await;
-            let gives = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic);
+            let status = self.partition_statuses(&queue, deadline).await;
+            let uses_topic = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic);
             topics.push(DeadLetterTopic {
-                letters: standing.values().map(|standing| standing.open).sum(),
-                queues: image.queues.values().filter(gives).map(|queue| queue.name.0.clone()).collect(),
+                letters: status.values().map(|status| status.backlog).sum(),
+                queues: image.queues.values().filter(uses_topic).map(|queue| queue.name.0.clone()).collect(),
                 topic,
             });
         }
@@ -472,47 +484,56 @@ impl Queues {
     pub fn settle_dead_letters(
         &self,
         context: &RequestContext,
-        request: SettleLettersRequest,
+        request: SettleDeadLettersRequest,
     ) -> BoxFuture<'_, Result<u64, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]), async move {
-            let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
-            let (mut request, mut value_gone) = (request, None);
-            if request.query.until_ms == 0 {
-                // Exclude records that are dead-lettered again during this request; they are new dead
-                // letters.
-                request.query.until_ms = self.now_ms().saturating_add(1);
-            }
-            let queue = queue(self.topic(&self.parts().metadata.image(), &request.query.topic)?);
-            loop {
-                let page = (request.ids.as_slice(), from, LIMIT_MAX);
-                let (letters, next) = self.open_letters(&request.query, page, deadline).await?;
-                // The origin header may be forged, so authorize the write to the topic that it names.
-                for letter in letters.iter().filter(|_| request.redrive) {
-                    let (topic, _) = origin(letter)?;
-                    check_is_users(topic)?;
-                    self.may(&context, Operation::Produce, topic)?;
+        self.run_admitted(
+            self.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]),
+            async move {
+                let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
+                let (mut request, mut value_gone) = (request, None);
+                if request.query.until_ms == 0 {
+                    // Exclude records that are dead-lettered again during this request; they are new dead
+                    // letters.
+                    request.query.until_ms = self.now_ms().saturating_add(1);
                 }
-                let at_once = if letters.iter().any(lacks_value) { LARGE_AT_ONCE } else { AT_ONCE };
-                for some in letters.chunks(at_once).filter(|_| !request.dry_run) {
-                    match self.settle_letters(&queue, some, request.redrive, deadline).await {
-                        // A letter whose value is gone can never be redriven, and must not block the letters after it.
-                        Err(error) if error.code == ErrorCode::OffsetOutOfRange => value_gone = Some(error),
-                        result => result?,
+                let queue = dlq_queue(self.topic(&self.deps().metadata.image(), &request.query.topic)?);
+                loop {
+                    let page = (request.ids.as_slice(), from, MAX_LIMIT);
+                    let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
+                    // The origin header may be forged, so authorize the write to the topic that it names.
+                    for letter in letters.iter().filter(|_| request.redrive) {
+                        let (topic, _) = parse_origin(letter)?;
+                        reject_internal_topic(topic)?;
+                        self.authorize(&context, Operation::Produce, topic)?;
+                    }
+                    let concurrency = if letters.iter().any(lacks_value) {
+                        LARGE_REDRIVE_CONCURRENCY
+                    } else {
+                        REDRIVE_CONCURRENCY
+                    };
+                    for chunk in letters.chunks(concurrency).filter(|_| !request.dry_run) {
+                        match self.settle_chunk(&queue, chunk, request.redrive, deadline).await {
+                            // A letter whose value is gone can never be redriven, and must not block the letters after it.
+                            Err(error) if error.code == ErrorCode::OffsetOutOfRange => {
+                                value_gone = Some(error)
+                            }
+                            result => result?,
+                        }
+                    }
+                    settled += u64::try_from(letters.len()).unwrap_or(u64::MAX);
+                    match next {
+                        Some(next) => from = next,
+                        None => return value_gone.map_or(Ok(settled), Err),
                     }
                 }
-                settled += u64::try_from(letters.len()).unwrap_or(u64::MAX);
-                match next {
-                    Some(next) => from = next,
-                    None => return value_gone.map_or(Ok(settled), Err),
-                }
-            }
-        })
+            },
+        )
     }
 
     /// Settles dead letters of one topic. Those that were redriven successfully are acknowledged even if
     /// others failed.
-    async fn settle_letters(
+    async fn settle_chunk(
         &self,
         queue: &Queue,
         letters: &[DeadLetter],
@@ -520,48 +541,54 @@ impl Queues {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let sent = letters.iter().map(|letter| async move {
-            let sent = if redrive { self.send_again(queue, letter, deadline).await } else { Ok(()) };
+            let sent = if redrive { self.redrive_letter(queue, letter, deadline).await } else { Ok(()) };
             (letter, sent)
         });
-        let (mut done, mut failure) = (BTreeMap::<TopicPartition, Vec<u64>>::new(), None);
+        let (mut acked, mut failure) = (BTreeMap::<TopicPartition, Vec<u64>>::new(), None);
         for (letter, sent) in join_all(sent).await {
             match sent {
-                Ok(()) => done.entry(letter.of.clone()).or_default().push(letter.record.offset.0),
+                Ok(()) => {
+                    acked.entry(letter.topic_partition.clone()).or_default().push(letter.record.offset.0)
+                }
                 Err(error) => failure = Some(error),
             }
         }
-        for (of, offsets) in done {
-            self.mark_done(&queue.name.0, &of, offsets, deadline).await?;
+        for (tp, offsets) in acked {
+            self.force_ack(&queue.name.0, &tp, offsets, deadline).await?;
         }
         failure.map_or(Ok(()), Err)
     }
 
     /// Redrives a dead letter to its original partition, or to any partition of the topic if that one no
     /// longer exists. The expiry header is removed, because a redrive means that the record is still wanted.
-    async fn send_again(
+    async fn redrive_letter(
         &self,
         queue: &Queue,
         letter: &DeadLetter,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let (topic, partition) = origin(letter)?;
-        let image = self.parts().metadata.image();
+        let (topic, partition) = parse_origin(letter)?;
+        let image = self.deps().metadata.image();
         let partition = partition.parse().ok().map(PartitionIndex);
-        let partition =
-            partition.filter(|at| image.topic(topic).is_some_and(|topic| topic.partition(*at).is_some()));
+        let partition = partition
+            .filter(|index| image.topic(topic).is_some_and(|topic| topic.partition(*index).is_some()));
         let OwnedRecord { key, mut value, mut headers, offset, .. } = letter.record.clone();
         if lacks_value(letter) {
-            value = self.left_out(letter, deadline).await?;
+            value = self.read_omitted_value(letter, deadline).await?;
         }
-        headers.retain(|(name, _)| name != EXPIRES && name != LEFT_OUT);
+        headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && name != OMITTED_HEADER);
         let record = PlainRecord { key, value, headers, ..PlainRecord::default() };
         // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
-        let once = format!("again:{}:{}@{offset}", queue.id.0, letter.of.partition);
-        self.write_once(topic, partition, record, &once).await.map(drop)
+        let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
+        self.write_internal_record(topic, partition, record, &dedup_key).await.map(drop)
     }
 
     /// Reads a value that was omitted from a dead letter from the original record.
-    async fn left_out(&self, letter: &DeadLetter, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
+    async fn read_omitted_value(
+        &self,
+        letter: &DeadLetter,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, ApiError> {
         let gone = || {
             let message = format!(
                 "dead letter {} does not contain the value, and the original record {} no longer exists",
@@ -569,40 +596,41 @@ impl Queues {
             );
             ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the dead letter")
         };
-        let (topic, partition) = origin(letter)?;
-        let of = TopicPartition {
+        let (topic, partition) = parse_origin(letter)?;
+        let tp = TopicPartition {
             topic: topic.to_owned(),
             partition: PartitionIndex(partition.parse().map_err(|_| gone())?),
         };
-        let offset: u64 = letter.origin.rsplit('@').next().and_then(|at| at.parse().ok()).ok_or_else(gone)?;
-        let (records, _) = self.read_open(&of, (offset, &Ranges::default()), deadline).await?;
+        let offset: u64 =
+            letter.origin.rsplit('@').next().and_then(|index| index.parse().ok()).ok_or_else(gone)?;
+        let (records, _) = self.read_unacked(&tp, (offset, &OffsetRanges::default()), deadline).await?;
         // Compare the contents too, because a recreated topic has different records at the same offsets.
         let is_same = |record: &OwnedRecord| {
-            let headers = own_headers(record).filter(|(name, _)| name != EXPIRES);
+            let headers = original_headers(record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
             record.offset.0 == offset
                 && record.key == letter.record.key
-                && headers.eq(own_headers(&letter.record))
+                && headers.eq(original_headers(&letter.record))
         };
         let record = records.into_iter().find(is_same).ok_or_else(gone)?;
         Ok(record.value)
     }
 
     /// Reads pending dead letters from a cursor. Also returns the cursor of the next page, if there is one.
-    async fn open_letters(
+    async fn pending_letters(
         &self,
-        query: &LetterQuery,
-        (ids, from, limit): (&[String], Place, usize),
+        query: &DeadLetterQuery,
+        (ids, from, limit): (&[String], DeadLetterCursor, usize),
         deadline: Instant,
-    ) -> Result<(Vec<DeadLetter>, Option<Place>), ApiError> {
-        let image = self.parts().metadata.image();
+    ) -> Result<(Vec<DeadLetter>, Option<DeadLetterCursor>), ApiError> {
+        let image = self.deps().metadata.image();
         let topic = self.topic(&image, &query.topic)?.clone();
-        let queue = queue(&topic);
-        let question = QueueQuestion { with_done: true, ..QueueQuestion::default() };
-        let words = self.words_of(&image, &queue, &question, deadline).await;
-        let known: BTreeMap<_, _> = words.into_iter().flat_map(|word| word.partitions).collect();
-        let gives = |queue: &Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
-        let is_given = image.queues.values().any(gives);
-        if known.is_empty() && !is_given {
+        let queue = dlq_queue(&topic);
+        let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+        let reports = self.leader_reports(&image, &queue, &report_query, deadline).await;
+        let statuses: BTreeMap<_, _> = reports.into_iter().flat_map(|report| report.partitions).collect();
+        let uses_topic = |queue: &Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
+        let is_in_use = image.queues.values().any(uses_topic);
+        if statuses.is_empty() && !is_in_use {
             let message = format!("topic {:?} is not the dead-letter topic of any queue", topic.name);
             return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message));
         }
@@ -610,32 +638,32 @@ impl Queues {
         for partition in
             topic.partitions.iter().map(|partition| partition.index).filter(|index| *index >= from.0)
         {
-            let of = TopicPartition { topic: topic.name.clone(), partition };
-            let Some((standing, done)) = known.get(&of) else {
-                if !is_given {
+            let tp = TopicPartition { topic: topic.name.clone(), partition };
+            let Some((status, acked)) = statuses.get(&tp) else {
+                if !is_in_use {
                     // The partition was created after the last dead letter was written.
                     continue;
                 }
-                let message = format!("the leader of {of} is not responding");
+                let message = format!("the leader of {tp} is not responding");
                 return Err(ApiError::new(ErrorCode::Unavailable, message).retry_after_ms(200));
             };
-            let mut next = if partition == from.0 { from.1.max(standing.floor) } else { standing.floor };
-            while next < standing.high_watermark {
-                let (records, behind) = self.read_open(&of, (next, done), deadline).await?;
+            let mut next = if partition == from.0 { from.1.max(status.floor) } else { status.floor };
+            while next < status.high_watermark {
+                let (records, next_offset) = self.read_unacked(&tp, (next, acked), deadline).await?;
                 for record in records {
-                    if letters.len() == limit || bytes >= ANSWER_BYTES_MAX {
+                    if letters.len() == limit || bytes >= MAX_RESPONSE_BYTES {
                         return Ok((letters, Some((partition, record.offset.0))));
                     }
-                    let letter = DeadLetter::read(&topic.name, partition, &record);
-                    if letter.is_meant(query, ids) {
-                        bytes += Arrival::size(&record);
+                    let letter = DeadLetter::from_record(&topic.name, partition, &record);
+                    if letter.matches(query, ids) {
+                        bytes += IncomingRecord::size(&record);
                         letters.push(letter);
                     }
                 }
-                if behind <= next {
+                if next_offset <= next {
                     break;
                 }
-                next = behind;
+                next = next_offset;
             }
         }
         Ok((letters, None))
@@ -643,57 +671,57 @@ impl Queues {
 
     /// Fetches one chunk of records, skipping the offsets in `acked`. Also returns the offset to read from
     /// next.
-    pub(super) async fn read_open(
+    pub(super) async fn read_unacked(
         &self,
-        of: &TopicPartition,
-        (from, done): (u64, &Ranges),
+        tp: &TopicPartition,
+        (from, acked): (u64, &OffsetRanges),
         deadline: Instant,
     ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
-        let from = done.end_of(from).unwrap_or(from);
+        let from = acked.range_end(from).unwrap_or(from);
         let item = FetchItem {
-            topic: of.topic.clone(),
-            partition: of.partition,
+            topic: tp.topic.clone(),
+            partition: tp.partition,
             offset: Offset(from),
-            max_bytes: READ_BYTES,
+            max_bytes: MAX_FETCH_BYTES,
             leader_epoch: None,
         };
         let wait = std::time::Duration::ZERO;
         let request = FetchRequest {
             items: vec![item],
             min_bytes: 0,
-            max_bytes: READ_BYTES,
+            max_bytes: MAX_FETCH_BYTES,
             wait,
             isolation: Isolation::Committed,
             filter: None,
         };
         let fetched = self.fetch_at_leaders(&request, deadline.min(Instant::now())).await.pop();
-        let fetched = fetched.map_or_else(|| Err(not_here()), |item| item.result)?;
-        let (mut open, mut next) = (Vec::new(), from.max(fetched.log_start.0));
+        let fetched = fetched.map_or_else(|| Err(not_leader_error()), |item| item.result)?;
+        let (mut unacked, mut next) = (Vec::new(), from.max(fetched.log_start.0));
         for batch in &fetched.batches {
             for record in decode_records(batch, wire::limits::INFLATED_BYTES_MAX)? {
                 if record.offset.0 >= from {
                     next = record.offset.0 + 1;
-                    if !done.contains(record.offset.0) {
-                        open.push(record);
+                    if !acked.contains(record.offset.0) {
+                        unacked.push(record);
                     }
                 }
             }
             next = next.max(BatchHeader::parse(batch)?.next_offset().0);
         }
-        Ok((open, next))
+        Ok((unacked, next))
     }
 }
 
 /// Parses a pagination cursor.
-fn place(after: &str) -> Result<Place, ApiError> {
+fn parse_cursor(after: &str) -> Result<DeadLetterCursor, ApiError> {
     if after.is_empty() {
         return Ok((PartitionIndex(0), 0));
     }
-    let place = after.split_once('@').and_then(|(partition, offset)| {
+    let cursor = after.split_once('@').and_then(|(partition, offset)| {
         Some((PartitionIndex(partition.parse().ok()?), offset.parse().ok()?))
     });
-    place.ok_or_else(|| {
-        let shown: String = after.chars().take(60).collect();
-        ApiError::new(ErrorCode::InvalidRequest, format!("invalid pagination cursor {shown:?}"))
+    cursor.ok_or_else(|| {
+        let truncated: String = after.chars().take(60).collect();
+        ApiError::new(ErrorCode::InvalidRequest, format!("invalid pagination cursor {truncated:?}"))
     })
 }

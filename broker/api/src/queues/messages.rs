@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::queue::Ranges;
+use engine::queue::OffsetRanges;
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -14,120 +14,130 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 use wire::{internal, pb};
 
-use crate::queues::{Mark, QueueQuestion, QueueWord, Queues, Waiting};
-use crate::routes::relay::{ANSWER_WITHIN, damaged, encode};
+use crate::queues::{AckUpdate, DelayedEntry, LeaderQueueReport, QueueReportQuery, Queues};
+use crate::routes::relay::{PEER_RPC_TIMEOUT, encode, malformed_response};
 use crate::{
-    Attempt, EndpointReport, LeasedRecord, Outcome, Queue, QueueStanding, ReceiveRequest, Settlement,
+    EndpointReport, LeasedRecord, Queue, QueuePartitionStatus, ReceiveRequest, SettleOutcome, Settlement,
+    WebhookAttempt,
 };
 
 pub(crate) const RECEIVE: u8 = 10;
-pub(crate) const READY: u8 = 11;
+pub(crate) const WAIT_READY: u8 = 11;
 pub(crate) const SETTLE: u8 = 12;
-pub(crate) const STANDING: u8 = 13;
-pub(crate) const SOON: u8 = 14;
-pub(crate) const MARK: u8 = 15;
+pub(crate) const STATUS: u8 = 13;
+pub(crate) const LIST_DELAYED: u8 = 14;
+pub(crate) const UPDATE_ACKS: u8 = 15;
 
 /// Handles a queue RPC from another broker.
-pub(crate) async fn answer(api: &Queues, question: u8, body: Bytes) -> Result<Bytes, String> {
-    let wrong = |error: prost::DecodeError| error.to_string();
-    Ok(match question {
+pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<Bytes, String> {
+    let decode_error = |error: prost::DecodeError| error.to_string();
+    Ok(match method {
         RECEIVE => {
-            let request = pb::ReceiveRequest::decode(body).map_err(wrong)?;
-            let received = match queue(api, &request.queue) {
-                Ok(queue) => api.receive_here(queue.id, &receive_in(request)).await,
+            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
+            let received = match find_queue(api, &request.queue) {
+                Ok(queue) => api.receive_local(queue.id, &receive_from_proto(request)).await,
                 Err(error) => Err(error),
             };
             encode(received.map(|records| pb::ReceiveResponse {
                 records: records.into_iter().map(pb::LeasedRecord::from).collect(),
             }))
         }
-        READY => {
-            let request = pb::ReceiveRequest::decode(body).map_err(wrong)?;
+        WAIT_READY => {
+            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
             let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
-            match queue(api, &request.queue) {
+            match find_queue(api, &request.queue) {
                 Ok(queue) => {
-                    api.ready_here(queue.id, until).await;
+                    api.wait_ready_local(queue.id, until).await;
                     encode(Ok(pb::ReceiveResponse::default()))
                 }
                 Err(error) => encode::<pb::ReceiveResponse>(Err(error)),
             }
         }
         SETTLE => {
-            let request = pb::SettleRequest::decode(body).map_err(wrong)?;
-            encode(match queue(api, &request.queue) {
+            let request = pb::SettleRequest::decode(body).map_err(decode_error)?;
+            encode(match find_queue(api, &request.queue) {
                 Ok(queue) => {
                     let settlements = request.settlements.into_iter().map(Settlement::try_from);
                     let settlements =
                         settlements.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-                    Ok(settled_out(api.settle_here(queue.id, settlements).await))
+                    Ok(settled_to_proto(api.settle_local(queue.id, settlements).await))
                 }
                 Err(error) => Err(error),
             })
         }
-        STANDING => {
-            let request = internal::QueueStandingRequest::decode(body).map_err(wrong)?;
-            let of = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let record = request.offset.map(|offset| (of, Offset(offset)));
-            let question = QueueQuestion { record, with_done: request.with_done };
-            encode(match queue(api, &request.queue) {
-                Ok(queue) => Ok(word_out(api.queue_word(&queue, &question).await)),
+        STATUS => {
+            let request = internal::QueueStandingRequest::decode(body).map_err(decode_error)?;
+            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+            let record = request.offset.map(|offset| (tp, Offset(offset)));
+            let query = QueueReportQuery { record, with_acked: request.with_done };
+            encode(match find_queue(api, &request.queue) {
+                Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
                 Err(error) => Err(error),
             })
         }
-        SOON => {
-            let request = internal::QueueSoonRequest::decode(body).map_err(wrong)?;
-            encode(list_waiting(api, request).await)
+        LIST_DELAYED => {
+            let request = internal::QueueSoonRequest::decode(body).map_err(decode_error)?;
+            encode(list_delayed(api, request).await)
         }
         _ => {
-            let request = internal::QueueMarkRequest::decode(body).map_err(wrong)?;
-            let of = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let mark = request.seek.map_or(Mark::Done(request.done), Mark::Seek);
-            encode(api.mark_here(&request.queue, &of, mark).await.map(|()| internal::QueueMarkResponse {}))
+            let request = internal::QueueMarkRequest::decode(body).map_err(decode_error)?;
+            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+            let update = request.seek.map_or(AckUpdate::Ack(request.done), AckUpdate::Seek);
+            encode(
+                api.update_acks_local(&request.queue, &tp, update)
+                    .await
+                    .map(|()| internal::QueueMarkResponse {}),
+            )
         }
     })
 }
 
-async fn list_waiting(
+async fn list_delayed(
     api: &Queues,
     request: internal::QueueSoonRequest,
 ) -> Result<internal::QueueSoonResponse, ApiError> {
-    let queue = queue(api, &request.queue)?;
+    let queue = find_queue(api, &request.queue)?;
     let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
-    let soon = match request.failed_only {
+    let entries = match request.failed_only {
         true => api.failed_scheduled_local(limit),
-        false => api.soon_here(queue.id, (request.from_ms, request.offset), limit).await,
+        false => api.list_delayed_local(queue.id, (request.from_ms, request.offset), limit).await,
     };
-    let record = |(due_ms, partition, offset): Waiting| internal::SoonRecord {
+    let record = |(due_ms, partition, offset): DelayedEntry| internal::SoonRecord {
         due_ms,
         partition: partition.0,
         offset,
     };
-    Ok(internal::QueueSoonResponse { records: soon.into_iter().map(record).collect() })
+    Ok(internal::QueueSoonResponse { records: entries.into_iter().map(record).collect() })
 }
 
 /// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
-fn queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
-    let known = api.queue_in(&api.parts().metadata.image(), name);
-    known.ok_or_else(|| {
+fn find_queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
+    let queue = api.find_queue(&api.deps().metadata.image(), name);
+    queue.ok_or_else(|| {
         ApiError::new(ErrorCode::NotReady, "the queue is not in this broker's metadata yet")
             .retry_after_ms(50)
     })
 }
 
 impl Queues {
-    pub(crate) async fn ask_receive(
+    pub(crate) async fn receive_remote(
         &self,
         broker: BrokerId,
         request: &ReceiveRequest,
         deadline: Instant,
     ) -> Result<Vec<LeasedRecord>, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let question = receive_out(request);
-        let answer: pb::ReceiveResponse = self.ask_beside(broker, RECEIVE, &question, within).await?;
-        answer.records.into_iter().map(|record| leased_in(record).ok_or_else(damaged)).collect()
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let rpc_request = receive_to_proto(request);
+        let response: pb::ReceiveResponse =
+            self.call_peer_bulk(broker, RECEIVE, &rpc_request, timeout).await?;
+        response
+            .records
+            .into_iter()
+            .map(|record| leased_from_proto(record).ok_or_else(malformed_response))
+            .collect()
     }
 
-    pub(crate) async fn ask_ready(
+    pub(crate) async fn wait_ready_remote(
         &self,
         broker: BrokerId,
         queue: &str,
@@ -135,13 +145,18 @@ impl Queues {
     ) -> Result<(), ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        let question =
+        let rpc_request =
             pb::ReceiveRequest { queue: queue.to_owned(), wait_ms, ..pb::ReceiveRequest::default() };
-        let answer = self.ask_beside::<pb::ReceiveResponse>(broker, READY, &question, wait + ANSWER_WITHIN);
-        answer.await.map(drop)
+        let response = self.call_peer_bulk::<pb::ReceiveResponse>(
+            broker,
+            WAIT_READY,
+            &rpc_request,
+            wait + PEER_RPC_TIMEOUT,
+        );
+        response.await.map(drop)
     }
 
-    pub(crate) async fn ask_settle(
+    pub(crate) async fn settle_remote(
         &self,
         broker: BrokerId,
         queue: &str,
@@ -150,102 +165,105 @@ impl Queues {
     ) -> Vec<Result<(), ApiError>> {
         let count = settlements.len();
         let settlements = settlements.into_iter().map(pb::Settlement::from).collect();
-        let question = pb::SettleRequest { queue: queue.to_owned(), settlements };
-        let within = deadline.saturating_duration_since(Instant::now());
-        match self.ask_beside::<pb::SettleResponse>(broker, SETTLE, &question, within).await {
+        let rpc_request = pb::SettleRequest { queue: queue.to_owned(), settlements };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        match self.call_peer_bulk::<pb::SettleResponse>(broker, SETTLE, &rpc_request, timeout).await {
             Err(error) => vec![Err(error); count],
-            Ok(answer) => {
+            Ok(response) => {
                 let mut results = vec![Ok(()); count];
-                for refused in answer.refused {
-                    let at = usize::try_from(refused.at).unwrap_or(usize::MAX);
-                    let error = refused.error.map_or_else(damaged, ApiError::from);
-                    results.get_mut(at).into_iter().for_each(|result| *result = Err(error.clone()));
+                for rejected in response.refused {
+                    let index = usize::try_from(rejected.at).unwrap_or(usize::MAX);
+                    let error = rejected.error.map_or_else(malformed_response, ApiError::from);
+                    results.get_mut(index).into_iter().for_each(|result| *result = Err(error.clone()));
                 }
                 results
             }
         }
     }
 
-    pub(crate) async fn ask_queue_word(
+    pub(crate) async fn remote_queue_report(
         &self,
         broker: BrokerId,
         queue: &str,
-        question: &QueueQuestion,
+        query: &QueueReportQuery,
         deadline: Instant,
-    ) -> Result<QueueWord, ApiError> {
-        let (of, offset) = question.record.clone().unzip();
-        let of = of.unwrap_or(TopicPartition { topic: String::new(), partition: PartitionIndex(0) });
-        let question = internal::QueueStandingRequest {
+    ) -> Result<LeaderQueueReport, ApiError> {
+        let (tp, offset) = query.record.clone().unzip();
+        let tp = tp.unwrap_or(TopicPartition { topic: String::new(), partition: PartitionIndex(0) });
+        let rpc_request = internal::QueueStandingRequest {
             queue: queue.to_owned(),
-            topic: of.topic,
-            partition: of.partition.0,
+            topic: tp.topic,
+            partition: tp.partition.0,
             offset: offset.map(|offset| offset.0),
-            with_done: question.with_done,
+            with_done: query.with_acked,
         };
-        self.ask(broker, STANDING, &question, deadline).await.map(word_in)
+        self.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
     }
 
-    pub(crate) async fn ask_soon(
+    pub(crate) async fn list_delayed_remote(
         &self,
         broker: BrokerId,
         queue: &str,
         ((from_ms, offset), limit): ((i64, u64), usize),
         failed_only: bool,
         deadline: Instant,
-    ) -> Result<Vec<Waiting>, ApiError> {
+    ) -> Result<Vec<DelayedEntry>, ApiError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let question =
+        let rpc_request =
             internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
-        let answer: internal::QueueSoonResponse = self.ask(broker, SOON, &question, deadline).await?;
-        let one =
+        let response: internal::QueueSoonResponse =
+            self.call_peer(broker, LIST_DELAYED, &rpc_request, deadline).await?;
+        let to_entry =
             |record: internal::SoonRecord| (record.due_ms, PartitionIndex(record.partition), record.offset);
-        Ok(answer.records.into_iter().map(one).collect())
+        Ok(response.records.into_iter().map(to_entry).collect())
     }
 
-    pub(crate) async fn ask_mark(
+    pub(crate) async fn update_acks_remote(
         &self,
         broker: BrokerId,
-        (queue, of): (&str, &TopicPartition),
-        mark: Mark,
+        (queue, tp): (&str, &TopicPartition),
+        update: AckUpdate,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let (seek, done) = match mark {
-            Mark::Seek(to) => (Some(to), Vec::new()),
-            Mark::Done(offsets) => (None, offsets),
+        let (seek, done) = match update {
+            AckUpdate::Seek(offset) => (Some(offset), Vec::new()),
+            AckUpdate::Ack(offsets) => (None, offsets),
         };
-        let (queue, topic) = (queue.to_owned(), of.topic.clone());
-        let question = internal::QueueMarkRequest { queue, topic, partition: of.partition.0, seek, done };
-        self.ask::<internal::QueueMarkResponse>(broker, MARK, &question, deadline).await.map(drop)
+        let (queue, topic) = (queue.to_owned(), tp.topic.clone());
+        let rpc_request = internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done };
+        self.call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
+            .await
+            .map(drop)
     }
 }
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn millis_32(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+fn millis_u32(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-fn receive_out(request: &ReceiveRequest) -> pb::ReceiveRequest {
+fn receive_to_proto(request: &ReceiveRequest) -> pb::ReceiveRequest {
     pb::ReceiveRequest {
         queue: request.queue.clone(),
         max_records: u32::try_from(request.max_records).unwrap_or(u32::MAX),
         max_bytes: u32::try_from(request.max_bytes).unwrap_or(u32::MAX),
-        lease_ms: request.lease.map_or(0, millis_32),
-        wait_ms: millis_32(request.wait),
+        lease_ms: request.lease.map_or(0, millis_u32),
+        wait_ms: millis_u32(request.wait),
         in_order: request.in_order,
     }
 }
 
-fn receive_in(request: pb::ReceiveRequest) -> ReceiveRequest {
-    let time = |ms: u32| Duration::from_millis(u64::from(ms));
+fn receive_from_proto(request: pb::ReceiveRequest) -> ReceiveRequest {
+    let duration = |ms: u32| Duration::from_millis(u64::from(ms));
     ReceiveRequest {
         queue: request.queue,
         max_records: usize::try_from(request.max_records).unwrap_or(usize::MAX),
         max_bytes: usize::try_from(request.max_bytes).unwrap_or(usize::MAX),
-        lease: (request.lease_ms > 0).then(|| time(request.lease_ms)),
-        wait: time(request.wait_ms),
+        lease: (request.lease_ms > 0).then(|| duration(request.lease_ms)),
+        wait: duration(request.wait_ms),
         in_order: request.in_order,
     }
 }
@@ -265,7 +283,7 @@ impl From<LeasedRecord> for pb::LeasedRecord {
     }
 }
 
-fn leased_in(leased: pb::LeasedRecord) -> Option<LeasedRecord> {
+fn leased_from_proto(leased: pb::LeasedRecord) -> Option<LeasedRecord> {
     let stored = leased.record?;
     let mut record = stored.record?;
     let headers = record.take_headers();
@@ -286,11 +304,11 @@ impl From<Settlement> for pb::Settlement {
     fn from(settlement: Settlement) -> Self {
         use pb::settlement::Outcome as Out;
         let outcome = match settlement.outcome {
-            Outcome::Done => Out::Done(true),
-            Outcome::Release(after) => Out::ReleaseAfterMs(millis(after)),
-            Outcome::Failed(reason) => Out::Failed(reason),
-            Outcome::Extend(by) => Out::ExtendMs(millis_32(by)),
-            Outcome::Rejected(reason) => Out::Rejected(reason),
+            SettleOutcome::Done => Out::Done(true),
+            SettleOutcome::Release(after) => Out::ReleaseAfterMs(millis(after)),
+            SettleOutcome::Failed(reason) => Out::Failed(reason),
+            SettleOutcome::Extend(extension) => Out::ExtendMs(millis_u32(extension)),
+            SettleOutcome::Rejected(reason) => Out::Rejected(reason),
         };
         Self { lease: settlement.lease, outcome: Some(outcome) }
     }
@@ -302,11 +320,11 @@ impl TryFrom<pb::Settlement> for Settlement {
     fn try_from(settlement: pb::Settlement) -> Result<Self, ApiError> {
         use pb::settlement::Outcome as Out;
         let outcome = match settlement.outcome {
-            Some(Out::Done(true)) => Outcome::Done,
-            Some(Out::ReleaseAfterMs(ms)) => Outcome::Release(Duration::from_millis(ms)),
-            Some(Out::Failed(reason)) => Outcome::Failed(reason),
-            Some(Out::ExtendMs(ms)) => Outcome::Extend(Duration::from_millis(u64::from(ms))),
-            Some(Out::Rejected(reason)) => Outcome::Rejected(reason),
+            Some(Out::Done(true)) => SettleOutcome::Done,
+            Some(Out::ReleaseAfterMs(ms)) => SettleOutcome::Release(Duration::from_millis(ms)),
+            Some(Out::Failed(reason)) => SettleOutcome::Failed(reason),
+            Some(Out::ExtendMs(ms)) => SettleOutcome::Extend(Duration::from_millis(u64::from(ms))),
+            Some(Out::Rejected(reason)) => SettleOutcome::Rejected(reason),
             Some(Out::Done(false)) | None => {
                 return Err(ApiError::new(ErrorCode::InvalidRequest, "the settlement has no outcome")
                     .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));
@@ -317,17 +335,17 @@ impl TryFrom<pb::Settlement> for Settlement {
 }
 
 /// Converts settlement results to a response, which lists only the rejected settlements.
-fn settled_out(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
-    let refused = (0..).zip(results).filter_map(|(at, result)| {
-        result.err().map(|error| pb::SettleError { at, error: Some(error.into()) })
+fn settled_to_proto(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
+    let rejected = (0..).zip(results).filter_map(|(index, result)| {
+        result.err().map(|error| pb::SettleError { at: index, error: Some(error.into()) })
     });
-    pb::SettleResponse { refused: refused.collect() }
+    pb::SettleResponse { refused: rejected.collect() }
 }
 
 impl From<EndpointReport> for pb::EndpointState {
     fn from(report: EndpointReport) -> Self {
         Self {
-            circuit: if report.is_open { "open" } else { "closed" }.to_owned(),
+            circuit: if report.is_circuit_open { "open" } else { "closed" }.to_owned(),
             in_flight: report.in_flight,
             window: report.window,
             attempts: report.attempts.into_iter().map(pb::DeliveryAttempt::from).collect(),
@@ -336,30 +354,30 @@ impl From<EndpointReport> for pb::EndpointState {
             pause_ms: report.pause_ms,
             open_since_ms: report.open_since_ms.unwrap_or_default(),
             last_fault: report.last_fault,
-            silent_since_ms: report.silent_since_ms.unwrap_or_default(),
+            silent_since_ms: report.unreachable_since_ms.unwrap_or_default(),
         }
     }
 }
 
-impl From<Attempt> for pb::DeliveryAttempt {
-    fn from(attempt: Attempt) -> Self {
-        let Attempt { time_ms, id, status, took_ms, error, fault, answer } = attempt;
-        Self { time_ms, id, status: u32::from(status), took_ms, error, fault, answer }
+impl From<WebhookAttempt> for pb::DeliveryAttempt {
+    fn from(attempt: WebhookAttempt) -> Self {
+        let WebhookAttempt { time_ms, id, status, took_ms, error, fault, response_body: response } = attempt;
+        Self { time_ms, id, status: u32::from(status), took_ms, error, fault, answer: response }
     }
 }
 
-fn report_in(state: pb::EndpointState) -> EndpointReport {
-    let attempt = |attempt: pb::DeliveryAttempt| Attempt {
+fn endpoint_from_proto(state: pb::EndpointState) -> EndpointReport {
+    let attempt = |attempt: pb::DeliveryAttempt| WebhookAttempt {
         time_ms: attempt.time_ms,
         id: attempt.id,
         status: u16::try_from(attempt.status).unwrap_or(u16::MAX),
         took_ms: attempt.took_ms,
         error: attempt.error,
         fault: attempt.fault,
-        answer: attempt.answer,
+        response_body: attempt.answer,
     };
     EndpointReport {
-        is_open: state.circuit == "open",
+        is_circuit_open: state.circuit == "open",
         in_flight: state.in_flight,
         window: state.window,
         attempts: state.attempts.into_iter().map(attempt).collect(),
@@ -368,64 +386,65 @@ fn report_in(state: pb::EndpointState) -> EndpointReport {
         pause_ms: state.pause_ms,
         open_since_ms: Some(state.open_since_ms).filter(|ms| *ms != 0),
         last_fault: state.last_fault,
-        silent_since_ms: Some(state.silent_since_ms).filter(|ms| *ms != 0),
+        unreachable_since_ms: Some(state.silent_since_ms).filter(|ms| *ms != 0),
     }
 }
 
-fn word_out(word: QueueWord) -> internal::QueueStandingResponse {
-    let partition =
-        |(of, (standing, done)): (TopicPartition, (QueueStanding, Ranges))| internal::QueueStanding {
-            topic: of.topic,
-            partition: of.partition.0,
-            floor: standing.floor,
-            high_watermark: standing.high_watermark,
-            open: standing.open,
-            leased: standing.leased,
-            waiting: standing.waiting,
-            has_begun: standing.has_begun,
-            lost: standing.lost,
-            lost_ms: standing.lost_ms,
+fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse {
+    let partition = |(tp, (status, done)): (TopicPartition, (QueuePartitionStatus, OffsetRanges))| {
+        internal::QueueStanding {
+            topic: tp.topic,
+            partition: tp.partition.0,
+            floor: status.floor,
+            high_watermark: status.high_watermark,
+            open: status.backlog,
+            leased: status.leased,
+            waiting: status.waiting,
+            has_begun: status.is_initialized,
+            lost: status.lost,
+            lost_ms: status.lost_ms,
             done: done.iter().flat_map(|(first, end)| [first, end]).collect(),
-        };
-    let (attempts, text, until_ms) = word.record.unwrap_or_default();
+        }
+    };
+    let (attempts, text, until_ms) = report.record.unwrap_or_default();
     internal::QueueStandingResponse {
-        partitions: word.partitions.into_iter().map(partition).collect(),
-        endpoint: word
+        partitions: report.partitions.into_iter().map(partition).collect(),
+        endpoint: report
             .endpoint
             .map(|report| pb::EndpointState::from(report).encode_to_vec().into())
             .unwrap_or_default(),
-        dead: word.dead,
+        dead: report.dead_lettered,
         attempts,
         word: text,
         until_ms: until_ms.unwrap_or_default(),
     }
 }
 
-fn word_in(answer: internal::QueueStandingResponse) -> QueueWord {
+fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueReport {
     let partition = |partition: internal::QueueStanding| {
-        let standing = QueueStanding {
+        let status = QueuePartitionStatus {
             floor: partition.floor,
             high_watermark: partition.high_watermark,
-            open: partition.open,
+            backlog: partition.open,
             leased: partition.leased,
             waiting: partition.waiting,
             oldest_ms: 0,
             lost: partition.lost,
             lost_ms: partition.lost_ms,
-            has_begun: partition.has_begun,
+            is_initialized: partition.has_begun,
         };
         let (pairs, _) = partition.done.as_chunks::<2>();
         let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
-        let of = TopicPartition { topic: partition.topic, partition: PartitionIndex(partition.partition) };
-        (of, (standing, done))
+        let tp = TopicPartition { topic: partition.topic, partition: PartitionIndex(partition.partition) };
+        (tp, (status, done))
     };
     let endpoint =
-        (!answer.endpoint.is_empty()).then(|| pb::EndpointState::decode(answer.endpoint).ok()).flatten();
-    let until_ms = (answer.until_ms != 0).then_some(answer.until_ms);
-    QueueWord {
-        partitions: answer.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
-        endpoint: endpoint.map(report_in),
-        dead: answer.dead,
-        record: (!answer.word.is_empty()).then_some((answer.attempts, answer.word, until_ms)),
+        (!response.endpoint.is_empty()).then(|| pb::EndpointState::decode(response.endpoint).ok()).flatten();
+    let until_ms = (response.until_ms != 0).then_some(response.until_ms);
+    LeaderQueueReport {
+        partitions: response.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
+        endpoint: endpoint.map(endpoint_from_proto),
+        dead_lettered: response.dead,
+        record: (!response.word.is_empty()).then_some((response.attempts, response.word, until_ms)),
     }
 }

@@ -45,41 +45,41 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::groups::ConsumerGroups;
-use crate::queues::hub::Hub;
-use crate::queues::own_ids::OwnIds;
+use crate::queues::hub::QueueRegistry;
+use crate::queues::own_ids::InternalTxnIds;
 
-pub(crate) use ask::Waiting;
-pub(crate) use describe::{QueueQuestion, QueueWord};
-pub use endpoint::{Attempt, EndpointReport, PushStanding, Pusher};
-pub use letters::{DeadLetter, DeadLetterTopic, DeadLetters, LetterQuery, SettleLettersRequest};
+pub(crate) use ask::DelayedEntry;
+pub(crate) use describe::{LeaderQueueReport, QueueReportQuery};
+pub use endpoint::{EndpointReport, PushStats, Pusher, WebhookAttempt};
+pub use letters::{DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, SettleDeadLettersRequest};
 pub use progress::{PartitionProgress, SetProgressRequest};
 pub use requests::{
-    LeasedRecord, ListQueuesRequest, NamedQueue, Outcome, PauseQueueRequest, PushWishes, PutQueueRequest,
-    QueueDescription, QueuePartition, QueueStanding, QueueWishes, ReceiveRequest, RotateSecretRequest,
-    SettleRequest, Settlement,
+    DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushUpdate, PutQueueRequest,
+    QueueDescription, QueuePartition, QueuePartitionStatus, QueueUpdate, ReceiveRequest, RotateSecretRequest,
+    SettleOutcome, SettleRequest, Settlement,
 };
 pub use scheduled::{ScheduledQuery, ScheduledRecord, ScheduledRecords};
-pub(crate) use seek::Mark;
-pub use seek::{SeekQueueRequest, SoughtPartition};
+pub(crate) use seek::AckUpdate;
+pub use seek::{PartitionSeekResult, SeekQueueRequest};
 pub use trace::{TraceStep, TracedRecord};
 
 pub use engine::queue::{
-    Backoff, Mode, Paused, PushSettings, PushTerms, Queue, QueueId, QueueSettings, Secret, SigningSecret,
-    Start,
+    Backoff, PauseInfo, PushConnectionOptions, PushSettings, Queue, QueueId, QueueMode, QueueSettings,
+    QueueStart, Secret, SigningSecret,
 };
 
 /// The API layer for queues and delayed records. Cheap to clone.
 #[derive(Clone)]
 pub struct Queues {
     groups: ConsumerGroups,
-    hub: Arc<Hub>,
+    registry: Arc<QueueRegistry>,
     /// The transactional ids under which this broker runs atomic produce requests.
-    own_ids: Arc<OwnIds>,
+    txn_ids: Arc<InternalTxnIds>,
 }
 
 impl Queues {
     pub(crate) fn new(groups: ConsumerGroups) -> Self {
-        Self { groups, hub: Arc::default(), own_ids: Arc::default() }
+        Self { groups, registry: Arc::default(), txn_ids: Arc::default() }
     }
 }
 

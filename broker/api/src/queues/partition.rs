@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
-use engine::queue::{Arrival, Change, Dead, Desk, Ledger, QueueId, Ranges, Tried};
+use engine::queue::{
+    AckChange, AckState, Dispatcher, IncomingRecord, OffsetRanges, PendingDeadLetter, QueueId, RetryState,
+};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -18,146 +20,151 @@ use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::lease::Lease;
-use crate::queues::requests::Outcome;
+use crate::queues::requests::SettleOutcome;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
-const PROVEN_WITHIN: Duration = Duration::from_secs(2);
+const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per read from the log.
-const READ_BYTES: usize = 512 << 10;
+const MAX_READ_BYTES: usize = 512 << 10;
 /// Maximum decompressed size of one batch. Equal to the limit for producers.
-const INFLATED_MAX: usize = wire::limits::INFLATED_BYTES_MAX;
+const MAX_DECOMPRESSED_BATCH_BYTES: usize = wire::limits::INFLATED_BYTES_MAX;
 /// A read stops decoding further batches once it has decompressed this many bytes.
-const INFLATED_ENOUGH: usize = 16 << 20;
+const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
 
 /// One partition of a queue that this broker leads.
 pub(super) struct ServedPartition {
-    pub(super) at: TopicIdPartition,
+    pub(super) id: TopicIdPartition,
     /// Name of the topic.
     pub(super) topic: Arc<str>,
     pub(super) replica: Arc<Replica>,
-    pub(super) proof: Arc<Proof>,
+    pub(super) leader_check: Arc<LeaderCheck>,
     /// `None` until the ack state has been loaded, and again after any failure that leaves the ack state
     /// uncertain.
-    pub(super) desk: Option<Desk>,
+    pub(super) dispatcher: Option<Dispatcher>,
     /// Generation of the dispatcher. Results of operations that started in an earlier generation are
     /// discarded.
-    pub(super) round: u64,
+    pub(super) generation: u64,
     /// Source of generation numbers, shared by all partitions of the queue task.
-    rounds: Arc<AtomicU64>,
+    generations: Arc<AtomicU64>,
     /// The leader epoch in which the dispatcher was created.
     pub(super) epoch: LeaderEpoch,
     /// The seek count of the ack state that the dispatcher was created from.
     pub(super) seeks: u32,
-    pub(super) busy: Busy,
+    pub(super) in_flight: InFlightFlags,
     /// True if the last attempt to create the dispatcher failed. Requests then do not wait for this
     /// partition.
-    pub(super) is_stuck: bool,
+    pub(super) init_failed: bool,
     /// After a failure, no operation is started before this time.
-    pub(super) rests_until: Option<Instant>,
+    pub(super) backoff_until: Option<Instant>,
     /// After a failed dead-letter write, none is retried before this time.
-    pub(super) letters_rest: Option<Instant>,
-    pub(super) outbox: Outbox,
-    pub(super) dead: VecDeque<Dead>,
+    pub(super) dlq_backoff_until: Option<Instant>,
+    pub(super) outbox: AckOutbox,
+    pub(super) dead_letters: VecDeque<PendingDeadLetter>,
     /// Settlements that arrived while there was no dispatcher.
-    pub(super) late: Vec<(Lease, Outcome, Told)>,
+    pub(super) deferred: Vec<(Lease, SettleOutcome, PendingResponse)>,
     /// True once the queue's ack state is known to exist in this partition.
-    pub(super) has_ledger: bool,
+    pub(super) has_ack_state: bool,
     /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
-    pub(super) counted: usize,
+    pub(super) charged_bytes: usize,
     /// Cancelled when this struct is dropped.
-    pub(super) gone: CancellationToken,
+    pub(super) dropped: CancellationToken,
 }
 
 impl ServedPartition {
     /// True if the offset is in the log and is not acknowledged.
-    pub(super) fn is_open(&self, queue: QueueId, offset: u64) -> bool {
-        let is_done = self.replica.look_at_ledger(queue, |ledger| ledger.is_done(offset)).unwrap_or(false);
-        !is_done && (self.replica.log_start().0..self.replica.high_watermark().0).contains(&offset)
+    pub(super) fn is_unacked(&self, queue: QueueId, offset: u64) -> bool {
+        let is_acked =
+            self.replica.with_ack_state(queue, |ack_state| ack_state.is_acked(offset)).unwrap_or(false);
+        !is_acked && (self.replica.log_start().0..self.replica.high_watermark().0).contains(&offset)
     }
 
     /// The status of a record from the dispatcher, or from the ack state if the dispatcher has not read the
     /// record yet.
-    pub(super) fn word(&self, queue: QueueId, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
-        let word = self.desk.as_ref().and_then(|desk| desk.word(offset));
-        let tried = |ledger: &Ledger| ledger.tried.get(&offset).copied();
-        let noted = || self.replica.look_at_ledger(queue, tried).flatten();
-        word.or_else(|| {
-            noted().map(|tried| (tried.attempts, "waiting for its next delivery", Some(tried.due_ms)))
+    pub(super) fn record_status(
+        &self,
+        queue: QueueId,
+        offset: u64,
+    ) -> Option<(u32, &'static str, Option<i64>)> {
+        let status = self.dispatcher.as_ref().and_then(|dispatcher| dispatcher.record_status(offset));
+        let retry = |ack_state: &AckState| ack_state.retries.get(&offset).copied();
+        let stored = || self.replica.with_ack_state(queue, retry).flatten();
+        status.or_else(|| {
+            stored().map(|retry| (retry.attempts, "waiting for its next delivery", Some(retry.due_ms)))
         })
     }
 }
 
 impl Drop for ServedPartition {
     fn drop(&mut self) {
-        self.gone.cancel();
+        self.dropped.cancel();
     }
 }
 
 /// The ack state and leader epoch that a new dispatcher starts from.
-pub(super) struct Begun {
-    pub(super) ledger: Ledger,
+pub(super) struct LoadedAckState {
+    pub(super) ack_state: AckState,
     pub(super) epoch: LeaderEpoch,
 }
 
 /// Which operations are in flight for a partition.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Busy {
-    pub(super) begins: bool,
-    pub(super) reads: bool,
-    pub(super) watches: bool,
-    pub(super) buries: bool,
+pub(super) struct InFlightFlags {
+    pub(super) initializing: bool,
+    pub(super) reading: bool,
+    pub(super) watching_log: bool,
+    pub(super) dead_lettering: bool,
 }
 
 /// Ack state changes that are buffered until the previous write completes.
 #[derive(Default)]
-pub(super) struct Outbox {
-    pub(super) done: Ranges,
-    pub(super) put_back: BTreeMap<u64, Tried>,
+pub(super) struct AckOutbox {
+    pub(super) acked: OffsetRanges,
+    pub(super) retries: BTreeMap<u64, RetryState>,
     pub(super) seek: Option<u64>,
     /// Responses to complete once these changes are written.
-    pub(super) told: Vec<Told>,
+    pub(super) responses: Vec<PendingResponse>,
 }
 
-impl Outbox {
+impl AckOutbox {
     pub(super) fn is_empty(&self) -> bool {
-        self.done.is_empty() && self.put_back.is_empty() && self.seek.is_none()
+        self.acked.is_empty() && self.retries.is_empty() && self.seek.is_none()
     }
 
     /// The buffered changes, ordered so that applying them has the same effect as their original order.
-    pub(super) fn changes(&self) -> Vec<Change> {
+    pub(super) fn changes(&self) -> Vec<AckChange> {
         let mut changes = Vec::with_capacity(2);
-        if !self.put_back.is_empty() {
-            let records = self.put_back.iter().map(|(offset, tried)| (*offset, *tried));
-            changes.push(match mutant::on(Mutant::PutBackAsDone) {
-                true => Change::Done(records.map(|(offset, _)| (offset, offset + 1)).collect()),
-                false => Change::PutBack(records.collect()),
+        if !self.retries.is_empty() {
+            let records = self.retries.iter().map(|(offset, retry)| (*offset, *retry));
+            changes.push(match mutant::is_active(Mutant::ReleaseAsAck) {
+                true => AckChange::Done(records.map(|(offset, _)| (offset, offset + 1)).collect()),
+                false => AckChange::Retry(records.collect()),
             });
         }
-        if !self.done.is_empty() {
-            changes.push(Change::Done(self.done.iter().collect()));
+        if !self.acked.is_empty() {
+            changes.push(AckChange::Done(self.acked.iter().collect()));
         }
-        changes.extend(self.seek.map(Change::Seek));
+        changes.extend(self.seek.map(AckChange::Seek));
         changes
     }
 
     /// Discards the buffered changes and fails all pending responses with `error`.
     pub(super) fn fail(&mut self, error: &ApiError) {
-        std::mem::take(self).told.into_iter().for_each(|told| told.end(Err(error.clone())));
+        std::mem::take(self).responses.into_iter().for_each(|response| response.complete(Err(error.clone())));
     }
 }
 
 /// Reply channel that carries one result per item of a request.
-pub(super) type Reply = oneshot::Sender<Vec<Result<(), ApiError>>>;
+pub(super) type ResultsSender = oneshot::Sender<Vec<Result<(), ApiError>>>;
 
 /// Collects the results of one request, and sends them when the last reference is dropped.
-pub(super) struct Answers {
+pub(super) struct ResultCollector {
     results: Mutex<Vec<Result<(), ApiError>>>,
-    reply: Mutex<Option<Reply>>,
+    reply: Mutex<Option<ResultsSender>>,
 }
 
-impl Answers {
+impl ResultCollector {
     /// Creates a collector for `count` results, each of which is `OutcomeUnknown` until it is set.
-    pub(super) fn new(count: usize, reply: Reply) -> Arc<Self> {
+    pub(super) fn new(count: usize, reply: ResultsSender) -> Arc<Self> {
         let unknown =
             ApiError::new(ErrorCode::OutcomeUnknown, "it is unknown whether the queue recorded the change")
                 .reason("the partition leader stopped before it could confirm the write");
@@ -165,7 +172,7 @@ impl Answers {
     }
 }
 
-impl Drop for Answers {
+impl Drop for ResultCollector {
     fn drop(&mut self) {
         let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
         if let Some(reply) = self.reply.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
@@ -175,16 +182,16 @@ impl Drop for Answers {
 }
 
 /// One result of a request that has not been set yet.
-pub(super) struct Told {
-    pub(super) answers: Arc<Answers>,
-    pub(super) at: usize,
+pub(super) struct PendingResponse {
+    pub(super) collector: Arc<ResultCollector>,
+    pub(super) index: usize,
 }
 
-impl Told {
-    pub(super) fn end(self, result: Result<(), ApiError>) {
-        let mut results = self.answers.results.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(place) = results.get_mut(self.at) {
-            *place = result;
+impl PendingResponse {
+    pub(super) fn complete(self, result: Result<(), ApiError>) {
+        let mut results = self.collector.results.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(slot) = results.get_mut(self.index) {
+            *slot = result;
         }
     }
 }
@@ -192,23 +199,23 @@ impl Told {
 /// Confirms with a quorum that a replica is still the leader. Callers that arrive during a check share the
 /// next one.
 #[derive(Debug, Default)]
-pub(super) struct Proof {
-    asked: AtomicU64,
+pub(super) struct LeaderCheck {
+    last_ticket: AtomicU64,
     /// Highest ticket covered by a successful check that started after the ticket was taken.
-    proven: tokio::sync::Mutex<u64>,
+    confirmed: tokio::sync::Mutex<u64>,
 }
 
-impl Proof {
-    pub(super) async fn get(&self, replica: &Replica) -> Result<(), ApiError> {
-        if mutant::on(Mutant::DeskFromOldLedger) {
+impl LeaderCheck {
+    pub(super) async fn confirm(&self, replica: &Replica) -> Result<(), ApiError> {
+        if mutant::is_active(Mutant::DispatchFromStaleAckState) {
             return Ok(());
         }
-        let own = self.asked.fetch_add(1, Ordering::AcqRel) + 1;
-        let mut proven = self.proven.lock().await;
-        if *proven < own {
-            let upto = self.asked.load(Ordering::Acquire);
-            replica.prove_leading(PROVEN_WITHIN).await?;
-            *proven = upto;
+        let ticket = self.last_ticket.fetch_add(1, Ordering::AcqRel) + 1;
+        let mut confirmed = self.confirmed.lock().await;
+        if *confirmed < ticket {
+            let latest = self.last_ticket.load(Ordering::Acquire);
+            replica.confirm_leadership(LEADER_CHECK_TIMEOUT).await?;
+            *confirmed = latest;
         }
         Ok(())
     }
@@ -216,133 +223,136 @@ impl Proof {
 
 /// The memory budget for records that are read ahead, shared by all queues of a broker.
 #[derive(Debug)]
-pub(super) struct ReadAhead {
+pub(super) struct ReadAheadBudget {
     used: AtomicUsize,
-    most: usize,
+    limit: usize,
 }
 
-impl ReadAhead {
-    pub(super) fn new(most: usize) -> Self {
-        Self { used: AtomicUsize::new(0), most }
+impl ReadAheadBudget {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { used: AtomicUsize::new(0), limit }
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.used.load(Ordering::Relaxed) < self.most
+    pub(super) fn has_capacity(&self) -> bool {
+        self.used.load(Ordering::Relaxed) < self.limit
     }
 }
 
 impl ServedPartition {
     pub(super) fn new(
-        at: TopicIdPartition,
+        id: TopicIdPartition,
         topic: Arc<str>,
         replica: Arc<Replica>,
-        rounds: Arc<AtomicU64>,
+        generations: Arc<AtomicU64>,
     ) -> Self {
         Self {
-            at,
+            id,
             topic,
             replica,
-            proof: Arc::default(),
-            desk: None,
-            round: rounds.fetch_add(1, Ordering::Relaxed),
-            rounds,
+            leader_check: Arc::default(),
+            dispatcher: None,
+            generation: generations.fetch_add(1, Ordering::Relaxed),
+            generations,
             epoch: LeaderEpoch::default(),
             seeks: 0,
-            busy: Busy::default(),
-            is_stuck: false,
-            rests_until: None,
-            letters_rest: None,
-            outbox: Outbox::default(),
-            dead: VecDeque::new(),
-            late: Vec::new(),
-            has_ledger: false,
-            counted: 0,
-            gone: CancellationToken::new(),
+            in_flight: InFlightFlags::default(),
+            init_failed: false,
+            backoff_until: None,
+            dlq_backoff_until: None,
+            outbox: AckOutbox::default(),
+            dead_letters: VecDeque::new(),
+            deferred: Vec::new(),
+            has_ack_state: false,
+            charged_bytes: 0,
+            dropped: CancellationToken::new(),
         }
     }
 
     /// True if this is the given topic partition.
-    pub(super) fn is(&self, of: &TopicPartition) -> bool {
-        self.at.partition == of.partition && *self.topic == *of.topic
+    pub(super) fn matches(&self, tp: &TopicPartition) -> bool {
+        self.id.partition == tp.partition && *self.topic == *tp.topic
     }
 
     /// Discards the dispatcher because the ack state is uncertain, and fails the buffered changes.
-    pub(super) fn close_desk(&mut self, error: &ApiError) {
-        self.desk = None;
-        self.round = self.rounds.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn reset_dispatcher(&mut self, error: &ApiError) {
+        self.dispatcher = None;
+        self.generation = self.generations.fetch_add(1, Ordering::Relaxed);
         // In-flight operations belong to the old dispatcher, except for the log watch.
-        self.busy = Busy { watches: self.busy.watches, ..Busy::default() };
-        self.dead.clear();
+        self.in_flight =
+            InFlightFlags { watching_log: self.in_flight.watching_log, ..InFlightFlags::default() };
+        self.dead_letters.clear();
         self.outbox.fail(error);
     }
 
     /// Fails the settlements that were deferred while there was no dispatcher.
-    pub(super) fn refuse_late(&mut self, error: &ApiError) {
-        self.late.drain(..).for_each(|(_, _, told)| told.end(Err(error.clone())));
+    pub(super) fn fail_deferred(&mut self, error: &ApiError) {
+        self.deferred.drain(..).for_each(|(_, _, response)| response.complete(Err(error.clone())));
     }
 
     /// Updates the read-ahead budget with the dispatcher's current cache size.
-    pub(super) fn count(&mut self, room: &ReadAhead) {
-        let held = self.desk.as_ref().map_or(0, Desk::held_bytes);
-        room.used.fetch_add(held, Ordering::Relaxed);
-        room.used.fetch_sub(std::mem::replace(&mut self.counted, held), Ordering::Relaxed);
+    pub(super) fn update_budget(&mut self, budget: &ReadAheadBudget) {
+        let cached = self.dispatcher.as_ref().map_or(0, Dispatcher::cached_bytes);
+        budget.used.fetch_add(cached, Ordering::Relaxed);
+        budget.used.fetch_sub(std::mem::replace(&mut self.charged_bytes, cached), Ordering::Relaxed);
     }
 }
 
 /// The `NotLeader` error for a partition that this broker does not lead.
-pub(super) fn not_here() -> ApiError {
+pub(super) fn not_leader_error() -> ApiError {
     ApiError::new(ErrorCode::NotLeader, "this broker is no longer the leader of the partition")
         .retry_after_ms(50)
 }
 
 /// Records read from the log, and the offset to read from next.
-pub(super) struct Chunk {
+pub(super) struct RecordChunk {
     pub(super) records: Vec<OwnedRecord>,
-    pub(super) next: u64,
+    pub(super) next_offset: u64,
 }
 
 /// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
-pub(super) async fn read(replica: &Replica, from: u64) -> Result<Chunk, ApiError> {
+pub(super) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordChunk, ApiError> {
     let from = from.max(replica.log_start().0);
-    let fetched = replica.fetch(Offset(from), READ_BYTES).await?;
-    let (mut records, mut inflated, mut next) = (Vec::new(), 0, from);
+    let fetched = replica.fetch(Offset(from), MAX_READ_BYTES).await?;
+    let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
     for batch in &fetched.batches {
-        if inflated >= INFLATED_ENOUGH {
+        if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
             break;
         }
-        let decoded = decode_records(batch, INFLATED_MAX).map_err(|error| {
+        let decoded = decode_records(batch, MAX_DECOMPRESSED_BATCH_BYTES).map_err(|error| {
             ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
                 .reason(error.to_string())
         })?;
-        inflated += decoded.iter().map(Arrival::size).sum::<usize>();
+        decompressed += decoded.iter().map(IncomingRecord::size).sum::<usize>();
         records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
-        next = next.max(BatchHeader::parse(batch)?.next_offset().0);
+        next_offset = next_offset.max(BatchHeader::parse(batch)?.next_offset().0);
     }
-    Ok(Chunk { records, next })
+    Ok(RecordChunk { records, next_offset })
 }
 
 /// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
 /// read `max_bytes`. Also returns the number of offsets that it processed.
-pub(super) async fn read_some(
+pub(super) async fn read_offsets(
     replica: &Replica,
     offsets: &[u64],
-    most: usize,
+    max_bytes: usize,
 ) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
-    let (mut found, mut bytes, mut looked) = (Vec::new(), 0, 0);
-    while let Some(first) = offsets.get(looked).filter(|_| found.is_empty() || bytes < most) {
-        let chunk = read(replica, *first).await?;
+    let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
+    while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
+        let chunk = read_chunk(replica, *first).await?;
         // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
-        if chunk.next <= *first {
-            looked = offsets.len();
+        if chunk.next_offset <= *first {
+            scanned = offsets.len();
             break;
         }
-        let behind = offsets.partition_point(|offset| *offset < chunk.next);
-        let here = &offsets[looked..behind];
-        for record in chunk.records.into_iter().filter(|one| here.binary_search(&one.offset.0).is_ok()) {
-            bytes += Arrival::size(&record);
+        let end_index = offsets.partition_point(|offset| *offset < chunk.next_offset);
+        let in_chunk = &offsets[scanned..end_index];
+        for record in
+            chunk.records.into_iter().filter(|record| in_chunk.binary_search(&record.offset.0).is_ok())
+        {
+            bytes += IncomingRecord::size(&record);
             found.push(Arc::new(record));
         }
-        looked = behind;
+        scanned = end_index;
     }
-    Ok((found, looked))
+    Ok((found, scanned))
 }

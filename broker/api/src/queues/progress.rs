@@ -8,24 +8,24 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use crate::queues::{Mark, QueueQuestion, Queues};
+use crate::queues::{AckUpdate, QueueReportQuery, Queues};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
 /// Maximum number of offsets that one request can acknowledge.
-const DONE_MAX: u64 = 100_000;
+const MAX_ACKED_OFFSETS: u64 = 100_000;
 /// Maximum number of offsets in one ack state change.
-const DONE_AT_ONCE: usize = 10_000;
+const ACK_CHUNK_SIZE: usize = 10_000;
 
 /// The records of one partition that a queue has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionProgress {
     /// The partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
     /// Acknowledged offset ranges above the floor, as (inclusive start, exclusive end).
-    pub done: Vec<(u64, u64)>,
+    pub acked: Vec<(u64, u64)>,
 }
 
 /// A request to set a queue's progress in one partition, for example from a backup.
@@ -51,22 +51,28 @@ impl Queues {
         name: String,
     ) -> BoxFuture<'_, Result<Vec<PartitionProgress>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::QueueProgress, &[&name]), async move {
-            let queue = self.users_queue(&name, deadline).await?;
-            let image = self.parts().metadata.image();
-            let question = QueueQuestion { with_done: true, ..QueueQuestion::default() };
-            let words = self.words_of(&image, &queue, &question, deadline).await;
-            let mut known: BTreeMap<_, _> = words.into_iter().flat_map(|word| word.partitions).collect();
-            let mut all = Vec::new();
+        self.run_admitted(self.admit(context, Operation::QueueProgress, &[&name]), async move {
+            let queue = self.find_user_queue(&name, deadline).await?;
+            let image = self.deps().metadata.image();
+            let query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+            let reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let mut statuses: BTreeMap<_, _> =
+                reports.into_iter().flat_map(|report| report.partitions).collect();
+            let mut progress = Vec::new();
             for topic in image.covered_topics(&queue.settings.topics) {
                 for partition in &topic.partitions {
-                    let of = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                    let begun = known.remove(&of).filter(|(standing, _)| standing.has_begun);
-                    let (standing, done) = begun.ok_or_else(|| route::elsewhere(&image, topic, partition))?;
-                    all.push(PartitionProgress { of, floor: standing.floor, done: done.iter().collect() });
+                    let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                    let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
+                    let (status, acked) =
+                        initialized.ok_or_else(|| route::redirect_to_leader(&image, topic, partition))?;
+                    progress.push(PartitionProgress {
+                        topic_partition: tp,
+                        floor: status.floor,
+                        acked: acked.iter().collect(),
+                    });
                 }
             }
-            Ok(all)
+            Ok(progress)
         })
     }
 
@@ -85,19 +91,23 @@ impl Queues {
         request: SetProgressRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::SetQueueProgress, &[&request.name]), async move {
-            let SetProgressRequest { name, progress: PartitionProgress { of, floor, done }, add } = request;
-            let queue = self.users_queue(&name, deadline).await?;
-            if !queue.settings.topics.covers(&of.topic) {
-                let message = format!("queue {name:?} does not read topic {:?}", of.topic);
+        self.run_admitted(self.admit(context, Operation::SetQueueProgress, &[&request.name]), async move {
+            let SetProgressRequest {
+                name,
+                progress: PartitionProgress { topic_partition: tp, floor, acked },
+                add,
+            } = request;
+            let queue = self.find_user_queue(&name, deadline).await?;
+            if !queue.settings.topics.covers(&tp.topic) {
+                let message = format!("queue {name:?} does not read topic {:?}", tp.topic);
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
-            let offsets = offsets(&done)?;
+            let offsets = expand_ranges(&acked)?;
             if !add {
-                self.mark(&name, &of, Mark::Seek(floor), deadline).await?;
+                self.update_acks(&name, &tp, AckUpdate::Seek(floor), deadline).await?;
             }
-            for part in offsets.chunks(DONE_AT_ONCE) {
-                self.mark(&name, &of, Mark::Done(part.to_vec()), deadline).await?;
+            for part in offsets.chunks(ACK_CHUNK_SIZE) {
+                self.update_acks(&name, &tp, AckUpdate::Ack(part.to_vec()), deadline).await?;
             }
             Ok(())
         })
@@ -105,10 +115,10 @@ impl Queues {
 }
 
 /// Validates the ranges and expands them into individual offsets.
-fn offsets(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
+fn expand_ranges(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
     let count = ranges.iter().fold(0_u64, |sum, (first, end)| sum.saturating_add(end.saturating_sub(*first)));
-    if count > DONE_MAX {
-        let message = format!("a request can acknowledge at most {DONE_MAX} records, got {count}");
+    if count > MAX_ACKED_OFFSETS {
+        let message = format!("a request can acknowledge at most {MAX_ACKED_OFFSETS} records, got {count}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message)
             .hint("split the ranges across several requests"));
     }
@@ -126,9 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_bounded_and_go_forwards() {
-        assert_eq!(offsets(&[(3, 5), (9, 10)]), Ok(vec![3, 4, 9]));
-        assert!(offsets(&[(5, 5)]).is_err() && offsets(&[(6, 5)]).is_err());
-        assert!(offsets(&[(0, DONE_MAX + 1)]).is_err() && offsets(&[(0, u64::MAX), (0, u64::MAX)]).is_err());
+    fn ranges_must_be_ascending_and_within_the_limit() {
+        assert_eq!(expand_ranges(&[(3, 5), (9, 10)]), Ok(vec![3, 4, 9]));
+        assert!(expand_ranges(&[(5, 5)]).is_err() && expand_ranges(&[(6, 5)]).is_err());
+        assert!(
+            expand_ranges(&[(0, MAX_ACKED_OFFSETS + 1)]).is_err()
+                && expand_ranges(&[(0, u64::MAX), (0, u64::MAX)]).is_err()
+        );
     }
 }

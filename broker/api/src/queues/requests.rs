@@ -10,13 +10,13 @@ use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::record::OwnedRecord;
 
-use crate::access::spans::SpanFacts;
+use crate::access::spans::SpanAttributes;
 use crate::queues::endpoint::EndpointReport;
 
 /// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a
 /// new queue.
 #[derive(Debug, Clone, Default)]
-pub struct QueueWishes {
+pub struct QueueUpdate {
     /// Topic names or patterns. Empty keeps the current topics.
     pub topics: Vec<String>,
     /// The queue mode: `queue` or `keyed-queue`.
@@ -28,9 +28,9 @@ pub struct QueueWishes {
     /// Number of failed deliveries after which a record is dead-lettered; 0 means unlimited.
     pub max_attempts: Option<u32>,
     /// Retry backoff after the first failure.
-    pub backoff_first: Option<Duration>,
+    pub initial_backoff: Option<Duration>,
     /// Maximum retry backoff.
-    pub backoff_most: Option<Duration>,
+    pub max_backoff: Option<Duration>,
     /// Time to live, after which a record expires instead of being delivered. Zero disables expiry.
     pub ttl: Option<Duration>,
     /// The dead-letter topic. An empty string removes it.
@@ -38,12 +38,12 @@ pub struct QueueWishes {
     /// Filter expression that records must match to be delivered. An empty string removes it.
     pub filter: Option<String>,
     /// Settings for pushing the records to a webhook endpoint or another topic.
-    pub push: Option<PushWishes>,
+    pub push: Option<PushUpdate>,
 }
 
 /// Push settings to apply to a queue. As in [`QueueUpdate`], a field that is `None` keeps its current value.
 #[derive(Clone, Default)]
-pub struct PushWishes {
+pub struct PushUpdate {
     /// The endpoint URL.
     pub url: Option<String>,
     /// Headers added to each request. `None` keeps the current headers.
@@ -62,25 +62,25 @@ pub struct PushWishes {
     pub probe_every: Option<Duration>,
 }
 
-impl fmt::Debug for PushWishes {
+impl fmt::Debug for PushUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every } = self;
         // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
-        let mut shown = f.debug_struct("PushUpdate");
-        shown.field("url", url).field("headers", &headers).field("batch", batch);
-        shown.field("rate", rate).field("timeout", timeout).field("max_in_flight", max_in_flight);
-        shown.field("connect_timeout", connect_timeout).field("probe_every", probe_every).finish()
+        let mut debug = f.debug_struct("PushUpdate");
+        debug.field("url", url).field("headers", &headers).field("batch", batch);
+        debug.field("rate", rate).field("timeout", timeout).field("max_in_flight", max_in_flight);
+        debug.field("connect_timeout", connect_timeout).field("probe_every", probe_every).finish()
     }
 }
 
-impl SpanFacts {
+impl SpanAttributes {
     /// Builds the span attributes for a record leased from a queue.
     #[must_use]
-    pub fn of(leased: &LeasedRecord, queue: &str) -> Self {
+    pub fn from_leased(leased: &LeasedRecord, queue: &str) -> Self {
         Self {
             topic: leased.topic.clone(),
-            place: Some((leased.partition.0, Some(leased.record.offset.0))),
+            position: Some((leased.partition.0, Some(leased.record.offset.0))),
             records: 1,
             queue: queue.to_owned(),
             ..Self::default()
@@ -94,14 +94,14 @@ pub struct PutQueueRequest {
     /// The queue name.
     pub name: String,
     /// The settings to apply.
-    pub wishes: QueueWishes,
+    pub update: QueueUpdate,
     /// Only validate the request; change nothing.
     pub dry_run: bool,
 }
 
 /// A request to delete a queue.
 #[derive(Debug, Clone)]
-pub struct NamedQueue {
+pub struct DeleteQueueRequest {
     /// The queue name.
     pub name: String,
     /// Only validate the request; change nothing.
@@ -130,7 +130,7 @@ pub struct QueueDescription {
     /// The health of the queue's webhook endpoint.
     pub endpoint: Option<EndpointReport>,
     /// Number of dead letters that have been neither redriven nor dropped.
-    pub dead: u64,
+    pub dead_letter_count: u64,
 }
 
 /// One partition of a queue.
@@ -141,18 +141,18 @@ pub struct QueuePartition {
     /// The partition.
     pub partition: PartitionIndex,
     /// The queue's status in this partition, or the reason why it is unavailable.
-    pub result: Result<QueueStanding, ApiError>,
+    pub result: Result<QueuePartitionStatus, ApiError>,
 }
 
 /// The status of a queue in one partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QueueStanding {
+pub struct QueuePartitionStatus {
     /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
     /// The offset after the last committed record.
     pub high_watermark: u64,
     /// Number of unacknowledged records.
-    pub open: u64,
+    pub backlog: u64,
     /// Number of records currently leased to workers.
     pub leased: u64,
     /// Number of records that are delayed or await a retry.
@@ -164,7 +164,7 @@ pub struct QueueStanding {
     /// When records were last lost, in Unix milliseconds.
     pub lost_ms: i64,
     /// False until the partition leader has recorded the queue's start offset.
-    pub has_begun: bool,
+    pub is_initialized: bool,
 }
 
 /// A request to pause or resume a queue.
@@ -237,12 +237,12 @@ pub struct Settlement {
     /// The lease, as received with the record.
     pub lease: String,
     /// The outcome to apply to the leased records.
-    pub outcome: Outcome,
+    pub outcome: SettleOutcome,
 }
 
 /// How a worker settles a leased record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SettleOutcome {
     /// Acknowledges the record. It is not delivered again.
     Done,
     /// Releases the record for redelivery after this delay, without counting a failure.

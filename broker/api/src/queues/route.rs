@@ -8,13 +8,17 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::invalid;
-use crate::records::topics::check_is_users;
+use crate::records::topics::reject_internal_topic;
 
 /// Rejects a target topic that does not exist, and a target or dead-letter topic that would create a cycle
 /// back to the queue's source topics.
-pub(super) fn check(image: &MetadataImage, name: &str, settings: &QueueSettings) -> Result<(), ApiError> {
-    if let Some(target) = settings.to_topic() {
-        check_is_users(target)?;
+pub(super) fn check_targets(
+    image: &MetadataImage,
+    name: &str,
+    settings: &QueueSettings,
+) -> Result<(), ApiError> {
+    if let Some(target) = settings.target_topic() {
+        reject_internal_topic(target)?;
         if image.topic(target).is_none() {
             let message = format!("target topic {target:?} does not exist");
             let hint = format!("create the topic {target} first");
@@ -35,7 +39,7 @@ mod tests {
     use engine::group::Subscription;
     use engine::metadata::command::{Command, StoredQueue};
     use engine::metadata::level;
-    use engine::metadata::state::testing::{Cluster, create};
+    use engine::metadata::state::testing::{MetadataFixture, new_topic};
     use engine::queue::{PushSettings, Queue, QueueId};
     use wire::ids::GroupId;
 
@@ -48,18 +52,18 @@ mod tests {
     }
 
     #[test]
-    fn no_way_leads_back() {
-        let mut cluster = Cluster::of(1);
+    fn cycles_and_invalid_targets_are_rejected() {
+        let mut cluster = MetadataFixture::with_brokers(1);
         for (number, name) in (1..).zip(["a", "b", "c"]) {
-            cluster.fine(Command::CreateTopic(create(number, name, 1, 1)));
+            cluster.apply_ok(Command::CreateTopic(new_topic(number, name, 1, 1)));
         }
         for (number, (from, to)) in (1..).zip([("a", "b"), ("b", "c")]) {
             let (id, name) = (QueueId(uuid::Uuid::from_u128(number)), GroupId(format!("{from}-{to}")));
             let queue = Queue { id, name, version: 1, created_ms: 0, settings: route(from, to) };
-            cluster.fine(Command::PutQueue(StoredQueue::new(&queue).unwrap()));
+            cluster.apply_ok(Command::PutQueue(StoredQueue::new(&queue).unwrap()));
         }
         let check = |name: &str, from: &str, to: &str| {
-            check(cluster.state.image(), name, &route(from, to)).map_err(|error| error.message)
+            check_targets(cluster.state.image(), name, &route(from, to)).map_err(|error| error.message)
         };
         assert_eq!([check("x", "a", "c"), check("x", "d", "a")], [Ok(()), Ok(())]);
         assert!(check("x", "a", "a").unwrap_err().ends_with("a → a"));
@@ -77,16 +81,16 @@ mod tests {
 
     #[test]
     fn applying_a_queue_that_closes_a_cycle_fails() {
-        let mut cluster = Cluster::of(1);
+        let mut cluster = MetadataFixture::with_brokers(1);
         // Below this feature level, the command must have the same effect as on older brokers.
-        cluster.fine(put("x", 1, route("old.a", "old.b")));
-        cluster.fine(put("y", 1, route("old.b", "old.a")));
-        cluster.fine(Command::RaiseLevel { level: level::CYCLE_CHECK });
-        cluster.fine(put("y", 2, QueueSettings { lease_ms: 5_000, ..route("old.b", "old.a") }));
+        cluster.apply_ok(put("x", 1, route("old.a", "old.b")));
+        cluster.apply_ok(put("y", 1, route("old.b", "old.a")));
+        cluster.apply_ok(Command::RaiseLevel { level: level::CYCLE_CHECK });
+        cluster.apply_ok(put("y", 2, QueueSettings { lease_ms: 5_000, ..route("old.b", "old.a") }));
 
         let with_dead_letters = QueueSettings { dead_letters: Some("dlq".to_owned()), ..route("a", "b") };
-        cluster.fine(put("p", 1, with_dead_letters));
-        cluster.fine(put("q", 1, route("b", "c")));
+        cluster.apply_ok(put("p", 1, with_dead_letters));
+        cluster.apply_ok(put("q", 1, route("b", "c")));
         let closing = [
             (put("r", 1, route("b", "a")), "b → a → b"),
             (put("r", 1, route("dlq", "a")), "dlq → a → dlq"),

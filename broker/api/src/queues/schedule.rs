@@ -6,8 +6,8 @@
 //! at the same position.
 
 pub(crate) use crate::invalid;
-pub(crate) use crate::records::item::DELIVER_AT;
-pub(crate) use crate::records::item::EXPIRES;
+pub(crate) use crate::records::item::DELIVER_AT_HEADER;
+pub(crate) use crate::records::item::EXPIRES_AT_HEADER;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,71 +31,78 @@ use wire::record::OwnedRecord;
 use wire::topic_name;
 
 use crate::queues::Queues;
-use crate::queues::ask::Ask;
-use crate::queues::requests::{LeasedRecord, Outcome, ReceiveRequest, Settlement};
-use crate::records::item::TOPIC_ID_OF;
+use crate::queues::ask::QueueCommand;
+use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, Settlement};
+use crate::records::item::TARGET_TOPIC_ID_HEADER;
 use crate::records::item::WriteOptions;
 use crate::records::keyed::IdempotencyKey;
-use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, Reach};
+use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, RoutingScope};
 
 /// Headers that name the target topic and partition of a delayed record.
-const TOPIC_OF: &str = "altair-schedule-topic";
-const PARTITION_OF: &str = "altair-schedule-partition";
+const TARGET_TOPIC_HEADER: &str = "altair-schedule-topic";
+const TARGET_PARTITION_HEADER: &str = "altair-schedule-partition";
 
 /// The internal topic that stores delayed records.
-pub(crate) const TOPIC: &str = topic_name::SCHEDULE;
+pub(crate) const SCHEDULE_TOPIC: &str = topic_name::SCHEDULE;
 /// Partition count of the schedule topic: enough to spread the work over the brokers of a large cluster.
-pub(crate) const PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
+pub(crate) const SCHEDULE_PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
 /// Segment size of the schedule topic. It is small because only leading segments whose records are all
 /// acknowledged can be deleted.
 const SEGMENT_BYTES: u64 = 64 << 20;
-pub(crate) const ID: QueueId = QueueId(Uuid::from_u128(0x7363_6865_6475_6c65_0000_0000_0000_0001));
+pub(crate) const SCHEDULE_QUEUE_ID: QueueId =
+    QueueId(Uuid::from_u128(0x7363_6865_6475_6c65_0000_0000_0000_0001));
 
 /// Maximum number of due records that one broker writes to their topics concurrently.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_WRITES: usize = 256;
 /// Maximum wait for a metadata change before checking again whether this broker leads schedule partitions.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Lease duration for writing a due record, after which the write is attempted again.
-const LEASE: Duration = Duration::from_secs(30);
+const LEASE_DURATION: Duration = Duration::from_secs(30);
 /// Timeout for the metadata refresh when a target topic is unknown to this broker.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay of a record, in milliseconds (about ten years).
-const WAIT_MAX_MS: i64 = 10 * 366 * 24 * 3_600_000;
+const MAX_DELAY_MS: i64 = 10 * 366 * 24 * 3_600_000;
 /// A list response takes no more records once it reaches this size, in bytes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 2 << 20;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 2 << 20;
 
 /// The internal queue on the schedule topic, or `None` if that topic has not been created.
-pub(crate) fn queue(image: &MetadataImage) -> Option<Arc<Queue>> {
-    let created_ms = image.topic(TOPIC)?.created_ms;
-    let topics = Subscription { topics: [TOPIC.to_owned()].into(), ..Subscription::default() };
+pub(crate) fn schedule_queue(image: &MetadataImage) -> Option<Arc<Queue>> {
+    let created_ms = image.topic(SCHEDULE_TOPIC)?.created_ms;
+    let topics = Subscription { topics: [SCHEDULE_TOPIC.to_owned()].into(), ..Subscription::default() };
     let settings = QueueSettings { topics, ..QueueSettings::default() };
-    Some(Arc::new(Queue { id: ID, name: GroupId(TOPIC.to_owned()), version: 1, created_ms, settings }))
+    Some(Arc::new(Queue {
+        id: SCHEDULE_QUEUE_ID,
+        name: GroupId(SCHEDULE_TOPIC.to_owned()),
+        version: 1,
+        created_ms,
+        settings,
+    }))
 }
 
 /// Parses the last header with this name as an integer.
-pub(crate) fn number(record: &OwnedRecord, name: &str) -> Option<i64> {
-    let found = record.headers.iter().rev().find(|(known, _)| known == name)?;
+pub(crate) fn integer_header(record: &OwnedRecord, name: &str) -> Option<i64> {
+    let found = record.headers.iter().rev().find(|(key, _)| key == name)?;
     std::str::from_utf8(&found.1).ok()?.parse().ok()
 }
 
 /// The earliest delivery time of a record in `topic`. It is 0 except in the schedule topic.
 pub(super) fn due_ms(record: &OwnedRecord, topic: &str) -> i64 {
-    if topic == TOPIC { number(record, DELIVER_AT).unwrap_or_default() } else { 0 }
+    if topic == SCHEDULE_TOPIC { integer_header(record, DELIVER_AT_HEADER).unwrap_or_default() } else { 0 }
 }
 
 /// The error for offsets that cannot be cancelled.
-pub(super) fn unknown(of: &TopicPartition, offsets: &[u64]) -> ApiError {
-    let ids: Vec<String> = offsets.iter().map(|offset| format!("{}@{offset}", of.partition)).collect();
-    nothing_waits(&ids.join(", "))
+pub(super) fn not_cancellable(tp: &TopicPartition, offsets: &[u64]) -> ApiError {
+    let ids: Vec<String> = offsets.iter().map(|offset| format!("{}@{offset}", tp.partition)).collect();
+    delayed_not_found(&ids.join(", "))
 }
 
 /// The error for a delayed record that does not exist or may already be in its target topic.
-pub(crate) fn nothing_waits(id: &str) -> ApiError {
-    let shown: String = id.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownSchedule, format!("no pending delayed record has the id {shown:?}"))
+pub(crate) fn delayed_not_found(id: &str) -> ApiError {
+    let truncated: String = id.chars().take(60).collect();
+    ApiError::new(ErrorCode::UnknownSchedule, format!("no pending delayed record has the id {truncated:?}"))
 }
 
-fn records(item: &ProduceItem) -> &[PlainRecord] {
+fn plain_records(item: &ProduceItem) -> &[PlainRecord] {
     match &item.payload {
         ProducePayload::Records(records) => records,
         ProducePayload::Batches(_) => &[],
@@ -103,16 +110,16 @@ fn records(item: &ProduceItem) -> &[PlainRecord] {
 }
 
 /// True if any record has a delivery time, a delay or a TTL.
-pub(crate) fn is_wanted(items: &[ProduceItem]) -> bool {
+pub(crate) fn has_delay_or_ttl(items: &[ProduceItem]) -> bool {
     let has_time =
         |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero() || !record.ttl.is_zero();
-    items.iter().flat_map(records).any(has_time)
+    items.iter().flat_map(plain_records).any(has_time)
 }
 
 /// The time at which a record is due, or `None` to write it now. With an idempotency key, a record that has a
 /// time is always scheduled, even if that time has passed, so that a retry is deduplicated against the first
 /// attempt.
-fn time_of(record: &PlainRecord, comes_again: bool, now_ms: i64) -> Result<Option<i64>, ApiError> {
+fn delivery_time(record: &PlainRecord, is_idempotent: bool, now_ms: i64) -> Result<Option<i64>, ApiError> {
     let delay_ms = i64::try_from(record.delay.as_millis()).unwrap_or(i64::MAX);
     let at_ms = match (record.deliver_at_ms, delay_ms) {
         (0, 0) => return Ok(None),
@@ -125,39 +132,41 @@ fn time_of(record: &PlainRecord, comes_again: bool, now_ms: i64) -> Result<Optio
             ));
         }
     };
-    if at_ms.saturating_sub(now_ms) > WAIT_MAX_MS {
+    if at_ms.saturating_sub(now_ms) > MAX_DELAY_MS {
         return Err(invalid("a record can be delayed by at most ten years", "choose an earlier time"));
     }
-    Ok((comes_again || at_ms > now_ms).then_some(at_ms))
+    Ok((is_idempotent || at_ms > now_ms).then_some(at_ms))
 }
 
 /// The records of one produce item that are either all immediate or all delayed.
-struct Part {
+struct ItemPart {
     /// Index of the item in the request.
-    at: usize,
+    item_index: usize,
     item: ProduceItem,
     /// Indexes of the records in the original item.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     /// The target topic and partition, if the records are delayed.
-    waits_for: Option<(String, Option<PartitionIndex>)>,
+    delayed_to: Option<(String, Option<PartitionIndex>)>,
 }
 
 /// The id of a deleted topic, and the topic name that the delayed records were sent to.
-type Awaited = (TopicId, String);
+type DeletedTarget = (TopicId, String);
 
 /// The outcome of trying to write a due record to its target topic.
-enum Brought {
+enum DelayedOutcome {
     /// Settle the record's lease with this outcome.
-    Ended(Outcome),
+    Settle(SettleOutcome),
     /// Park the record, because its target topic is deleted but can still be restored.
-    Waits(Awaited),
+    Park(DeletedTarget),
 }
 
 /// Converts a record's TTL, counted from `from_ms`, into an expiry header.
-fn with_end(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
+fn with_expiry(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
     if !record.ttl.is_zero() {
         let ttl_ms = i64::try_from(record.ttl.as_millis()).unwrap_or(i64::MAX);
-        record.headers.push((EXPIRES.to_owned(), Bytes::from(from_ms.saturating_add(ttl_ms).to_string())));
+        record
+            .headers
+            .push((EXPIRES_AT_HEADER.to_owned(), Bytes::from(from_ms.saturating_add(ttl_ms).to_string())));
     }
     PlainRecord { ttl: Duration::ZERO, ..record }
 }
@@ -165,7 +174,7 @@ fn with_end(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
 impl Queues {
     /// Appends immediate records to their topics and delayed records to the schedule topic. Validation
     /// accepts or rejects each item as a whole.
-    pub(crate) async fn append_in_time(
+    pub(crate) async fn append_with_delays(
         &self,
         items: Vec<(usize, ProduceItem)>,
         key: Option<&IdempotencyKey>,
@@ -173,13 +182,13 @@ impl Queues {
     ) -> Vec<ProduceOutcome> {
         let mut schedule = None;
         let mut ready = Vec::with_capacity(items.len());
-        for (at, item) in items {
-            let places = (0..records(&item).len()).collect();
+        for (item_index, item) in items {
+            let indexes = (0..plain_records(&item).len()).collect();
             let (topic, partition) = (item.topic.clone(), item.partition.unwrap_or_default());
-            let mut parts = self.parted((at, item), key.is_some(), now_ms);
-            if parts.as_ref().is_ok_and(|parts| parts.iter().any(|part| part.waits_for.is_some())) {
+            let mut parts = self.split_item((item_index, item), key.is_some(), now_ms);
+            if parts.as_ref().is_ok_and(|parts| parts.iter().any(|part| part.delayed_to.is_some())) {
                 if schedule.is_none() {
-                    schedule = Some(self.make_schedule(options.deadline).await);
+                    schedule = Some(self.ensure_schedule_topic(options.deadline).await);
                 }
                 if let Some(Err(error)) = &schedule {
                     parts = Err(error.clone());
@@ -188,12 +197,12 @@ impl Queues {
             ready.push(parts.map_err(|error| ProduceOutcome {
                 topic,
                 partition,
-                item: at,
-                places,
-                taken_ms: now_ms,
+                item_index,
+                record_indexes: indexes,
+                received_ms: now_ms,
                 append_ms: None,
                 result: Err(error),
-                scheduled: Vec::new(),
+                delayed_ids: Vec::new(),
             }));
         }
         // `join_all` first polls the futures in order, which preserves the order of the items.
@@ -202,80 +211,84 @@ impl Queues {
                 Ok(parts) => {
                     join_all(parts.into_iter().map(|part| self.append_part(part, key, options))).await
                 }
-                Err(refused) => vec![vec![refused]],
+                Err(rejected) => vec![vec![rejected]],
             }
         });
         join_all(written).await.into_iter().flatten().flatten().collect()
     }
 
     /// Splits the records of an item into an immediate part and a delayed part.
-    fn parted(
+    fn split_item(
         &self,
-        (at, item): (usize, ProduceItem),
-        comes_again: bool,
+        (item_index, item): (usize, ProduceItem),
+        is_idempotent: bool,
         now_ms: i64,
-    ) -> Result<Vec<Part>, ApiError> {
+    ) -> Result<Vec<ItemPart>, ApiError> {
         let ProduceItem { topic, partition, payload } = item;
         let ProducePayload::Records(records) = payload else {
             let item = ProduceItem { topic, partition, payload };
-            return Ok(vec![Part { at, item, places: Vec::new(), waits_for: None }]);
+            return Ok(vec![ItemPart { item_index, item, indexes: Vec::new(), delayed_to: None }]);
         };
-        let image = self.parts().metadata.image();
-        let (mut now, mut later) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
-        for (place, record) in records.into_iter().enumerate() {
-            let time = time_of(&record, comes_again, now_ms)?;
-            let (records, places) = if time.is_some() { &mut later } else { &mut now };
-            let mut record = with_end(record, time.unwrap_or(now_ms));
+        let image = self.deps().metadata.image();
+        let (mut immediate, mut delayed) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
+        for (index, record) in records.into_iter().enumerate() {
+            let time = delivery_time(&record, is_idempotent, now_ms)?;
+            let (records, indexes) = if time.is_some() { &mut delayed } else { &mut immediate };
+            let mut record = with_expiry(record, time.unwrap_or(now_ms));
             if let Some(at_ms) = time {
-                let known = self.topic(&image, &topic)?;
-                let id = Some(known.id).filter(|_| image.feature_level >= level::SCHEDULED_TOPICS);
-                record = waiting(record, (&topic, id, partition), at_ms);
-                self.would_take(known, partition, &record)?;
+                let target = self.topic(&image, &topic)?;
+                let id = Some(target.id).filter(|_| image.feature_level >= level::DELAYED_TOPIC_IDS);
+                record = with_schedule_headers(record, (&topic, id, partition), at_ms);
+                self.validate_record(target, partition, &record)?;
             }
             records.push(record);
-            places.push(place);
+            indexes.push(index);
         }
-        let part = |name: &str, partition, (records, places): (Vec<PlainRecord>, Vec<usize>)| {
+        let part = |name: &str, partition, (records, indexes): (Vec<PlainRecord>, Vec<usize>)| {
             let item =
                 ProduceItem { topic: name.to_owned(), partition, payload: ProducePayload::Records(records) };
-            Part { at, item, places, waits_for: None }
+            ItemPart { item_index, item, indexes, delayed_to: None }
         };
         let mut parts = Vec::new();
         // Keep an empty item, so that the normal append path rejects it.
-        if !now.0.is_empty() || later.0.is_empty() {
-            parts.push(part(&topic, partition, now));
+        if !immediate.0.is_empty() || delayed.0.is_empty() {
+            parts.push(part(&topic, partition, immediate));
         }
-        if !later.0.is_empty() {
-            parts.push(Part { waits_for: Some((topic, partition)), ..part(TOPIC, None, later) });
+        if !delayed.0.is_empty() {
+            parts.push(ItemPart {
+                delayed_to: Some((topic, partition)),
+                ..part(SCHEDULE_TOPIC, None, delayed)
+            });
         }
         Ok(parts)
     }
 
     async fn append_part(
         &self,
-        part: Part,
+        part: ItemPart,
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
     ) -> Vec<ProduceOutcome> {
-        let Part { at, item, places, waits_for } = part;
-        let options = match waits_for {
-            Some(_) => WriteOptions { acks: Acks::All, reach: Reach::Cluster, ..options },
+        let ItemPart { item_index, item, indexes, delayed_to } = part;
+        let options = match delayed_to {
+            Some(_) => WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, ..options },
             None => options,
         };
-        let mut outcomes = self.append([(at, item)], key, options).await;
+        let mut outcomes = self.append([(item_index, item)], key, options).await;
         for outcome in &mut outcomes {
-            outcome.places = outcome.places.iter().filter_map(|place| places.get(*place).copied()).collect();
+            outcome.record_indexes =
+                outcome.record_indexes.iter().filter_map(|index| indexes.get(*index).copied()).collect();
         }
-        let Some((topic, partition)) = waits_for else { return outcomes };
-        outcomes.into_iter().map(|outcome| as_scheduled(outcome, &topic, partition)).collect()
+        let Some((topic, partition)) = delayed_to else { return outcomes };
+        outcomes.into_iter().map(|outcome| to_scheduled_outcome(outcome, &topic, partition)).collect()
     }
 
     /// Creates the schedule topic if it does not exist.
-    async fn make_schedule(&self, deadline: Instant) -> Result<(), ApiError> {
-        if self.parts().metadata.image().topic(TOPIC).is_some() {
+    async fn ensure_schedule_topic(&self, deadline: Instant) -> Result<(), ApiError> {
+        if self.deps().metadata.image().topic(SCHEDULE_TOPIC).is_some() {
             return Ok(());
         }
-        self.knows_queues(deadline).await?;
+        self.require_queue_support(deadline).await?;
         let config = TopicConfig {
             retention_ms: None,
             segment_bytes: SEGMENT_BYTES,
@@ -284,36 +297,47 @@ impl Queues {
             ..TopicConfig::default()
         };
         let overridden = ["retention_ms", "segment_bytes", "max_batch_bytes"];
-        self.make_own_topic("delayed records", (TOPIC, PARTITIONS), config, &overridden, deadline).await
+        self.ensure_internal_topic(
+            "delayed records",
+            (SCHEDULE_TOPIC, SCHEDULE_PARTITIONS),
+            config,
+            &overridden,
+            deadline,
+        )
+        .await
     }
 
     /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
     /// deduplicated. Returns the deleted target topic if the record was parked.
-    async fn bring(self, leased: LeasedRecord) -> Option<Awaited> {
+    async fn process_due(self, leased: LeasedRecord) -> Option<DeletedTarget> {
         let outcome = match self.write_due(&leased).await {
-            Brought::Ended(outcome) => outcome,
-            Brought::Waits(topic) => {
-                if let (Some(task), Ok(lease)) = (self.hub.task_of(ID), leased.lease.parse()) {
-                    task.ask(Ask::SetAside(lease, topic.0)).await;
+            DelayedOutcome::Settle(outcome) => outcome,
+            DelayedOutcome::Park(topic) => {
+                if let (Some(task), Ok(lease)) =
+                    (self.registry.task_handle(SCHEDULE_QUEUE_ID), leased.lease.parse())
+                {
+                    task.send(QueueCommand::Park(lease, topic.0)).await;
                 }
                 return Some(topic);
             }
         };
         let settlement = Settlement { lease: leased.lease, outcome };
-        for refused in self.settle_here(ID, vec![settlement]).await.into_iter().filter_map(Result::err) {
-            tracing::debug!(error = %refused, "failed to settle a delayed record");
+        for rejected in
+            self.settle_local(SCHEDULE_QUEUE_ID, vec![settlement]).await.into_iter().filter_map(Result::err)
+        {
+            tracing::debug!(error = %rejected, "failed to settle a delayed record");
         }
         None
     }
 
     /// Leases due records from the partitions that this broker leads. If it leads none, waits briefly for a
     /// metadata change and returns no records. Returns `None` once the broker has shut down.
-    async fn due(self, request: ReceiveRequest) -> Option<Vec<LeasedRecord>> {
-        let mut images = self.parts().metadata.watch();
-        match self.receive_here(ID, &request).await {
+    async fn receive_due(self, request: ReceiveRequest) -> Option<Vec<LeasedRecord>> {
+        let mut images = self.deps().metadata.watch();
+        match self.receive_local(SCHEDULE_QUEUE_ID, &request).await {
             Ok(due) => Some(due),
             // The queue tasks may process this metadata image slightly later, so the wait has a timeout.
-            Err(_) => match timeout(LOOK_AGAIN, images.changed()).await {
+            Err(_) => match timeout(LEADERSHIP_POLL_INTERVAL, images.changed()).await {
                 Ok(Err(_)) => None,
                 Ok(Ok(())) | Err(_) => Some(Vec::new()),
             },
@@ -322,98 +346,102 @@ impl Queues {
 
     /// Writes a due record to its target topic. The attempt counts as a failure only if the write may have
     /// succeeded, because a failure makes the record impossible to cancel.
-    async fn write_due(&self, leased: &LeasedRecord) -> Brought {
-        let metadata = &self.parts().metadata;
+    async fn write_due(&self, leased: &LeasedRecord) -> DelayedOutcome {
+        let metadata = &self.deps().metadata;
         let image = metadata.image();
-        let (topic, partition, record) = unwrapped(&image, &leased.record);
+        let (topic, partition, record) = unwrap_delayed(&image, &leased.record);
         if topic.is_empty() {
             // The record has no target, so it was written to the schedule topic directly.
-            return Brought::Ended(Outcome::Done);
+            return DelayedOutcome::Settle(SettleOutcome::Done);
         }
-        if let Some(deleted) = deleted_topic_of(&image, &leased.record) {
-            return Brought::Waits(deleted);
+        if let Some(deleted) = deleted_target(&image, &leased.record) {
+            return DelayedOutcome::Park(deleted);
         }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
-        let Err(error) = self.write_once(&topic, partition, record, &key).await else {
-            return Brought::Ended(Outcome::Done);
+        let Err(error) = self.write_internal_record(&topic, partition, record, &key).await else {
+            return DelayedOutcome::Settle(SettleOutcome::Done);
         };
-        let pause = Duration::from_millis(Backoff::default().pause_ms(leased.attempt, 0));
+        let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));
         if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
             tracing::warn!(%topic, %error, "failed to write due record to its topic, will retry");
-            let is_unknown = !error.definite();
-            let again = if is_unknown { Outcome::Failed(error.to_string()) } else { Outcome::Release(pause) };
-            return Brought::Ended(again);
+            let may_be_written = !error.definite();
+            let retry = if may_be_written {
+                SettleOutcome::Failed(error.to_string())
+            } else {
+                SettleOutcome::Release(backoff)
+            };
+            return DelayedOutcome::Settle(retry);
         }
         // This broker's metadata may be stale.
-        let is_current = metadata.refresh(Instant::now() + KNOWN_WITHIN).await.is_ok();
+        let is_current = metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT).await.is_ok();
         let image = metadata.image();
-        if let Some(deleted) = deleted_topic_of(&image, &leased.record) {
-            return Brought::Waits(deleted);
+        if let Some(deleted) = deleted_target(&image, &leased.record) {
+            return DelayedOutcome::Park(deleted);
         }
-        let is_there = topic_of(&image, &leased.record)
+        let target_exists = target_topic(&image, &leased.record)
             .is_some_and(|topic| partition.is_none_or(|partition| topic.partition(partition).is_some()));
-        if is_there || !is_current {
-            return Brought::Ended(Outcome::Release(pause));
+        if target_exists || !is_current {
+            return DelayedOutcome::Settle(SettleOutcome::Release(backoff));
         }
         tracing::warn!(%topic, %error, "dropping due record because its topic or partition no longer exists");
-        Brought::Ended(Outcome::Done)
+        DelayedOutcome::Settle(SettleOutcome::Done)
     }
 
     /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still
     /// deleted remain in `parked_topics`.
-    async fn look_at_deleted(&self, waited_for: &mut BTreeSet<Awaited>) {
-        let image = self.parts().metadata.image();
+    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<DeletedTarget>) {
+        let image = self.deps().metadata.image();
         // If another topic has taken the name, the records go to that topic.
-        let waits = |(id, name): &Awaited| {
+        let is_still_deleted = |(id, name): &DeletedTarget| {
             let is_deleted = image.topic_by_id(*id).is_some_and(|topic| topic.deleted_ms.is_some());
             is_deleted && image.topic(name).is_none()
         };
         let changed: Vec<TopicId> =
-            waited_for.extract_if(.., |awaited| !waits(awaited)).map(|(id, _)| id).collect();
+            parked_topics.extract_if(.., |target| !is_still_deleted(target)).map(|(id, _)| id).collect();
         if !changed.is_empty()
-            && let Some(task) = self.hub.task_of(ID)
+            && let Some(task) = self.registry.task_handle(SCHEDULE_QUEUE_ID)
         {
-            task.ask(Ask::Resume(changed)).await;
+            task.send(QueueCommand::Unpark(changed)).await;
         }
     }
 }
 
 /// Spawns the task that writes due records to their topics, for the schedule partitions that this broker
 /// leads. It runs until the scope is cancelled.
-pub(super) fn serve(api: &Queues, tasks: &Tasks) {
+pub(super) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", 0, async move {
-        let mut bringing = FuturesUnordered::new();
-        let (mut waited_for, mut images) = (BTreeSet::new(), api.parts().metadata.watch_topology());
+        let mut writes = FuturesUnordered::new();
+        let (mut parked_topics, mut images) = (BTreeSet::new(), api.deps().metadata.watch_topology());
         let mut receiving: Option<BoxFuture<'static, Option<Vec<LeasedRecord>>>> = None;
         loop {
-            let room = AT_ONCE - bringing.len();
-            if receiving.is_none() && room > 0 {
+            let capacity = MAX_CONCURRENT_WRITES - writes.len();
+            if receiving.is_none() && capacity > 0 {
                 let request = ReceiveRequest {
-                    queue: TOPIC.to_owned(),
-                    max_records: room,
+                    queue: SCHEDULE_TOPIC.to_owned(),
+                    max_records: capacity,
                     max_bytes: 8 << 20,
-                    lease: Some(LEASE),
+                    lease: Some(LEASE_DURATION),
                     wait: Duration::from_secs(60),
                     in_order: false,
                 };
-                receiving = Some(Box::pin(api.clone().due(request)));
+                receiving = Some(Box::pin(api.clone().receive_due(request)));
             }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                Some(waits_for) = bringing.next() => {
-                    if let Some(topic) = waits_for {
-                        waited_for.insert(topic);
+                Some(parked_for) = writes.next() => {
+                    if let Some(topic) = parked_for {
+                        parked_topics.insert(topic);
                         // The topic may have been restored since it was last checked.
                         images.mark_changed();
                     }
                 }
-                Ok(()) = images.changed(), if !waited_for.is_empty() => api.look_at_deleted(&mut waited_for).await,
+                Ok(()) = images.changed(), if !parked_topics.is_empty() => api.unpark_resolved(&mut parked_topics).await,
                 Some(due) = OptionFuture::from(receiving.as_mut()) => {
                     receiving = None;
                     let Some(due) = due else { return };
-                    bringing.extend(due.into_iter().map(|leased| api.clone().bring(leased)));
+                    writes.extend(due.into_iter().map(|leased| api.clone().process_due(leased)));
                 }
             }
         }
@@ -421,41 +449,41 @@ pub(super) fn serve(api: &Queues, tasks: &Tasks) {
 }
 
 /// Adds the headers with which a delayed record is stored in the schedule topic.
-fn waiting(
+fn with_schedule_headers(
     mut record: PlainRecord,
     (topic, id, partition): (&str, Option<TopicId>, Option<PartitionIndex>),
     at_ms: i64,
 ) -> PlainRecord {
-    record.headers.push((TOPIC_OF.to_owned(), Bytes::copy_from_slice(topic.as_bytes())));
-    record.headers.extend(id.map(|id| (TOPIC_ID_OF.to_owned(), Bytes::from(id.to_string()))));
-    record
-        .headers
-        .extend(partition.map(|partition| (PARTITION_OF.to_owned(), Bytes::from(partition.to_string()))));
-    record.headers.push((DELIVER_AT.to_owned(), Bytes::from(at_ms.to_string())));
+    record.headers.push((TARGET_TOPIC_HEADER.to_owned(), Bytes::copy_from_slice(topic.as_bytes())));
+    record.headers.extend(id.map(|id| (TARGET_TOPIC_ID_HEADER.to_owned(), Bytes::from(id.to_string()))));
+    record.headers.extend(
+        partition.map(|partition| (TARGET_PARTITION_HEADER.to_owned(), Bytes::from(partition.to_string()))),
+    );
+    record.headers.push((DELIVER_AT_HEADER.to_owned(), Bytes::from(at_ms.to_string())));
     record
 }
 
-fn text(record: &OwnedRecord, name: &str) -> Option<String> {
-    let found = record.headers.iter().rev().find(|(known, _)| known == name);
+fn text_header(record: &OwnedRecord, name: &str) -> Option<String> {
+    let found = record.headers.iter().rev().find(|(key, _)| key == name);
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
 }
 
 /// The target topic of a delayed record: the live topic with the recorded id, even if it was renamed, or else
 /// the topic with the recorded name.
-fn topic_of<'a>(image: &'a MetadataImage, waited: &OwnedRecord) -> Option<&'a Arc<Topic>> {
-    let id = text(waited, TOPIC_ID_OF).and_then(|id| id.parse().ok());
-    let same = id.and_then(|id| image.topic_by_id(id)).filter(|topic| topic.deleted_ms.is_none());
-    same.or_else(|| image.topic(&text(waited, TOPIC_OF)?))
+fn target_topic<'a>(image: &'a MetadataImage, stored: &OwnedRecord) -> Option<&'a Arc<Topic>> {
+    let id = text_header(stored, TARGET_TOPIC_ID_HEADER).and_then(|id| id.parse().ok());
+    let by_id = id.and_then(|id| image.topic_by_id(id)).filter(|topic| topic.deleted_ms.is_none());
+    by_id.or_else(|| image.topic(&text_header(stored, TARGET_TOPIC_HEADER)?))
 }
 
 /// The target topic of a delayed record if it is deleted but restorable, and no other topic has its name.
-fn deleted_topic_of(image: &MetadataImage, waited: &OwnedRecord) -> Option<Awaited> {
-    if topic_of(image, waited).is_some() {
+fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<DeletedTarget> {
+    if target_topic(image, stored).is_some() {
         return None;
     }
-    let name = text(waited, TOPIC_OF)?;
+    let name = text_header(stored, TARGET_TOPIC_HEADER)?;
     let deleted = |topic: &&Arc<Topic>| topic.deleted_ms.is_some();
-    let topic = match text(waited, TOPIC_ID_OF).and_then(|id| id.parse().ok()) {
+    let topic = match text_header(stored, TARGET_TOPIC_ID_HEADER).and_then(|id| id.parse().ok()) {
         Some(id) => image.topic_by_id(id).filter(deleted),
         None => image.topics.values().filter(deleted).find(|topic| topic.name == name),
     };
@@ -463,18 +491,20 @@ fn deleted_topic_of(image: &MetadataImage, waited: &OwnedRecord) -> Option<Await
 }
 
 /// Extracts the target topic, target partition and original record from a stored delayed record.
-pub(crate) fn unwrapped(
+pub(crate) fn unwrap_delayed(
     image: &MetadataImage,
-    waited: &OwnedRecord,
+    stored: &OwnedRecord,
 ) -> (String, Option<PartitionIndex>, PlainRecord) {
-    let topic = topic_of(image, waited).map(|topic| topic.name.clone());
-    let topic = topic.or_else(|| text(waited, TOPIC_OF)).unwrap_or_default();
-    let partition = text(waited, PARTITION_OF).and_then(|text| text.parse().ok()).map(PartitionIndex);
-    let is_sent = |name: &str| ![TOPIC_OF, TOPIC_ID_OF, PARTITION_OF].contains(&name);
+    let topic = target_topic(image, stored).map(|topic| topic.name.clone());
+    let topic = topic.or_else(|| text_header(stored, TARGET_TOPIC_HEADER)).unwrap_or_default();
+    let partition =
+        text_header(stored, TARGET_PARTITION_HEADER).and_then(|text| text.parse().ok()).map(PartitionIndex);
+    let is_forwarded =
+        |name: &str| ![TARGET_TOPIC_HEADER, TARGET_TOPIC_ID_HEADER, TARGET_PARTITION_HEADER].contains(&name);
     let record = PlainRecord {
-        key: waited.key.clone(),
-        value: waited.value.clone(),
-        headers: waited.headers.iter().filter(|(name, _)| is_sent(name)).cloned().collect(),
+        key: stored.key.clone(),
+        value: stored.value.clone(),
+        headers: stored.headers.iter().filter(|(name, _)| is_forwarded(name)).cloned().collect(),
         ..PlainRecord::default()
     };
     (topic, partition, record)
@@ -482,7 +512,7 @@ pub(crate) fn unwrapped(
 
 /// Converts the outcome of a write to the schedule topic for the client: the records get schedule ids, but no
 /// offsets in the target topic yet.
-fn as_scheduled(
+fn to_scheduled_outcome(
     mut outcome: ProduceOutcome,
     topic: &str,
     partition: Option<PartitionIndex>,
@@ -490,8 +520,8 @@ fn as_scheduled(
     if let Ok(receipt) = &mut outcome.result
         && let Some(first) = receipt.base_offset.take()
     {
-        let ids = (first.0..).take(outcome.places.len());
-        outcome.scheduled = ids.map(|offset| format!("{}@{offset}", outcome.partition)).collect();
+        let ids = (first.0..).take(outcome.record_indexes.len());
+        outcome.delayed_ids = ids.map(|offset| format!("{}@{offset}", outcome.partition)).collect();
     }
     ProduceOutcome { topic: topic.to_owned(), partition: partition.unwrap_or_default(), ..outcome }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{Arrival, Ranges};
-use engine::queue::{Ledger, Queue, QueueId};
+use engine::queue::{AckState, Queue, QueueId};
+use engine::queue::{IncomingRecord, OffsetRanges};
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -16,23 +16,24 @@ use wire::record::OwnedRecord;
 
 use crate::invalid;
 use crate::queues::Queues;
-use crate::queues::admin::BEGUN_WITHIN;
-use crate::queues::ask::{Ask, Looker, Waiting};
+use crate::queues::admin::INIT_TIMEOUT;
+use crate::queues::ask::{DelayedEntry, DelayedQuery, QueueCommand};
 use crate::{Operation, PlainRecord, RequestContext};
 
 pub(crate) use crate::queues::schedule::{
-    ANSWER_BYTES_MAX, DELIVER_AT, ID, PARTITIONS, TOPIC, nothing_waits, number, queue, unwrapped,
+    DELIVER_AT_HEADER, MAX_RESPONSE_BYTES, SCHEDULE_PARTITIONS, SCHEDULE_QUEUE_ID, SCHEDULE_TOPIC,
+    delayed_not_found, integer_header, schedule_queue, unwrap_delayed,
 };
 
 /// Default number of records per page.
-const LIMIT: usize = 100;
-const LIMIT_MAX: usize = 10_000;
+const DEFAULT_LIMIT: usize = 100;
+const MAX_LIMIT: usize = 10_000;
 /// Number of delayed records scanned at a time when a topic filter or permissions may exclude some.
-const LOOKED_AT: usize = 20_000;
+const SCAN_BATCH_SIZE: usize = 20_000;
 /// Maximum total size of the records cached during a scan. Records beyond it are read again when needed.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const MAX_CACHED_BYTES: usize = 16 << 20;
 /// Time limit for a listing, after which the records found so far are returned.
-const LIST_WITHIN: Duration = Duration::from_secs(3);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Selects the delayed records to list.
 #[derive(Debug, Clone, Default)]
@@ -74,55 +75,56 @@ pub struct ScheduledRecord {
 
 /// The records of a scan that pass the topic filter, by partition and offset. A record that did not fit into
 /// the cache is `None`.
-type Wanted = BTreeMap<(PartitionIndex, u64), Option<ScheduledRecord>>;
+type MatchingRecords = BTreeMap<(PartitionIndex, u64), Option<ScheduledRecord>>;
 
 impl Queues {
     /// Lists delayed records, ordered by due time.
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn scheduled(
+    pub fn list_scheduled(
         &self,
         context: &RequestContext,
         query: ScheduledQuery,
     ) -> BoxFuture<'_, Result<ScheduledRecords, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::ListScheduled, &[]), async move {
-            let image = self.parts().metadata.image();
-            let Some(queue) = queue(&image) else { return Ok(ScheduledRecords::default()) };
-            let limit = if query.limit == 0 { LIMIT } else { query.limit.min(LIMIT_MAX) };
-            let mut last = after(&query.after)?;
-            self.wait_begun(&queue, deadline.min(Instant::now() + BEGUN_WITHIN)).await;
-            let standing = self.standing_of(&queue, deadline).await;
-            let waiting = standing.values().map(|standing| standing.open).sum();
+        self.run_admitted(self.admit(&context, Operation::ListScheduled, &[]), async move {
+            let image = self.deps().metadata.image();
+            let Some(queue) = schedule_queue(&image) else { return Ok(ScheduledRecords::default()) };
+            let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
+            let mut last = parse_cursor(&query.after)?;
+            self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
+            let status = self.partition_statuses(&queue, deadline).await;
+            let waiting = status.values().map(|status| status.backlog).sum();
             let mut found = ScheduledRecords { waiting, ..ScheduledRecords::default() };
-            let (until, mut bytes) = (Instant::now() + LIST_WITHIN, 0);
-            let is_wanted = |topic: &str| {
+            let (until, mut bytes) = (Instant::now() + LIST_TIMEOUT, 0);
+            let is_included = |topic: &str| {
                 (query.topic.is_empty() || query.topic == topic)
                     && self.is_allowed(&context, Operation::ListScheduled, topic)
             };
-            let most = if query.topic.is_empty() && !self.is_secured() { limit } else { LOOKED_AT };
+            let scan_limit =
+                if query.topic.is_empty() && !self.is_security_enabled() { limit } else { SCAN_BATCH_SIZE };
             loop {
-                let page = self.soon(&image, &queue, (last, most), deadline).await;
-                let mut wanted = self.read_wanted(&image, &page, &is_wanted, deadline).await?;
+                let page = self.next_delayed(&image, &queue, (last, scan_limit), deadline).await;
+                let mut matching = self.read_matching(&image, &page, &is_included, deadline).await?;
                 for (due_ms, partition, offset) in &page {
-                    if found.records.len() == limit || bytes >= ANSWER_BYTES_MAX {
-                        found.next = next(last);
+                    if found.records.len() == limit || bytes >= MAX_RESPONSE_BYTES {
+                        found.next = format_cursor(last);
                         return Ok(found);
                     }
                     last = (*due_ms, *offset, *partition);
-                    let record = match wanted.remove(&(*partition, *offset)) {
-                        Some(None) => self.waiting_record(&image, *partition, *offset, deadline).await?,
+                    let record = match matching.remove(&(*partition, *offset)) {
+                        Some(None) => self.read_scheduled(&image, *partition, *offset, deadline).await?,
                         record => record.flatten(),
                     };
-                    bytes += record.iter().map(|one| size(&one.record)).sum::<usize>();
+                    bytes += record.iter().map(|entry| record_size(&entry.record)).sum::<usize>();
                     found.records.extend(record.map(|record| self.with_error(&image, record)));
                 }
-                if page.len() < most {
+                if page.len() < scan_limit {
                     return Ok(found);
                 }
                 if Instant::now() >= until {
-                    found.next = next(last);
+                    found.next = format_cursor(last);
                     return Ok(found);
                 }
             }
@@ -131,30 +133,34 @@ impl Queues {
 
     /// Some of the overdue records that their topics reject, for `explain`.
     pub(crate) async fn rejected_scheduled(&self, deadline: Instant) -> Vec<ScheduledRecord> {
-        let image = self.parts().metadata.image();
-        let Some(queue) = queue(&image) else { return Vec::new() };
-        let asked = self.leaders_of_queue(&image, &queue).into_iter().map(|leader| async move {
-            if leader == self.me {
-                self.failed_scheduled_local(LIMIT)
+        let image = self.deps().metadata.image();
+        let Some(queue) = schedule_queue(&image) else { return Vec::new() };
+        let requests = self.leaders_of_queue(&image, &queue).into_iter().map(|leader| async move {
+            if leader == self.broker_id {
+                self.failed_scheduled_local(DEFAULT_LIMIT)
             } else {
-                self.ask_soon(leader, TOPIC, ((0, 0), LIMIT), true, deadline).await.unwrap_or_default()
+                self.list_delayed_remote(leader, SCHEDULE_TOPIC, ((0, 0), DEFAULT_LIMIT), true, deadline)
+                    .await
+                    .unwrap_or_default()
             }
         });
-        let failed: Vec<Waiting> = join_all(asked).await.into_iter().flatten().take(LIMIT).collect();
-        let read = self.read_wanted(&image, &failed, &|_: &str| true, deadline).await.unwrap_or_default();
+        let failed: Vec<DelayedEntry> =
+            join_all(requests).await.into_iter().flatten().take(DEFAULT_LIMIT).collect();
+        let read = self.read_matching(&image, &failed, &|_: &str| true, deadline).await.unwrap_or_default();
         let records = read.into_values().flatten().map(|record| self.with_error(&image, record));
         records.filter(|record| record.error.is_some() && record.deliver_at_ms <= self.now_ms()).collect()
     }
 
     /// Records that were due and could not be written, in the partitions that this broker leads.
-    pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<Waiting> {
-        let image = self.parts().metadata.image();
-        let Some(topic) = image.topic(TOPIC) else { return Vec::new() };
+    pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<DelayedEntry> {
+        let image = self.deps().metadata.image();
+        let Some(topic) = image.topic(SCHEDULE_TOPIC) else { return Vec::new() };
         let failed_in = |partition: PartitionIndex| {
-            let replica = self.parts().partitions.get(topic.id, partition).filter(|one| one.is_leader())?;
-            replica.look_at_ledger(ID, |ledger: &Ledger| -> Vec<Waiting> {
-                let tried = ledger.tried.iter().take(limit);
-                tried.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
+            let replica =
+                self.deps().partitions.get(topic.id, partition).filter(|replica| replica.is_leader())?;
+            replica.with_ack_state(SCHEDULE_QUEUE_ID, |state: &AckState| -> Vec<DelayedEntry> {
+                let retries = state.retries.iter().take(limit);
+                retries.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
             })
         };
         let failed = topic.partitions.iter().filter_map(|partition| failed_in(partition.index));
@@ -163,90 +169,101 @@ impl Queues {
 
     /// Validates a record against the current settings of its topic, which may have changed since the record was accepted.
     fn with_error(&self, image: &MetadataImage, record: ScheduledRecord) -> ScheduledRecord {
-        let error =
-            image.topic(&record.topic).and_then(|topic| self.would_take(topic, None, &record.record).err());
+        let error = image
+            .topic(&record.topic)
+            .and_then(|topic| self.validate_record(topic, None, &record.record).err());
         ScheduledRecord { error, ..record }
     }
 
     /// The next delayed records after `last`, merged from all partition leaders in due order.
-    async fn soon(
+    async fn next_delayed(
         &self,
         image: &MetadataImage,
         queue: &Queue,
-        (last, limit): (Last, usize),
+        (last, limit): (ScheduleCursor, usize),
         deadline: Instant,
-    ) -> Vec<Waiting> {
+    ) -> Vec<DelayedEntry> {
         // Request extra entries, because records in several partitions may have the same due time and offset
         // as the cursor.
-        let (from, most) = ((last.0, last.1), limit + usize::try_from(PARTITIONS).unwrap_or(usize::MAX));
-        let asked = self.leaders_of_queue(image, queue).into_iter().map(|leader| async move {
-            if leader == self.me {
-                self.soon_here(ID, from, most).await
+        let (from, scan_limit) =
+            ((last.0, last.1), limit + usize::try_from(SCHEDULE_PARTITIONS).unwrap_or(usize::MAX));
+        let requests = self.leaders_of_queue(image, queue).into_iter().map(|leader| async move {
+            if leader == self.broker_id {
+                self.list_delayed_local(SCHEDULE_QUEUE_ID, from, scan_limit).await
             } else {
-                self.ask_soon(leader, TOPIC, (from, most), false, deadline).await.unwrap_or_default()
+                self.list_delayed_remote(leader, SCHEDULE_TOPIC, (from, scan_limit), false, deadline)
+                    .await
+                    .unwrap_or_default()
             }
         });
-        let mut soon: Vec<Waiting> = join_all(asked).await.into_iter().flatten().collect();
-        let place = |(due_ms, partition, offset): &Waiting| (*due_ms, *offset, *partition);
-        soon.retain(|waiting| place(waiting) > last);
-        soon.sort_unstable_by_key(place);
-        soon.truncate(limit);
-        soon
+        let mut entries: Vec<DelayedEntry> = join_all(requests).await.into_iter().flatten().collect();
+        let sort_key = |(due_ms, partition, offset): &DelayedEntry| (*due_ms, *offset, *partition);
+        entries.retain(|entry| sort_key(entry) > last);
+        entries.sort_unstable_by_key(sort_key);
+        entries.truncate(limit);
+        entries
     }
 
-    pub(crate) async fn soon_here(&self, queue: QueueId, from: (i64, u64), limit: usize) -> Vec<Waiting> {
-        let Some(task) = self.hub.task_of(queue) else { return Vec::new() };
-        let (reply, answer) = oneshot::channel();
-        task.ask(Ask::Soon(Looker { from, most: limit, reply })).await;
-        answer.await.unwrap_or_default()
+    pub(crate) async fn list_delayed_local(
+        &self,
+        queue: QueueId,
+        from: (i64, u64),
+        limit: usize,
+    ) -> Vec<DelayedEntry> {
+        let Some(task) = self.registry.task_handle(queue) else { return Vec::new() };
+        let (reply, response) = oneshot::channel();
+        task.send(QueueCommand::ListDelayed(DelayedQuery { from, limit, reply })).await;
+        response.await.unwrap_or_default()
     }
 
     /// Reads the records of a page and keeps those whose target topic is included. Each batch is read once,
     /// however many of its records are on the page.
-    async fn read_wanted(
+    async fn read_matching(
         &self,
         image: &MetadataImage,
-        page: &[Waiting],
-        is_wanted: &(impl Fn(&str) -> bool + Sync),
+        page: &[DelayedEntry],
+        is_included: &(impl Fn(&str) -> bool + Sync),
         deadline: Instant,
-    ) -> Result<Wanted, ApiError> {
-        let mut places: Vec<(PartitionIndex, u64)> =
+    ) -> Result<MatchingRecords, ApiError> {
+        let mut positions: Vec<(PartitionIndex, u64)> =
             page.iter().map(|(_, partition, offset)| (*partition, *offset)).collect();
-        places.sort_unstable();
-        let (mut wanted, mut kept, mut left) = (Wanted::new(), 0, places.as_slice());
-        while let Some((partition, from)) = left.first().copied() {
-            let of = TopicPartition { topic: TOPIC.to_owned(), partition };
-            let (records, next) = self.read_open(&of, (from, &Ranges::default()), deadline).await?;
+        positions.sort_unstable();
+        let (mut matching, mut cached_bytes, mut remaining) =
+            (MatchingRecords::new(), 0, positions.as_slice());
+        while let Some((partition, from)) = remaining.first().copied() {
+            let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
+            let (records, next) = self.read_unacked(&tp, (from, &OffsetRanges::default()), deadline).await?;
             // Always advance past `from`: if nothing could be read there, the record no longer exists.
-            let behind = left.partition_point(|place| *place < (partition, next.max(from + 1)));
-            let (read, rest) = left.split_at(behind);
-            left = rest;
+            let read_count =
+                remaining.partition_point(|position| *position < (partition, next.max(from + 1)));
+            let (read, rest) = remaining.split_at(read_count);
+            remaining = rest;
             for record in &records {
-                let place = (partition, record.offset.0);
-                if read.binary_search(&place).is_err() {
+                let position = (partition, record.offset.0);
+                if read.binary_search(&position).is_err() {
                     continue;
                 }
-                let scheduled = scheduled(image, partition, record);
-                if is_wanted(&scheduled.topic) {
-                    kept += Arrival::size(record);
-                    wanted.insert(place, Some(scheduled).filter(|_| kept <= KEPT_BYTES_MAX));
+                let scheduled = to_scheduled_record(image, partition, record);
+                if is_included(&scheduled.topic) {
+                    cached_bytes += IncomingRecord::size(record);
+                    matching.insert(position, Some(scheduled).filter(|_| cached_bytes <= MAX_CACHED_BYTES));
                 }
             }
         }
-        Ok(wanted)
+        Ok(matching)
     }
 
-    async fn waiting_record(
+    async fn read_scheduled(
         &self,
         image: &MetadataImage,
         partition: PartitionIndex,
         offset: u64,
         deadline: Instant,
     ) -> Result<Option<ScheduledRecord>, ApiError> {
-        let of = TopicPartition { topic: TOPIC.to_owned(), partition };
-        let (records, _) = self.read_open(&of, (offset, &Ranges::default()), deadline).await?;
+        let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
+        let (records, _) = self.read_unacked(&tp, (offset, &OffsetRanges::default()), deadline).await?;
         let record = records.iter().find(|record| record.offset.0 == offset);
-        Ok(record.map(|record| scheduled(image, partition, record)))
+        Ok(record.map(|record| to_scheduled_record(image, partition, record)))
     }
 
     /// Cancels a delayed record.
@@ -261,33 +278,40 @@ impl Queues {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.admit(&context, Operation::CancelScheduled, &[]);
-        let admitted = admitted.map(|pass| pass.about(self, [id.chars().take(60).collect()]));
-        self.serve(admitted.and_then(|pass| self.needs_login(&context).map(|()| pass)), async move {
-            let unknown = || nothing_waits(&id);
-            let place = id.split_once('@').and_then(|(partition, offset)| {
-                Some((PartitionIndex(partition.parse().ok()?), offset.parse::<u64>().ok()?))
-            });
-            let (partition, offset) = place.ok_or_else(unknown)?;
-            let of = TopicPartition { topic: TOPIC.to_owned(), partition };
-            let image = self.parts().metadata.image();
-            if partition.0 >= PARTITIONS || queue(&image).is_none() {
-                return Err(unknown());
-            }
-            if self.is_secured() {
-                let waiting = self.waiting_record(&image, partition, offset, deadline).await?;
-                let topic = waiting.ok_or_else(unknown)?.topic;
-                self.may(&context, Operation::CancelScheduled, &topic).map_err(|_| unknown())?;
-            }
-            self.mark_done(TOPIC, &of, vec![offset], deadline).await
-        })
+        let admitted = admitted.map(|audit| audit.with_resources(self, [id.chars().take(60).collect()]));
+        self.run_admitted(
+            admitted.and_then(|audit| self.require_authentication(&context).map(|()| audit)),
+            async move {
+                let not_found = || delayed_not_found(&id);
+                let position = id.split_once('@').and_then(|(partition, offset)| {
+                    Some((PartitionIndex(partition.parse().ok()?), offset.parse::<u64>().ok()?))
+                });
+                let (partition, offset) = position.ok_or_else(not_found)?;
+                let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
+                let image = self.deps().metadata.image();
+                if partition.0 >= SCHEDULE_PARTITIONS || schedule_queue(&image).is_none() {
+                    return Err(not_found());
+                }
+                if self.is_security_enabled() {
+                    let record = self.read_scheduled(&image, partition, offset, deadline).await?;
+                    let topic = record.ok_or_else(not_found)?.topic;
+                    self.authorize(&context, Operation::CancelScheduled, &topic).map_err(|_| not_found())?;
+                }
+                self.force_ack(SCHEDULE_TOPIC, &tp, vec![offset], deadline).await
+            },
+        )
     }
 }
 
-fn scheduled(image: &MetadataImage, partition: PartitionIndex, waited: &OwnedRecord) -> ScheduledRecord {
-    let deliver_at_ms = number(waited, DELIVER_AT).unwrap_or_default();
-    let (topic, _, record) = unwrapped(image, waited);
+fn to_scheduled_record(
+    image: &MetadataImage,
+    partition: PartitionIndex,
+    stored: &OwnedRecord,
+) -> ScheduledRecord {
+    let deliver_at_ms = integer_header(stored, DELIVER_AT_HEADER).unwrap_or_default();
+    let (topic, _, record) = unwrap_delayed(image, stored);
     ScheduledRecord {
-        id: format!("{partition}@{}", waited.offset),
+        id: format!("{partition}@{}", stored.offset),
         topic,
         deliver_at_ms,
         record,
@@ -296,10 +320,10 @@ fn scheduled(image: &MetadataImage, partition: PartitionIndex, waited: &OwnedRec
 }
 
 /// Pagination cursor: the due time, offset and partition of the last record of a page.
-type Last = (i64, u64, PartitionIndex);
+type ScheduleCursor = (i64, u64, PartitionIndex);
 
 /// Parses a pagination cursor.
-fn after(text: &str) -> Result<Last, ApiError> {
+fn parse_cursor(text: &str) -> Result<ScheduleCursor, ApiError> {
     if text.is_empty() {
         return Ok((i64::MIN, 0, PartitionIndex(0)));
     }
@@ -314,12 +338,12 @@ fn after(text: &str) -> Result<Last, ApiError> {
 }
 
 /// Formats a pagination cursor.
-fn next((due_ms, offset, partition): Last) -> String {
+fn format_cursor((due_ms, offset, partition): ScheduleCursor) -> String {
     format!("{due_ms}-{offset}-{partition}")
 }
 
-fn size(record: &PlainRecord) -> usize {
-    let text = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+fn record_size(record: &PlainRecord) -> usize {
+    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + value.len());
-    text(&record.key) + text(&record.value) + headers.sum::<usize>()
+    len(&record.key) + len(&record.value) + headers.sum::<usize>()
 }

@@ -10,12 +10,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
-use crate::groups::{BoundsQuery, moved};
+use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::Queues;
-use crate::queues::ask::Ask;
-use crate::queues::partition::not_here;
+use crate::queues::ask::QueueCommand;
+use crate::queues::partition::not_leader_error;
 use crate::routes::route;
-use crate::{Operation, RequestContext, ResetOffset, ResetTarget};
+use crate::{Operation, PartitionReset, RequestContext, ResetTarget};
 
 /// A request to reset a queue to a position. Records from that position on are delivered, even if they were
 /// acknowledged before; earlier records are skipped.
@@ -33,22 +33,22 @@ pub struct SeekQueueRequest {
 
 /// The result of a seek in one partition.
 #[derive(Debug, Clone)]
-pub struct SoughtPartition {
+pub struct PartitionSeekResult {
     /// Name of the topic.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
     /// The ack floor before the seek, and the offset at which delivery resumes.
-    pub result: Result<ResetOffset, ApiError>,
+    pub result: Result<PartitionReset, ApiError>,
 }
 
 /// An administrative change to a queue's ack state in one partition, applied by the partition leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum AckUpdate {
     /// Resets the queue to this offset.
     Seek(u64),
     /// Acknowledges these offsets without a lease.
-    Done(Vec<u64>),
+    Ack(Vec<u64>),
 }
 
 impl Queues {
@@ -61,11 +61,11 @@ impl Queues {
         &self,
         context: &RequestContext,
         request: SeekQueueRequest,
-    ) -> BoxFuture<'_, Result<Vec<SoughtPartition>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionSeekResult>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::SeekQueue, &[&request.name]), async move {
-            let queue = self.users_queue(&request.name, deadline).await?;
-            let image = self.parts().metadata.image();
+        self.run_admitted(self.admit(context, Operation::SeekQueue, &[&request.name]), async move {
+            let queue = self.find_user_queue(&request.name, deadline).await?;
+            let image = self.deps().metadata.image();
             if !request.topic.is_empty() {
                 let topic = self.topic(&image, &request.topic)?;
                 if !queue.settings.topics.covers(&topic.name) {
@@ -73,84 +73,92 @@ impl Queues {
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
             }
-            let is_meant = |topic: &&Arc<Topic>| request.topic.is_empty() || request.topic == topic.name;
-            let topics = image.covered_topics(&queue.settings.topics).into_iter().filter(is_meant);
-            let all = topics.flat_map(|topic| {
-                let of = |partition| TopicPartition { topic: topic.name.clone(), partition };
-                topic.partitions.iter().map(move |partition| of(partition.index))
+            let is_selected = |topic: &&Arc<Topic>| request.topic.is_empty() || request.topic == topic.name;
+            let topics = image.covered_topics(&queue.settings.topics).into_iter().filter(is_selected);
+            let partitions = topics.flat_map(|topic| {
+                let tp = |partition| TopicPartition { topic: topic.name.clone(), partition };
+                topic.partitions.iter().map(move |partition| tp(partition.index))
             });
-            let all: Vec<TopicPartition> = all.collect();
+            let partitions: Vec<TopicPartition> = partitions.collect();
             let timestamp_ms = if let ResetTarget::TimestampMs(ms) = request.to { Some(ms) } else { None };
-            let query = |of: &TopicPartition| BoundsQuery { of: of.clone(), age_of: None, timestamp_ms };
-            let queries: Vec<BoundsQuery> = all.iter().map(query).collect();
-            let bounds = self.bounds(&image, &queries, true, deadline).await;
-            let standing = self.standing_of(&queue, deadline).await;
-            let mut sought = Vec::with_capacity(all.len());
-            for (of, bounds) in all.into_iter().zip(bounds) {
-                let before = standing.get(&of).map(|standing| Offset(standing.floor));
+            let query = |tp: &TopicPartition| OffsetRangeQuery {
+                topic_partition: tp.clone(),
+                age_at_offset: None,
+                timestamp_ms,
+            };
+            let queries: Vec<OffsetRangeQuery> = partitions.iter().map(query).collect();
+            let bounds = self.offset_ranges(&image, &queries, true, deadline).await;
+            let status = self.partition_statuses(&queue, deadline).await;
+            let mut results = Vec::with_capacity(partitions.len());
+            for (tp, bounds) in partitions.into_iter().zip(bounds) {
+                let before = status.get(&tp).map(|status| Offset(status.floor));
                 let result = match bounds {
                     Err(error) => Err(error),
                     Ok(bounds) => {
-                        let moved = moved(of.clone(), before, request.to, bounds);
-                        let made = match request.dry_run {
+                        let reset = compute_reset(tp.clone(), before, request.to, bounds);
+                        let applied = match request.dry_run {
                             true => Ok(()),
-                            false => self.mark(&request.name, &of, Mark::Seek(moved.after.0), deadline).await,
+                            false => {
+                                self.update_acks(&request.name, &tp, AckUpdate::Seek(reset.after.0), deadline)
+                                    .await
+                            }
                         };
-                        made.map(|()| moved)
+                        applied.map(|()| reset)
                     }
                 };
-                sought.push(SoughtPartition { topic: of.topic, partition: of.partition, result });
+                results.push(PartitionSeekResult { topic: tp.topic, partition: tp.partition, result });
             }
-            Ok(sought)
+            Ok(results)
         })
     }
 
     /// Acknowledges records without a lease, even if a worker holds them.
-    pub(super) async fn mark_done(
+    pub(super) async fn force_ack(
         &self,
         queue: &str,
-        of: &TopicPartition,
+        tp: &TopicPartition,
         offsets: Vec<u64>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        self.mark(queue, of, Mark::Done(offsets), deadline).await
+        self.update_acks(queue, tp, AckUpdate::Ack(offsets), deadline).await
     }
 
     /// Applies an update to the ack state of a partition, forwarding it to the leader if necessary.
-    pub(super) async fn mark(
+    pub(super) async fn update_acks(
         &self,
         queue: &str,
-        of: &TopicPartition,
-        mark: Mark,
+        tp: &TopicPartition,
+        update: AckUpdate,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let image = self.parts().metadata.image();
-        let topic = self.topic(&image, &of.topic)?;
-        let partition = route::partition(topic, of.partition)?;
+        let image = self.deps().metadata.image();
+        let topic = self.topic(&image, &tp.topic)?;
+        let partition = route::partition(topic, tp.partition)?;
         let leader: BrokerId =
-            partition.leader_broker().ok_or_else(|| route::elsewhere(&image, topic, partition))?;
-        if leader == self.me {
-            self.mark_here(queue, of, mark).await
+            partition.leader_broker().ok_or_else(|| route::redirect_to_leader(&image, topic, partition))?;
+        if leader == self.broker_id {
+            self.update_acks_local(queue, tp, update).await
         } else {
-            self.ask_mark(leader, (queue, of), mark, deadline).await
+            self.update_acks_remote(leader, (queue, tp), update, deadline).await
         }
     }
 
     /// Applies an update to the ack state of a partition that this broker leads.
-    pub(crate) async fn mark_here(
+    pub(crate) async fn update_acks_local(
         &self,
         queue: &str,
-        of: &TopicPartition,
-        mark: Mark,
+        tp: &TopicPartition,
+        update: AckUpdate,
     ) -> Result<(), ApiError> {
-        let queue = self.queue_in(&self.parts().metadata.image(), queue);
-        let task = queue.and_then(|queue| self.hub.task_of(queue.id)).ok_or_else(not_here)?;
-        let (reply, answer) = oneshot::channel();
-        let ask = match mark {
-            Mark::Seek(to) => Ask::Seek(of.clone(), to, reply),
-            Mark::Done(offsets) => Ask::Mark(of.clone(), offsets, reply),
+        let queue = self.find_queue(&self.deps().metadata.image(), queue);
+        let task =
+            queue.and_then(|queue| self.registry.task_handle(queue.id)).ok_or_else(not_leader_error)?;
+        let (reply, response) = oneshot::channel();
+        let command = match update {
+            AckUpdate::Seek(offset) => QueueCommand::Seek(tp.clone(), offset, reply),
+            AckUpdate::Ack(offsets) => QueueCommand::ForceAck(tp.clone(), offsets, reply),
         };
-        task.ask(ask).await;
-        answer.await.ok().and_then(|mut results| results.pop()).unwrap_or_else(|| Err(not_here()))
+        task.send(command).await;
+        response.await.ok().and_then(|mut results| results.pop()).unwrap_or_else(|| Err(not_leader_error()))
     }
 }

@@ -14,11 +14,11 @@ use wire::record::{Compression, RecordBatchBuilder};
 
 use crate::queues::Queues;
 use crate::queues::keyed_transaction::transactional_id;
-use crate::records::item::EXPIRES;
+use crate::records::item::EXPIRES_AT_HEADER;
 use crate::records::keyed::IdempotencyKey;
 use crate::{PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest};
 
-/// Has the length of the shortest value of the [`EXPIRES`] header.
+/// Has the length of the shortest value of the [`EXPIRES_AT_HEADER`] header.
 const SHORTEST_EXPIRY: &[u8] = b"1000000000000";
 
 impl Queues {
@@ -26,7 +26,7 @@ impl Queues {
     /// unknown, or if the items must stay as they are so that a retry is recognised.
     #[must_use]
     pub fn split_limit(&self, principal: &Principal, request: &ProduceRequest) -> Option<usize> {
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         let topic = image.topic(&request.items.first()?.topic)?;
         let limit = usize::try_from(topic.config.max_batch_bytes).ok()?;
         let Some(text) = &request.idempotency_key else { return Some(limit) };
@@ -37,7 +37,7 @@ impl Queues {
         {
             return None;
         }
-        let key = IdempotencyKey::check(text).ok()?;
+        let key = IdempotencyKey::new_internal(text).ok()?;
         let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
         let is_writable = |item: &ProduceItem| is_partly_writable(item, &key, partitions, limit);
         (!request.items.iter().any(is_writable)).then_some(limit)
@@ -54,7 +54,7 @@ fn is_partly_writable(item: &ProduceItem, key: &IdempotencyKey, partitions: u32,
     let mut batches: BTreeMap<PartitionIndex, Vec<&PlainRecord>> = BTreeMap::new();
     for record in records {
         let partition = item.partition.unwrap_or_else(|| match &record.key {
-            Some(own) => partition_for_key(own, partitions),
+            Some(record_key) => partition_for_key(record_key, partitions),
             None => key.partition(partitions),
         });
         batches.entry(partition).or_default().push(record);
@@ -70,7 +70,7 @@ fn min_batch_bytes(records: &[&PlainRecord]) -> usize {
         let mut headers: Vec<(&str, &[u8])> =
             record.headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
         if !record.ttl.is_zero() {
-            headers.push((EXPIRES, SHORTEST_EXPIRY));
+            headers.push((EXPIRES_AT_HEADER, SHORTEST_EXPIRY));
         }
         let timestamp_ms = if has_timestamps { record.timestamp_ms } else { 0 };
         builder.push(timestamp_ms, record.key.as_deref(), record.value.as_deref(), &headers);

@@ -14,20 +14,20 @@ use crate::invalid;
 
 /// Maximum compressed bytes per item that are decompressed directly on the async worker, which takes less
 /// than a millisecond for typical records. More would delay the other tasks on that thread.
-const INFLATED_IN_PLACE: usize = 64 << 10;
+const MAX_INLINE_DECOMPRESS_BYTES: usize = 64 << 10;
 
 /// Splits concatenated batches and validates each one, including its records. `decompress_budget` is the
 /// number of bytes that the request's batches may still decompress to.
 ///
 /// This function does not yield, so the requests of one connection are submitted in the order in which they
 /// arrived.
-pub(crate) fn admitted(
+pub(crate) fn validate_batches(
     topic: &Topic,
     bytes: Bytes,
-    left: &mut usize,
+    decompress_budget: &mut usize,
 ) -> Result<Vec<(BatchHeader, Bytes)>, ApiError> {
-    let mut cut = Vec::new();
-    let mut compressed = 0;
+    let mut batches = Vec::new();
+    let mut compressed_bytes = 0;
     for batch in split_batches(bytes) {
         let (header, batch) = batch?;
         if header.has_gaps() && !topic.is_restoring() {
@@ -38,38 +38,50 @@ pub(crate) fn admitted(
             }
             .into());
         }
-        check_size(topic, batch.len())?;
+        check_batch_size(topic, batch.len())?;
         if header.compression()? != Compression::None {
-            compressed += batch.len();
+            compressed_bytes += batch.len();
         }
-        cut.push((header, batch));
+        batches.push((header, batch));
     }
-    if cut.is_empty() {
+    if batches.is_empty() {
         return Err(invalid("the request contains no records", "send at least one batch"));
     }
-    let mut admit =
-        |batch| with_keys(topic, admit_split(batch, left).map_err(|error| refusal(error, *left))?);
-    let check = || cut.into_iter().map(&mut admit).collect();
-    if compressed > INFLATED_IN_PLACE { beside_the_workers(check) } else { check() }
+    let mut validate = |batch| {
+        require_keys_if_compacted(
+            topic,
+            admit_split(batch, decompress_budget)
+                .map_err(|error| validation_error(error, *decompress_budget))?,
+        )
+    };
+    let validate_all = || batches.into_iter().map(&mut validate).collect();
+    if compressed_bytes > MAX_INLINE_DECOMPRESS_BYTES {
+        run_blocking_in_place(validate_all)
+    } else {
+        validate_all()
+    }
 }
 
 /// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
 /// known to be valid.
-pub(crate) fn admitted_own(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
-    check_size(topic, batch.len())?;
-    with_keys(topic, (BatchHeader::parse(&batch)?, batch))
+pub(crate) fn validate_encoded_batch(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
+    check_batch_size(topic, batch.len())?;
+    require_keys_if_compacted(topic, (BatchHeader::parse(&batch)?, batch))
 }
 
 /// Rejects records without a key in a compacted topic. No later record could supersede them, so they would be
 /// kept forever.
-fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHeader, Bytes), ApiError> {
+fn require_keys_if_compacted(
+    topic: &Topic,
+    validated: (BatchHeader, Bytes),
+) -> Result<(BatchHeader, Bytes), ApiError> {
     if !topic.is_compacted() || topic.is_restoring() {
-        return Ok(admitted);
+        return Ok(validated);
     }
-    let mut lacks = false;
-    keys(&admitted.1, |record| lacks |= record.key.is_none())?;
-    if !lacks {
-        return Ok(admitted);
+    let mut has_keyless_record = false;
+    keys(&validated.1, |record| has_keyless_record |= record.key.is_none())?;
+    if !has_keyless_record {
+        return Ok(validated);
     }
     let message = format!("topic {:?} is compacted, and a record has no key", topic.name);
     Err(ApiError::new(ErrorCode::InvalidRecord, message)
@@ -78,7 +90,7 @@ fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHead
 }
 
 /// Runs `work` on the current thread after handing this thread's other tasks to another worker.
-fn beside_the_workers<T>(work: impl FnOnce() -> T) -> T {
+fn run_blocking_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         // Simulations use a single-threaded runtime.
@@ -86,26 +98,26 @@ fn beside_the_workers<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-fn check_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {
-    let largest = usize::try_from(topic.config.max_batch_bytes).unwrap_or(usize::MAX);
-    if bytes <= largest {
+fn check_batch_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {
+    let max_bytes = usize::try_from(topic.config.max_batch_bytes).unwrap_or(usize::MAX);
+    if bytes <= max_bytes {
         return Ok(());
     }
-    let message = format!("a batch of {bytes} bytes exceeds the topic's max_batch_bytes of {largest}");
+    let message = format!("a batch of {bytes} bytes exceeds the topic's max_batch_bytes of {max_bytes}");
     let error = ApiError::new(ErrorCode::RecordTooLarge, message);
     // The default hint suggests raising the limit, which is impossible once it is at the maximum.
-    Err(if largest < BATCH_BYTES_MAX { error } else { error.hint("send smaller batches or records") })
+    Err(if max_bytes < BATCH_BYTES_MAX { error } else { error.hint("send smaller batches or records") })
 }
 
 /// Converts a validation error to an API error. A batch that decompresses beyond a limit is not corrupt, so
 /// the error explains the limit.
-fn refusal(error: RecordError, left: usize) -> ApiError {
+fn validation_error(error: RecordError, decompress_budget: usize) -> ApiError {
     let RecordError::InflatedTooLarge { limit } = error else { return error.into() };
-    if limit == left {
-        let most = INFLATED_REQUEST_BYTES_MAX >> 20;
+    if limit == decompress_budget {
+        let max_mib = INFLATED_REQUEST_BYTES_MAX >> 20;
         return ApiError::new(
             ErrorCode::InvalidRecord,
-            format!("the batches in this request decompress to more than {most} MiB"),
+            format!("the batches in this request decompress to more than {max_mib} MiB"),
         )
         .hint("send fewer batches per request");
     }

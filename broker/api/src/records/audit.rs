@@ -16,76 +16,76 @@ use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::topic_name;
 
-use crate::Reach;
-use crate::access::trail::Waiting;
+use crate::RoutingScope;
+use crate::access::trail::PendingAuditEntry;
 use crate::records::Records;
 use crate::records::item::{PlainRecord, ProduceItem, ProducePayload, WriteOptions};
 use crate::records::keyed::IdempotencyKey;
-use crate::records::unwritten::{self, Batch};
+use crate::records::unwritten::{self, AuditBatch};
 
 /// The timeout of one write attempt, and the backoff before the next.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a stopping broker keeps trying to write pending entries. After that, it spools them to disk for
 /// the next start.
-const LAST_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the audit buffer is checked for repeated events.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The retention of the audit topic.
-const KEPT_MS: u64 = 365 * 24 * 3_600_000;
+const AUDIT_RETENTION_MS: u64 = 365 * 24 * 3_600_000;
 
 /// A future that completes `SHUTDOWN_FLUSH_TIMEOUT` after shutdown begins.
-type Over = Shared<BoxFuture<'static, ()>>;
+type ShutdownDeadline = Shared<BoxFuture<'static, ()>>;
 
 impl Records {
     /// Starts the audit log writer and the other background tasks that authentication needs. Does nothing if
     /// security is disabled.
-    pub fn serve_security(&self, tasks: &Tasks) {
-        if self.is_secured() {
-            tasks.spawn("audit-trail", 0, self.clone().write_trail(tasks.clone()));
-            self.serve_users(tasks);
+    pub fn start_security_tasks(&self, tasks: &Tasks) {
+        if self.is_security_enabled() {
+            tasks.spawn("audit-trail", 0, self.clone().run_audit_writer(tasks.clone()));
+            self.spawn_user_tasks(tasks);
         }
     }
 
     /// Writes audit log entries until the broker stops, beginning with those spooled by the previous run.
-    pub(crate) async fn write_trail(self, tasks: Tasks) {
+    pub(crate) async fn run_audit_writer(self, tasks: Tasks) {
         let stop = tasks.token();
-        let over = {
+        let shutdown_deadline = {
             let stop = stop.clone();
             async move {
                 stop.cancelled().await;
-                tokio::time::sleep(LAST_WITHIN).await;
+                tokio::time::sleep(SHUTDOWN_FLUSH_TIMEOUT).await;
             }
         };
-        let over: Over = over.boxed().shared();
-        let mut left = Vec::new();
-        for batch in self.on_disk(unwritten::read).await {
-            left.extend(self.write_batch(batch, &over).await);
+        let shutdown_deadline: ShutdownDeadline = shutdown_deadline.boxed().shared();
+        let mut unwritten_batches = Vec::new();
+        for batch in self.with_data_dir(unwritten::load).await {
+            unwritten_batches.extend(self.write_audit_batch(batch, &shutdown_deadline).await);
         }
-        if left.is_empty() {
-            self.leave(Vec::new()).await;
+        if unwritten_batches.is_empty() {
+            self.spool_audit_batches(Vec::new()).await;
         }
         loop {
-            let is_last = tokio::select! {
+            let is_stopping = tokio::select! {
                 biased;
                 () = stop.cancelled() => true,
-                () = self.trail.news.notified() => false,
-                () = tokio::time::sleep(LOOK_EVERY) => false,
+                () = self.audit_log.entry_added.notified() => false,
+                () = tokio::time::sleep(POLL_INTERVAL) => false,
             };
-            self.trail.look(is_last);
+            self.audit_log.flush_summaries(is_stopping);
             loop {
-                let (entries, lost) = self.trail.take();
+                let (entries, lost) = self.audit_log.take_batch();
                 if lost > 0 {
                     tracing::error!(lost, "audit log buffer overflowed, dropped entries");
                 }
                 if entries.is_empty() {
                     break;
                 }
-                left.extend(self.write_entries(entries, &over).await);
+                unwritten_batches.extend(self.write_audit_entries(entries, &shutdown_deadline).await);
             }
-            if is_last {
-                if !left.is_empty() {
-                    self.leave(left).await;
+            if is_stopping {
+                if !unwritten_batches.is_empty() {
+                    self.spool_audit_batches(unwritten_batches).await;
                 }
                 return;
             }
@@ -93,19 +93,19 @@ impl Records {
     }
 
     /// Runs blocking I/O on the data directory.
-    async fn on_disk<T: Send + 'static>(
+    async fn with_data_dir<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static,
     ) -> T {
-        let (seams, root) = (&self.parts().seams, self.parts().config.storage.data_dir.clone());
-        let disk = seams.disk.clone();
-        seams.io.run(move || work(&*disk, &root)).await
+        let (env, data_dir) = (&self.deps().env, self.deps().config.storage.data_dir.clone());
+        let disk = env.disk.clone();
+        env.io.run(move || work(&*disk, &data_dir)).await
     }
 
     /// Saves unwritten entries to disk for the next start of the broker.
-    async fn leave(&self, batches: Vec<Batch>) {
+    async fn spool_audit_batches(&self, batches: Vec<AuditBatch>) {
         let entries: usize = batches.iter().map(|batch| batch.entries.len()).sum();
-        match self.on_disk(move |disk, root| unwritten::leave(disk, root, &batches)).await {
+        match self.with_data_dir(move |disk, data_dir| unwritten::save(disk, data_dir, &batches)).await {
             Ok(()) if entries == 0 => {}
             Ok(()) => tracing::warn!(
                 entries,
@@ -119,28 +119,38 @@ impl Records {
 
     /// Writes entries as one batch and notifies their waiters. Returns the batch if the broker stops before
     /// it is written.
-    async fn write_entries(&self, entries: Vec<Waiting>, over: &Over) -> Option<Batch> {
-        let key = format!("audit-{}", self.parts().seams.random.uuid());
-        let (entries, waiting): (Vec<_>, Vec<_>) =
-            entries.into_iter().map(|Waiting { entry, written }| (entry, written)).unzip();
-        let left = self.write_batch(Batch { key, entries }, over).await;
-        for written in waiting.into_iter().flatten() {
+    async fn write_audit_entries(
+        &self,
+        entries: Vec<PendingAuditEntry>,
+        shutdown_deadline: &ShutdownDeadline,
+    ) -> Option<AuditBatch> {
+        let key = format!("audit-{}", self.deps().env.random.uuid());
+        let (entries, waiters): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .map(|PendingAuditEntry { entry, on_written: written }| (entry, written))
+            .unzip();
+        let unwritten_batch = self.write_audit_batch(AuditBatch { key, entries }, shutdown_deadline).await;
+        for written in waiters.into_iter().flatten() {
             // The waiter may have been dropped.
             let _ = written.send(());
         }
-        left
+        unwritten_batch
     }
 
     /// Writes a batch exactly once, retrying transient errors. Returns the batch if the broker stops before
     /// it is written.
-    async fn write_batch(&self, batch: Batch, over: &Over) -> Option<Batch> {
+    async fn write_audit_batch(
+        &self,
+        batch: AuditBatch,
+        shutdown_deadline: &ShutdownDeadline,
+    ) -> Option<AuditBatch> {
         loop {
-            let written = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                written = self.write_records(&batch, Instant::now() + ATTEMPT_WITHIN) => written,
-                () = over.clone() => return Some(batch),
+                result = self.append_audit_records(&batch, Instant::now() + WRITE_TIMEOUT) => result,
+                () = shutdown_deadline.clone() => return Some(batch),
             };
-            match written {
+            match result {
                 Ok(()) => return None,
                 Err(error) if !error.retriable() => {
                     let lost = batch.entries.len();
@@ -150,28 +160,34 @@ impl Records {
                 Err(error) => tracing::warn!(%error, "failed to write audit log entries, retrying"),
             }
             tokio::select! {
-                () = over.clone() => return Some(batch),
-                () = tokio::time::sleep(AGAIN_AFTER) => {}
+                () = shutdown_deadline.clone() => return Some(batch),
+                () = tokio::time::sleep(RETRY_BACKOFF) => {}
             }
         }
     }
 
-    fn write_records<'a>(
+    fn append_audit_records<'a>(
         &'a self,
-        Batch { key, entries }: &'a Batch,
+        AuditBatch { key, entries }: &'a AuditBatch,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         Box::pin(async move {
             let config = TopicConfig {
-                retention_ms: Some(KEPT_MS),
+                retention_ms: Some(AUDIT_RETENTION_MS),
                 max_batch_bytes: BATCH_BYTES_MAX,
                 description: "who did what".to_owned(),
                 ..TopicConfig::default()
             };
             let overridden = ["retention_ms", "max_batch_bytes"];
-            self.make_own_topic("the audit log", (topic_name::AUDIT, 1), config, &overridden, deadline)
-                .await?;
-            let key = IdempotencyKey::check(key)?;
+            self.ensure_internal_topic(
+                "the audit log",
+                (topic_name::AUDIT, 1),
+                config,
+                &overridden,
+                deadline,
+            )
+            .await?;
+            let key = IdempotencyKey::new_internal(key)?;
             let records = entries.iter().map(|(time_ms, text)| PlainRecord {
                 value: Some(Bytes::from(text.clone())),
                 timestamp_ms: *time_ms,
@@ -182,7 +198,7 @@ impl Records {
                 partition: Some(PartitionIndex(0)),
                 payload: ProducePayload::Records(records.collect()),
             };
-            let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
+            let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
             let outcomes = self.append([(0, item)], Some(&key), options).await;
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         })

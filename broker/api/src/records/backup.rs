@@ -5,7 +5,7 @@ use bytes::Bytes;
 use engine::metadata::image::Topic;
 use engine::metadata::level;
 use engine::partition::{Acks, ProduceBatches, Receipt};
-use engine::security::Meter;
+use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -13,35 +13,35 @@ use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
 use crate::records::Records;
-use crate::records::admission::admitted;
-use crate::records::restoring::check_level;
-use crate::records::topics::{NO_COMPACTION, check_is_users};
+use crate::records::admission::validate_batches;
+use crate::records::restoring::check_restore_supported;
+use crate::records::topics::{COMPACTION_UNSUPPORTED, reject_internal_topic};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
 /// The exclusive upper bound of record offsets.
-const OFFSET_END: u64 = i64::MAX.cast_unsigned();
+const OFFSET_LIMIT: u64 = i64::MAX.cast_unsigned();
 
 /// A request to make an empty partition start at an offset above 0.
 #[derive(Debug, Clone)]
-pub struct BeginPartitionRequest {
+pub struct SetStartOffsetRequest {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The offset that the partition's first record will get.
-    pub at: Offset,
+    pub start_offset: Offset,
 }
 
 /// A request to append records to a partition of a topic that is being restored.
 #[derive(Debug, Clone)]
 pub struct RestoreRecordsRequest {
     /// The topic and partition.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// Concatenated record batches, not yet validated.
     pub batches: Bytes,
 }
 
 fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
-    check_is_users(&topic.name)?;
+    reject_internal_topic(&topic.name)?;
     if topic.is_restoring() {
         return Ok(());
     }
@@ -60,28 +60,32 @@ impl Records {
     ///
     /// # Cancel safety
     /// A change that was already proposed may still take effect.
-    pub fn begin_partition(
+    pub fn set_start_offset(
         &self,
         context: &RequestContext,
-        request: BeginPartitionRequest,
+        request: SetStartOffsetRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::BeginPartition, &[&request.of.topic]), async move {
-            let BeginPartitionRequest { of, at } = request;
-            let image = self.parts().metadata.image();
-            let topic = self.topic(&image, &of.topic)?;
-            check_restoring(topic)?;
-            check_level(&image)?;
-            if at.0 >= OFFSET_END {
-                let message = format!("invalid start offset {at}: it leaves no offsets for records");
-                return Err(ApiError::new(ErrorCode::InvalidRequest, message));
-            }
-            let replica = self.replica(&image, topic, of.partition)?;
-            if !replica.is_leader() {
-                return Err(replica.not_leader());
-            }
-            replica.begin(at, deadline).await
-        })
+        self.run_admitted(
+            self.admit(context, Operation::BeginPartition, &[&request.topic_partition.topic]),
+            async move {
+                let SetStartOffsetRequest { topic_partition, start_offset } = request;
+                let image = self.deps().metadata.image();
+                let topic = self.topic(&image, &topic_partition.topic)?;
+                check_restoring(topic)?;
+                check_restore_supported(&image)?;
+                if start_offset.0 >= OFFSET_LIMIT {
+                    let message =
+                        format!("invalid start offset {start_offset}: it leaves no offsets for records");
+                    return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+                }
+                let replica = self.replica(&image, topic, topic_partition.partition)?;
+                if !replica.is_leader() {
+                    return Err(replica.not_leader_error());
+                }
+                replica.set_initial_offset(start_offset, deadline).await
+            },
+        )
     }
 
     /// Appends to a partition of a topic that is being restored. Must be called on the partition leader.
@@ -99,27 +103,27 @@ impl Records {
         request: RestoreRecordsRequest,
     ) -> BoxFuture<'_, Result<Receipt, ApiError>> {
         let deadline = context.deadline;
-        let topic = request.of.topic.as_str();
-        let admitted_here = self.admit(context, Operation::RestoreRecords, &[topic]).and_then(|pass| {
-            self.draw(context, Meter::Produced, Some(topic), request.batches.len())?;
-            Ok(pass)
+        let topic = request.topic_partition.topic.as_str();
+        let admission = self.admit(context, Operation::RestoreRecords, &[topic]).and_then(|guard| {
+            self.charge_quota(context, QuotaMetric::Produced, Some(topic), request.batches.len())?;
+            Ok(guard)
         });
         let context = context.clone();
-        self.serve(admitted_here, async move {
-            let RestoreRecordsRequest { of, batches } = request;
+        self.run_admitted(admission, async move {
+            let RestoreRecordsRequest { topic_partition, batches } = request;
             self.authorize_producers(&context, &batches).await?;
-            let image = self.parts().metadata.image();
-            let topic = self.topic(&image, &of.topic)?;
+            let image = self.deps().metadata.image();
+            let topic = self.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
-            route::partition(topic, of.partition)?;
-            let batches = admitted(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
+            route::partition(topic, topic_partition.partition)?;
+            let batches = validate_batches(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
                 // Older brokers cannot apply batches with offset gaps.
-                self.knows_level(level::COMPACTED, NO_COMPACTION, deadline).await?;
+                self.require_feature_level(level::COMPACTION, COMPACTION_UNSUPPORTED, deadline).await?;
             }
             let produce = ProduceBatches { batches, acks: Acks::All, deadline };
-            self.known_producers(&image, &produce).await?;
-            self.produce_here(&image, &of.topic, of.partition, produce).await
+            self.check_producer_ids_issued(&image, &produce).await?;
+            self.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await
         })
     }
 }

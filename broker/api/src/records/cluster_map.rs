@@ -5,13 +5,13 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER;
+use crate::access::rights::CLUSTER_RESOURCE;
 use crate::records::Records;
-use crate::{BrokerDescription, NamedTopic, Operation, RequestContext};
+use crate::{BrokerDescription, DescribeTopicResult, Operation, RequestContext};
 
 /// The brokers, topics and partition leaders of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterMap {
+pub struct ClusterMetadata {
     /// The cluster id.
     pub cluster_id: Uuid,
     /// The cluster name.
@@ -21,7 +21,7 @@ pub struct ClusterMap {
     /// All brokers.
     pub brokers: Vec<BrokerDescription>,
     /// The requested topics.
-    pub topics: Vec<NamedTopic>,
+    pub topics: Vec<DescribeTopicResult>,
     /// The broker that leads the metadata group, if one is known.
     pub controller: Option<BrokerId>,
 }
@@ -32,17 +32,17 @@ impl Records {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMap, ApiError> {
+    pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMetadata, ApiError> {
         self.admit(context, Operation::GetMetadata, &[])?;
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         let mut brokers = self.all_brokers(&image);
-        if !self.sees(context, ResourceKind::Cluster, CLUSTER) {
+        if !self.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
             // A client without cluster permissions needs only the brokers' addresses.
             for broker in &mut brokers {
                 (broker.rack, broker.version) = (String::new(), String::new());
             }
         }
-        Ok(ClusterMap {
+        Ok(ClusterMetadata {
             cluster_id: image.cluster_id,
             cluster_name: image.cluster_name.clone(),
             version: image.version,

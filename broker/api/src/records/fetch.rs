@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::group::{TopicCatalog as _, TopicShape};
+use engine::group::{CatalogTopic, TopicCatalog as _};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::partition::{Answered, Fetched, Isolation, ReadBatches, Replica};
+use engine::partition::{FetchResult, FetchSample, Isolation, ReadBatches, Replica};
 use engine::queue::Filter;
-use engine::security::Meter;
+use engine::security::QuotaMetric;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -21,9 +21,9 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 use wire::record::{BatchHeader, passed_over, records_in};
 
 use crate::records::Records;
-use crate::records::filtered::thin_out;
-use crate::records::restoring::not_while_restoring;
-use crate::{Operation, Reach, RequestContext};
+use crate::records::filtered::apply_filter;
+use crate::records::restoring::reject_if_restoring;
+use crate::{Operation, RequestContext, RoutingScope};
 
 /// A request to fetch from any number of partitions.
 #[derive(Debug, Clone)]
@@ -66,24 +66,24 @@ pub struct FetchedItem {
     pub partition: PartitionIndex,
     /// The topic that currently has this name, or `None` if there is none. Consumers compare it with the
     /// topic that their offset belongs to, to detect a recreated topic.
-    pub shape: Option<TopicShape>,
+    pub shape: Option<CatalogTopic>,
     /// The batches and watermarks, or the partition's error.
-    pub result: Result<Fetched, ApiError>,
+    pub result: Result<FetchResult, ApiError>,
 }
 
 /// The latest read of one partition during a long-polling fetch.
-struct Part {
+struct PartitionRead {
     /// The replica that was read, or `None` if this broker has none.
     replica: Option<Arc<Replica>>,
-    result: Result<Fetched, ApiError>,
+    result: Result<FetchResult, ApiError>,
     /// The offset at which the next read starts. It advances past filtered-out records as long as no record
     /// has matched.
-    looked: Offset,
+    scan_offset: Offset,
 }
 
-impl Part {
+impl PartitionRead {
     fn bytes(&self) -> usize {
-        self.result.as_ref().map_or(0, bytes_of)
+        self.result.as_ref().map_or(0, fetched_bytes)
     }
 
     fn records(&self) -> u64 {
@@ -93,33 +93,35 @@ impl Part {
 
     /// Returns `None` if the read failed. Otherwise returns the offset after the last record, if there are
     /// any records.
-    fn next(&self) -> Option<Option<Offset>> {
+    fn next_offset(&self) -> Option<Option<Offset>> {
         let last = self.result.as_ref().ok()?.batches.last();
         Some(last.and_then(|batch| BatchHeader::parse(batch).ok()).map(|last| last.next_offset()))
     }
 
     /// Returns true if the filter dropped every record that was read.
-    fn has_passed_over(&self, item: &FetchItem) -> bool {
-        self.looked > item.offset && self.result.as_ref().is_ok_and(|seen| seen.batches.is_empty())
+    fn is_all_filtered(&self, item: &FetchItem) -> bool {
+        self.scan_offset > item.offset && self.result.as_ref().is_ok_and(|fetched| fetched.batches.is_empty())
     }
 
     /// If the filter dropped every record, inserts an empty batch that advances the consumer past them.
-    fn pass_over(&mut self, item: &FetchItem) {
-        let has_passed_over = self.has_passed_over(item);
+    fn skip_filtered(&mut self, item: &FetchItem) {
+        let is_all_filtered = self.is_all_filtered(item);
         if let Ok(fetched) = &mut self.result
-            && has_passed_over
+            && is_all_filtered
         {
-            fetched.batches = vec![passed_over(item.offset.0..self.looked.0, fetched.leader_epoch)].into();
+            fetched.batches =
+                vec![passed_over(item.offset.0..self.scan_offset.0, fetched.leader_epoch)].into();
         }
     }
 
     /// Returns true if the filter dropped every record so far and the log has more to scan.
-    fn goes_on(&self, item: &FetchItem) -> bool {
-        self.has_passed_over(item) && self.result.as_ref().is_ok_and(|seen| self.looked < seen.high_watermark)
+    fn has_more_to_scan(&self, item: &FetchItem) -> bool {
+        self.is_all_filtered(item)
+            && self.result.as_ref().is_ok_and(|fetched| self.scan_offset < fetched.high_watermark)
     }
 
     /// Returns true if a size limit excluded available records, so waiting longer would not add any.
-    fn is_cut(&self, item: &FetchItem) -> bool {
+    fn is_truncated(&self, item: &FetchItem) -> bool {
         let Ok(fetched) = &self.result else { return false };
         let last = fetched.batches.last().and_then(|batch| BatchHeader::parse(batch).ok());
         last.map_or(item.offset, |last| last.next_offset()) < fetched.high_watermark
@@ -127,24 +129,24 @@ impl Part {
 
     /// Returns true if reading from `replica` again would give the same result.
     fn is_current(&self, replica: &Arc<Replica>, isolation: Isolation) -> bool {
-        let is_same = self.replica.as_ref().is_some_and(|asked| Arc::ptr_eq(asked, replica));
+        let is_same = self.replica.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, replica));
         is_same
-            && self.result.as_ref().is_ok_and(|seen| {
-                seen.high_watermark == replica.readable_end(isolation)
-                    && seen.log_start == replica.log_start()
-                    && seen.leader_epoch == replica.leader_epoch()
+            && self.result.as_ref().is_ok_and(|fetched| {
+                fetched.high_watermark == replica.readable_end(isolation)
+                    && fetched.log_start == replica.log_start()
+                    && fetched.leader_epoch == replica.leader_epoch()
             })
     }
 }
 
-fn bytes_of(fetched: &Fetched) -> usize {
+fn fetched_bytes(fetched: &FetchResult) -> usize {
     fetched.batches.iter().map(Bytes::len).sum()
 }
 
 impl Records {
     /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
-    /// the wait, so that the consumer can switch to another broker. With [`Reach::Cluster`], the reads go to
-    /// the partition leaders and include every record that was acknowledged before the call.
+    /// the wait, so that the consumer can switch to another broker. With [`RoutingScope::Cluster`], the reads
+    /// go to the partition leaders and include every record that was acknowledged before the call.
     ///
     /// # Errors
     /// Only the errors common to all requests. Errors of a single partition are returned in its result.
@@ -156,46 +158,49 @@ impl Records {
         context: &RequestContext,
         request: FetchRequest,
     ) -> BoxFuture<'_, Result<Vec<FetchedItem>, ApiError>> {
-        let (deadline, reach) = (context.deadline, context.reach);
-        let may = |item: &FetchItem| {
-            self.may(context, Operation::Fetch, &item.topic)?;
-            self.draw(context, Meter::Fetched, Some(&item.topic), 0)
+        let (deadline, reach) = (context.deadline, context.routing_scope);
+        let authorize_item = |item: &FetchItem| {
+            self.authorize(context, Operation::Fetch, &item.topic)?;
+            self.charge_quota(context, QuotaMetric::Fetched, Some(&item.topic), 0)
         };
         let context = context.clone();
-        let is_free = self.asks_nothing();
-        let vault = (!is_free).then(|| self.vault());
-        let refused: Vec<Option<ApiError>> =
-            if is_free { Vec::new() } else { request.items.iter().map(|item| may(item).err()).collect() };
-        self.serve(self.admit(&context.clone(), Operation::Fetch, &[]), async move {
-            let (request, refused) = parted(request, refused);
+        let is_unrestricted = self.is_unrestricted();
+        let security = (!is_unrestricted).then(|| self.security());
+        let denied: Vec<Option<ApiError>> = if is_unrestricted {
+            Vec::new()
+        } else {
+            request.items.iter().map(|item| authorize_item(item).err()).collect()
+        };
+        self.run_admitted(self.admit(&context.clone(), Operation::Fetch, &[]), async move {
+            let (request, denied) = split_denied(request, denied);
             let until = deadline.min(Instant::now() + request.wait);
-            let mut read = match reach {
-                _ if request.items.is_empty() && !refused.is_empty() => Vec::new(),
-                Reach::Broker => self.fetch_until(&request, until, Some(&context)).await,
-                Reach::Cluster => {
+            let mut fetched = match reach {
+                _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
+                RoutingScope::Broker => self.fetch_until(&request, until, Some(&context)).await,
+                RoutingScope::Cluster => {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
-                        let lacks = "some brokers do not support fetch filters yet";
-                        self.knows_level(level::FILTERED_READS, lacks, deadline).await?;
+                        let message = "some brokers do not support fetch filters yet";
+                        self.require_feature_level(level::FILTERED_READS, message, deadline).await?;
                     }
                     let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
-                    self.catch_up_for(topics, deadline).await;
+                    self.refresh_if_topics_unknown(topics, deadline).await;
                     self.fetch_at_leaders(&request, until).await
                 }
             };
-            if vault.is_some_and(|vault| !Arc::ptr_eq(&vault, &self.vault())) {
+            if security.is_some_and(|security| !Arc::ptr_eq(&security, &self.security())) {
                 // Permissions may have been revoked during the wait.
-                for item in &mut read {
-                    if let Err(error) = self.may(&context, Operation::Fetch, &item.topic) {
+                for item in &mut fetched {
+                    if let Err(error) = self.authorize(&context, Operation::Fetch, &item.topic) {
                         item.result = Err(error);
                     }
                 }
             }
-            for item in read.iter().filter(|item| !is_free && item.result.is_ok()) {
-                let bytes = item.result.as_ref().map_or(0, bytes_of);
-                self.drawn(&context, Meter::Fetched, &item.topic, bytes);
+            for item in fetched.iter().filter(|item| !is_unrestricted && item.result.is_ok()) {
+                let bytes = item.result.as_ref().map_or(0, fetched_bytes);
+                self.charge_quota_after_read(&context, QuotaMetric::Fetched, &item.topic, bytes);
             }
-            Ok(joined(read, refused))
+            Ok(merge_denied(fetched, denied))
         })
     }
 
@@ -204,20 +209,24 @@ impl Records {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn begin_reading(&self, context: &RequestContext, topic: &str) -> Result<(), ApiError> {
+    pub fn authorize_fetch(&self, context: &RequestContext, topic: &str) -> Result<(), ApiError> {
         self.admit(context, Operation::BeginReading, &[topic]).map(drop)
     }
 
     /// Like [`Records::fetch`], but reads only from local replicas that are leaders.
-    pub(crate) async fn fetch_led(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
+    pub(crate) async fn fetch_local_leaders(
+        &self,
+        request: &FetchRequest,
+        until: Instant,
+    ) -> Vec<FetchedItem> {
         let mut fetched = self.fetch_until(request, until, None).await;
-        let image = self.parts().metadata.image();
-        for (item, answer) in request.items.iter().zip(&mut fetched) {
+        let image = self.deps().metadata.image();
+        for (item, response) in request.items.iter().zip(&mut fetched) {
             if let Ok(replica) = self.replica_of(&image, item)
                 && !replica.is_leader()
             {
                 // A follower may be missing records that its leader has acknowledged.
-                answer.result = Err(replica.not_leader());
+                response.result = Err(replica.not_leader_error());
             }
         }
         fetched
@@ -228,50 +237,53 @@ impl Records {
         &self,
         request: &FetchRequest,
         until: Instant,
-        asking: Option<&RequestContext>,
+        caller: Option<&RequestContext>,
     ) -> Vec<FetchedItem> {
         let started = Instant::now();
-        let mut parts = Vec::with_capacity(request.items.len());
+        let mut reads = Vec::with_capacity(request.items.len());
         let (image, bytes) = loop {
-            let image = self.parts().metadata.image();
-            let bytes = self.read_changed(&image, request, &mut parts).await;
-            let failed = parts.iter().any(|part| part.result.is_err());
-            let is_cut = request.items.iter().zip(&parts).any(|(item, part)| part.is_cut(item));
+            let image = self.deps().metadata.image();
+            let bytes = self.read_changed(&image, request, &mut reads).await;
+            let failed = reads.iter().any(|read| read.result.is_err());
+            let is_truncated = request.items.iter().zip(&reads).any(|(item, read)| read.is_truncated(item));
             let is_full = bytes >= request.max_bytes
-                || request.items.iter().zip(&parts).all(|(item, part)| part.bytes() >= item.max_bytes);
-            let enough = bytes > 0 && (bytes >= request.min_bytes || is_cut || is_full);
-            if enough || failed || Instant::now() >= until || self.is_stopping() {
+                || request.items.iter().zip(&reads).all(|(item, read)| read.bytes() >= item.max_bytes);
+            let has_enough = bytes > 0 && (bytes >= request.min_bytes || is_truncated || is_full);
+            if has_enough || failed || Instant::now() >= until || self.is_stopping() {
                 break (image, bytes);
             }
-            if request.items.iter().zip(&parts).any(|(item, part)| part.goes_on(item)) {
+            if request.items.iter().zip(&reads).any(|(item, read)| read.has_more_to_scan(item)) {
                 // Let the other tasks on this thread run.
                 tokio::task::yield_now().await;
             } else {
-                self.wait_for_more(&parts, request.isolation, until).await;
+                self.wait_for_more(&reads, request.isolation, until).await;
             }
         };
-        request.items.iter().zip(&mut parts).for_each(|(item, part)| part.pass_over(item));
-        for (item, part) in request.items.iter().zip(&parts).filter(|(_, part)| part.bytes() > 0) {
-            self.metrics().topics.fetched(&item.topic, u64::try_from(part.bytes()).unwrap_or(u64::MAX));
+        request.items.iter().zip(&mut reads).for_each(|(item, read)| read.skip_filtered(item));
+        for (item, read) in request.items.iter().zip(&reads).filter(|(_, read)| read.bytes() > 0) {
+            self.metrics()
+                .topics
+                .record_fetched(&item.topic, u64::try_from(read.bytes()).unwrap_or(u64::MAX));
         }
-        for (reader, (item, part)) in
-            asking.iter().flat_map(|one| request.items.iter().zip(&parts).map(move |at| (one, at)))
+        for (reader, (item, read)) in caller
+            .iter()
+            .flat_map(|context| request.items.iter().zip(&reads).map(move |entry| (context, entry)))
         {
-            if let (Some(replica), Some(next)) = (&part.replica, part.next()) {
-                let answered = Answered {
+            if let (Some(replica), Some(next)) = (&read.replica, read.next_offset()) {
+                let served = FetchSample {
                     from: item.offset,
                     next: next.filter(|next| *next > item.offset),
-                    asked: started,
+                    requested_at: started,
                 };
-                replica.readers.note(&reader.client_id, reader.host, answered);
+                replica.readers.record(&reader.client_id, reader.host, served);
             }
         }
-        let answer = |(item, part): (&FetchItem, Part)| {
+        let to_item = |(item, read): (&FetchItem, PartitionRead)| {
             let (topic, partition) = (item.topic.clone(), item.partition);
-            FetchedItem { shape: image.by_name(&topic), topic, partition, result: part.result }
+            FetchedItem { shape: image.by_name(&topic), topic, partition, result: read.result }
         };
-        let records = parts.iter().map(Part::records).sum();
-        let fetched = request.items.iter().zip(parts).map(answer).collect();
+        let records = reads.iter().map(PartitionRead::records).sum();
+        let fetched = request.items.iter().zip(reads).map(to_item).collect();
         self.metrics().fetched_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         self.metrics().messages_fetched.inc_by(records);
         self.metrics().fetch_seconds.observe(started.elapsed().as_secs_f64());
@@ -284,25 +296,25 @@ impl Records {
         &self,
         image: &MetadataImage,
         request: &FetchRequest,
-        parts: &mut Vec<Part>,
+        reads: &mut Vec<PartitionRead>,
     ) -> usize {
-        let mut bytes: usize = parts.iter().map(Part::bytes).sum();
-        for (at, item) in request.items.iter().enumerate() {
+        let mut bytes: usize = reads.iter().map(PartitionRead::bytes).sum();
+        for (index, item) in request.items.iter().enumerate() {
             let replica = self.replica_of(image, item);
-            let known = parts.get(at);
-            if let (Some(known), Ok(replica)) = (known, &replica)
-                && known.is_current(replica, request.isolation)
-                && !known.goes_on(item)
+            let previous = reads.get(index);
+            if let (Some(previous), Ok(replica)) = (previous, &replica)
+                && previous.is_current(replica, request.isolation)
+                && !previous.has_more_to_scan(item)
             {
                 continue;
             }
-            bytes -= known.map_or(0, Part::bytes);
-            let from = known.map_or(item.offset, |known| known.looked);
-            let part = read((item, from), replica, bytes, request).await;
-            bytes += part.bytes();
-            match parts.get_mut(at) {
-                Some(known) => *known = part,
-                None => parts.push(part),
+            bytes -= previous.map_or(0, PartitionRead::bytes);
+            let from = previous.map_or(item.offset, |previous| previous.scan_offset);
+            let read = read_one_partition((item, from), replica, bytes, request).await;
+            bytes += read.bytes();
+            match reads.get_mut(index) {
+                Some(previous) => *previous = read,
+                None => reads.push(read),
             }
         }
         bytes
@@ -310,15 +322,15 @@ impl Records {
 
     fn replica_of(&self, image: &MetadataImage, item: &FetchItem) -> Result<Arc<Replica>, ApiError> {
         let topic = self.topic(image, &item.topic)?;
-        not_while_restoring(topic)?;
+        reject_if_restoring(topic)?;
         self.readable_replica(image, topic, item.partition)
     }
 
     /// Waits until a partition has new readable records, the deadline passes or the broker stops.
-    async fn wait_for_more(&self, parts: &[Part], isolation: Isolation, until: Instant) {
-        let waits = parts.iter().filter_map(|part| {
-            let (replica, seen) = (part.replica.as_ref()?, part.result.as_ref().ok()?);
-            Some(replica.readable_past_as(seen.high_watermark, isolation))
+    async fn wait_for_more(&self, reads: &[PartitionRead], isolation: Isolation, until: Instant) {
+        let waits = reads.iter().filter_map(|read| {
+            let (replica, fetched) = (read.replica.as_ref()?, read.result.as_ref().ok()?);
+            Some(replica.wait_readable_isolated(fetched.high_watermark, isolation))
         });
         let mut waits: FuturesUnordered<_> = waits.collect();
         tokio::select! {
@@ -330,63 +342,68 @@ impl Records {
 }
 
 /// Reads one partition starting at `from`. Other partitions already use `used_bytes` of the response.
-async fn read(
+async fn read_one_partition(
     (item, from): (&FetchItem, Offset),
     replica: Result<Arc<Replica>, ApiError>,
-    taken: usize,
+    used_bytes: usize,
     request: &FetchRequest,
-) -> Part {
+) -> PartitionRead {
     let replica = match replica {
         Ok(replica) => replica,
-        Err(error) => return Part { replica: None, result: Err(error), looked: from },
+        Err(error) => return PartitionRead { replica: None, result: Err(error), scan_offset: from },
     };
-    let left = request.max_bytes.saturating_sub(taken);
+    let remaining = request.max_bytes.saturating_sub(used_bytes);
     // The first batch of a response is returned whatever its size. If the response is already full, no
     // records are read.
-    let wanted = if left == 0 && taken > 0 { 0 } else { item.max_bytes.min(left).max(1) };
-    let mut result = replica.fetch_as(from, wanted, request.isolation).await;
-    let mut looked = from;
+    let max_bytes = if remaining == 0 && used_bytes > 0 { 0 } else { item.max_bytes.min(remaining).max(1) };
+    let mut result = replica.fetch_isolated(from, max_bytes, request.isolation).await;
+    let mut scan_offset = from;
     if let Ok(fetched) = &mut result {
         if let Some(filter) = &request.filter {
             let mut batches = std::mem::take(&mut fetched.batches).into();
-            match thin_out(&mut batches, (filter, from), fetched.leader_epoch) {
-                Ok(further) => looked = further.unwrap_or(from),
-                Err(error) => return Part { replica: Some(replica), result: Err(error.into()), looked },
+            match apply_filter(&mut batches, (filter, from), fetched.leader_epoch) {
+                Ok(resume_at) => scan_offset = resume_at.unwrap_or(from),
+                Err(error) => {
+                    return PartitionRead { replica: Some(replica), result: Err(error.into()), scan_offset };
+                }
             }
             fetched.batches = batches.into();
         }
-        if taken > 0 && bytes_of(fetched) > left {
+        if used_bytes > 0 && fetched_bytes(fetched) > remaining {
             // The first batch alone exceeds the remaining space. A later response returns it.
             fetched.batches = ReadBatches::default();
         }
-        let name = || format!("{}/{}", item.topic, item.partition);
-        if let Err(fenced) = fence(name, item.leader_epoch, fetched.leader_epoch) {
+        let partition_name = || format!("{}/{}", item.topic, item.partition);
+        if let Err(fenced) = check_leader_epoch(partition_name, item.leader_epoch, fetched.leader_epoch) {
             result = Err(fenced);
         }
     }
-    Part { replica: Some(replica), result, looked }
+    PartitionRead { replica: Some(replica), result, scan_offset }
 }
 
 /// Rejects a request whose leader epoch differs from the local replica's.
-pub(crate) fn fence(
-    name: impl FnOnce() -> String,
-    known: Option<LeaderEpoch>,
-    here: LeaderEpoch,
+pub(crate) fn check_leader_epoch(
+    partition_name: impl FnOnce() -> String,
+    known_epoch: Option<LeaderEpoch>,
+    local_epoch: LeaderEpoch,
 ) -> Result<(), ApiError> {
-    let Some(known) = known else { return Ok(()) };
-    if known < here {
+    let Some(known_epoch) = known_epoch else { return Ok(()) };
+    if known_epoch < local_epoch {
         return Err(ApiError::new(
             ErrorCode::FencedLeaderEpoch,
-            format!("{} is at leader epoch {here}, which is newer than the requested epoch {known}", name()),
+            format!(
+                "{} is at leader epoch {local_epoch}, which is newer than the requested epoch {known_epoch}",
+                partition_name()
+            ),
         ));
     }
-    if known > here {
+    if known_epoch > local_epoch {
         return Err(ApiError::new(
             ErrorCode::UnknownLeaderEpoch,
             format!(
-                "{} is at leader epoch {here} on this broker, which is older than the requested epoch \
-                 {known}",
-                name()
+                "{} is at leader epoch {local_epoch} on this broker, which is older than the requested \
+                 epoch {known_epoch}",
+                partition_name()
             ),
         )
         .retry_after_ms(50));
@@ -395,29 +412,29 @@ pub(crate) fn fence(
 }
 
 /// Removes the denied items from the request and returns them as errors, each with its index in the request.
-fn parted(
+fn split_denied(
     mut request: FetchRequest,
-    refused: Vec<Option<ApiError>>,
+    denied: Vec<Option<ApiError>>,
 ) -> (FetchRequest, Vec<(usize, FetchedItem)>) {
-    if refused.iter().all(Option::is_none) {
+    if denied.iter().all(Option::is_none) {
         return (request, Vec::new());
     }
-    let (mut items, mut out) = (Vec::new(), Vec::new());
-    for (at, (item, refused)) in request.items.into_iter().zip(refused).enumerate() {
-        match refused {
+    let (mut items, mut denied_items) = (Vec::new(), Vec::new());
+    for (index, (item, denied)) in request.items.into_iter().zip(denied).enumerate() {
+        match denied {
             None => items.push(item),
             Some(error) => {
                 let (topic, partition) = (item.topic, item.partition);
-                out.push((at, FetchedItem { topic, partition, shape: None, result: Err(error) }));
+                denied_items.push((index, FetchedItem { topic, partition, shape: None, result: Err(error) }));
             }
         }
     }
     request.items = items;
-    (request, out)
+    (request, denied_items)
 }
 
 /// Inserts the denied items at their original indexes.
-fn joined(mut read: Vec<FetchedItem>, refused: Vec<(usize, FetchedItem)>) -> Vec<FetchedItem> {
-    refused.into_iter().for_each(|(at, item)| read.insert(at.min(read.len()), item));
-    read
+fn merge_denied(mut fetched: Vec<FetchedItem>, denied: Vec<(usize, FetchedItem)>) -> Vec<FetchedItem> {
+    denied.into_iter().for_each(|(index, item)| fetched.insert(index.min(fetched.len()), item));
+    fetched
 }

@@ -11,8 +11,8 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::ProducerStamp;
 
 use crate::records::Records;
-use crate::records::fetch::fence;
-use crate::records::topics::check_is_users;
+use crate::records::fetch::check_leader_epoch;
+use crate::records::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
 
 /// A query for the end offset of a leader epoch.
@@ -25,7 +25,7 @@ pub struct EpochQuery {
     /// The leader epoch to look up.
     pub epoch: LeaderEpoch,
     /// The current leader epoch as known to the consumer. The query is fenced if the replica has a newer one.
-    pub known: Option<LeaderEpoch>,
+    pub current_leader_epoch: Option<LeaderEpoch>,
 }
 
 impl Records {
@@ -43,15 +43,15 @@ impl Records {
         query: EpochQuery,
     ) -> BoxFuture<'_, Result<(LeaderEpoch, Offset), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::FindEpochEnd, &[&query.topic]), async move {
-            let image = self.parts().metadata.image();
+        self.run_admitted(self.admit(context, Operation::FindEpochEnd, &[&query.topic]), async move {
+            let image = self.deps().metadata.image();
             let replica = self.replica(&image, self.topic(&image, &query.topic)?, query.partition)?;
             if !replica.is_leader() {
-                return Err(replica.not_leader());
+                return Err(replica.not_leader_error());
             }
             let name = || format!("{}/{}", query.topic, query.partition);
-            fence(name, query.known, replica.leader_epoch())?;
-            replica.epoch_end(query.epoch, deadline).await
+            check_leader_epoch(name, query.current_leader_epoch, replica.leader_epoch())?;
+            replica.end_offset_for_epoch(query.epoch, deadline).await
         })
     }
 
@@ -66,15 +66,22 @@ impl Records {
     pub fn newest_record(
         &self,
         context: &RequestContext,
-        of: TopicPartition,
+        topic_partition: TopicPartition,
         isolation: Isolation,
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::FindNewestRecord, &[&of.topic]), async move {
-            let image = self.parts().metadata.image();
-            let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
-            replica.newest_record(isolation, deadline).await
-        })
+        self.run_admitted(
+            self.admit(context, Operation::FindNewestRecord, &[&topic_partition.topic]),
+            async move {
+                let image = self.deps().metadata.image();
+                let replica = self.replica(
+                    &image,
+                    self.topic(&image, &topic_partition.topic)?,
+                    topic_partition.partition,
+                )?;
+                replica.max_timestamp_record(isolation, deadline).await
+            },
+        )
     }
 
     /// Returns the idempotent producers of a partition, ordered by id. Producers that have been idle for a
@@ -86,11 +93,12 @@ impl Records {
     pub fn describe_producers(
         &self,
         context: &RequestContext,
-        of: &TopicPartition,
+        topic_partition: &TopicPartition,
     ) -> Result<Vec<ProducerDescription>, ApiError> {
-        self.admit(context, Operation::DescribeProducers, &[&of.topic])?;
-        let image = self.parts().metadata.image();
-        let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
+        self.admit(context, Operation::DescribeProducers, &[&topic_partition.topic])?;
+        let image = self.deps().metadata.image();
+        let replica =
+            self.replica(&image, self.topic(&image, &topic_partition.topic)?, topic_partition.partition)?;
         Ok(replica.producers())
     }
 
@@ -106,24 +114,35 @@ impl Records {
     pub fn adopt_producer(
         &self,
         context: &RequestContext,
-        of: TopicPartition,
+        topic_partition: TopicPartition,
         first: ProducerStamp,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.serve(self.admit(&context, Operation::AdoptProducer, &[&of.topic]), async move {
-            check_is_users(&of.topic)?;
-            self.knows_level(level::ADOPTED, "the cluster does not support adopting producers yet", deadline)
+        self.run_admitted(
+            self.admit(&context, Operation::AdoptProducer, &[&topic_partition.topic]),
+            async move {
+                reject_internal_topic(&topic_partition.topic)?;
+                self.require_feature_level(
+                    level::PRODUCER_ADOPTION,
+                    "the cluster does not support adopting producers yet",
+                    deadline,
+                )
                 .await?;
-            let image = self.parts().metadata.image();
-            self.known_producer(&image, first.id, deadline).await?;
-            self.authorize_producer(&context, first.id, false)?;
-            let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
-            if replica.is_leader() {
-                replica.adopt_producer(&first, deadline).await
-            } else {
-                Err(replica.not_leader())
-            }
-        })
+                let image = self.deps().metadata.image();
+                self.check_producer_id_issued(&image, first.id, deadline).await?;
+                self.authorize_producer(&context, first.id, false)?;
+                let replica = self.replica(
+                    &image,
+                    self.topic(&image, &topic_partition.topic)?,
+                    topic_partition.partition,
+                )?;
+                if replica.is_leader() {
+                    replica.adopt_producer(&first, deadline).await
+                } else {
+                    Err(replica.not_leader_error())
+                }
+            },
+        )
     }
 
     /// Deletes the records of a partition below the offset `before`, or all records if it is `None`. Returns
@@ -138,29 +157,39 @@ impl Records {
     pub fn delete_records(
         &self,
         context: &RequestContext,
-        of: TopicPartition,
+        topic_partition: TopicPartition,
         before: Option<Offset>,
     ) -> BoxFuture<'_, Result<Offset, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::DeleteRecords, &[&of.topic]), async move {
-            check_is_users(&of.topic)?;
-            let image = self.parts().metadata.image();
-            let topic = self.topic(&image, &of.topic)?;
-            if topic.marks.protected {
-                return Err(MetaError::TopicProtected { name: of.topic, keeps_less: true }.into());
-            }
-            if !topic.cleanup().deletes {
-                let message =
-                    format!("records of the compacted topic {:?} cannot be deleted by offset", of.topic);
-                return Err(ApiError::new(ErrorCode::TopicProtected, message)
-                    .hint("write tombstones for their keys, or set its cleanup_policy to compact,delete"));
-            }
-            let replica = self.replica(&image, topic, of.partition)?;
-            if !replica.is_leader() {
-                return Err(replica.not_leader());
-            }
-            replica.delete_before(before, deadline).await
-        })
+        self.run_admitted(
+            self.admit(context, Operation::DeleteRecords, &[&topic_partition.topic]),
+            async move {
+                reject_internal_topic(&topic_partition.topic)?;
+                let image = self.deps().metadata.image();
+                let topic = self.topic(&image, &topic_partition.topic)?;
+                if topic.attributes.protected {
+                    return Err(MetaError::TopicProtected {
+                        name: topic_partition.topic,
+                        reduces_retention: true,
+                    }
+                    .into());
+                }
+                if !topic.cleanup_policy().deletes {
+                    let message = format!(
+                        "records of the compacted topic {:?} cannot be deleted by offset",
+                        topic_partition.topic
+                    );
+                    return Err(ApiError::new(ErrorCode::TopicProtected, message).hint(
+                        "write tombstones for their keys, or set its cleanup_policy to compact,delete",
+                    ));
+                }
+                let replica = self.replica(&image, topic, topic_partition.partition)?;
+                if !replica.is_leader() {
+                    return Err(replica.not_leader_error());
+                }
+                replica.delete_before(before, deadline).await
+            },
+        )
     }
 
     /// Resolves topic ids to names. An entry is `None` if the topic does not exist or is not visible to the
@@ -168,18 +197,18 @@ impl Records {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn name_topics(
+    pub fn resolve_topic_names(
         &self,
         context: &RequestContext,
         ids: &[TopicId],
     ) -> Result<Vec<Option<String>>, ApiError> {
         self.admit(context, Operation::NameTopics, &[])?;
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         let name = |id: &TopicId| {
             let topic = image
                 .topic_by_id(*id)
                 .filter(|topic| image.topic(&topic.name).is_some_and(|live| live.id == *id))?;
-            self.may(context, Operation::NameTopics, &topic.name).ok()?;
+            self.authorize(context, Operation::NameTopics, &topic.name).ok()?;
             Some(topic.name.clone())
         };
         Ok(ids.iter().map(name).collect())

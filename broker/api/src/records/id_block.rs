@@ -6,19 +6,19 @@ use wire::ids::ProducerId;
 
 /// The unused ids of this broker's current block.
 #[derive(Debug, Default)]
-pub(crate) struct IdBlock(Mutex<std::ops::Range<u64>>);
+pub(crate) struct ProducerIdBlock(Mutex<std::ops::Range<u64>>);
 
-impl IdBlock {
+impl ProducerIdBlock {
     pub(crate) fn take(&self) -> Option<ProducerId> {
-        let mut left = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        left.next().map(ProducerId)
+        let mut remaining = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        remaining.next().map(ProducerId)
     }
 
     /// Installs a new block. If a concurrent call already refilled, the new block is discarded.
     pub(crate) fn refill(&self, block: std::ops::Range<u64>) {
-        let mut left = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if left.is_empty() {
-            *left = block;
+        let mut remaining = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if remaining.is_empty() {
+            *remaining = block;
         }
     }
 }
@@ -28,8 +28,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_a_block_are_given_once_and_a_second_block_waits_its_turn() {
-        let ids = IdBlock::default();
+    fn ids_are_issued_once_and_a_concurrent_refill_is_discarded() {
+        let ids = ProducerIdBlock::default();
         assert_eq!(ids.take(), None);
         ids.refill(5..7);
         ids.refill(100..102);

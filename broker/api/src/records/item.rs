@@ -8,16 +8,16 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 
-use crate::Reach;
+use crate::RoutingScope;
 
 /// The header that holds a delayed record's delivery time, in Unix milliseconds.
-pub(crate) const DELIVER_AT: &str = "altair-deliver-at";
+pub(crate) const DELIVER_AT_HEADER: &str = "altair-deliver-at";
 /// The header that holds the time at which the record expires for queues and webhook subscriptions, in Unix
 /// milliseconds.
-pub(crate) const EXPIRES: &str = "altair-expires-at";
+pub(crate) const EXPIRES_AT_HEADER: &str = "altair-expires-at";
 /// The header that holds the id of a delayed record's target topic. By the delivery time, the topic may be
 /// renamed or its name reused.
-pub(crate) const TOPIC_ID_OF: &str = "altair-schedule-topic-id";
+pub(crate) const TARGET_TOPIC_ID_HEADER: &str = "altair-schedule-topic-id";
 
 /// A request to produce to any number of partitions.
 #[derive(Debug, Clone)]
@@ -97,23 +97,23 @@ pub struct ProduceOutcome {
     /// The partition, or 0 if the item failed before one was chosen.
     pub partition: PartitionIndex,
     /// The index of the item in the request.
-    pub item: usize,
+    pub item_index: usize,
     /// The indexes of the item's plain records that this result covers. Empty for batches.
-    pub places: Vec<usize>,
+    pub record_indexes: Vec<usize>,
     /// The timestamp given to records that arrived without one, in Unix milliseconds.
-    pub taken_ms: i64,
+    pub received_ms: i64,
     /// The timestamp given to all records if the topic uses the broker's append time, in Unix milliseconds.
     pub append_ms: Option<i64>,
     /// The receipt, or the error.
     pub result: Result<Receipt, ApiError>,
     /// The ids of delayed records, in request order. They have no offset in the topic yet.
-    pub scheduled: Vec<String>,
+    pub delayed_ids: Vec<String>,
 }
 
 /// The options that apply to all writes of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteOptions {
     pub(crate) acks: Acks,
-    pub(crate) reach: Reach,
+    pub(crate) reach: RoutingScope,
     pub(crate) deadline: Instant,
 }

@@ -19,64 +19,66 @@ use wire::ids::{BrokerId, PartitionIndex};
 
 use crate::records::Records;
 use crate::records::item::WriteOptions;
-use crate::records::produce::CheckedBatches;
+use crate::records::produce::ValidatedBatches;
 use crate::routes::route;
 use crate::{
-    FetchItem, FetchRequest, Fetched, FetchedItem, ListOffsetsRequest, OffsetItem, OffsetQuery,
+    FetchItem, FetchRequest, FetchResult, FetchedItem, ListOffsetsRequest, OffsetQuery, OffsetQueryResult,
     ProduceOutcome, Receipt,
 };
 
 /// How long to retry while the partition has no reachable leader. A failover takes less than a second.
-const LEADER_WITHIN: Duration = Duration::from_secs(5);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff between two attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Time for this broker to catch up with the metadata leader.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The indexes of a request's items, grouped by partition leader.
-type Shares = BTreeMap<BrokerId, Vec<usize>>;
+type IndexesByLeader = BTreeMap<BrokerId, Vec<usize>>;
 
 impl Records {
     /// Refreshes the metadata if one of these topics is unknown: another broker may have just created it.
-    pub(crate) async fn catch_up_for(&self, topics: BTreeSet<&str>, deadline: Instant) {
-        let metadata = &self.parts().metadata;
-        let are_known = {
+    pub(crate) async fn refresh_if_topics_unknown(&self, topics: BTreeSet<&str>, deadline: Instant) {
+        let metadata = &self.deps().metadata;
+        let all_known = {
             let image = metadata.image();
             topics.iter().all(|name| image.topic(name).is_some())
         };
-        if !are_known {
+        if !all_known {
             // If the metadata leader is unreachable, continue with the local image.
-            drop(metadata.refresh(deadline.min(Instant::now() + KNOWN_WITHIN)).await);
+            drop(metadata.refresh(deadline.min(Instant::now() + METADATA_REFRESH_TIMEOUT)).await);
         }
     }
 
     /// Writes each partition's batches sequentially, because concurrent requests to another broker could be
     /// reordered. Different partitions are written concurrently.
-    pub(crate) async fn hand_over_in_rows(
+    pub(crate) async fn submit_in_partition_order(
         &self,
         image: &MetadataImage,
-        prepared: Vec<Result<CheckedBatches, ProduceOutcome>>,
+        prepared: Vec<Result<ValidatedBatches, ProduceOutcome>>,
         options: WriteOptions,
     ) -> Vec<ProduceOutcome> {
-        let mut rows: BTreeMap<(String, PartitionIndex), Vec<(usize, CheckedBatches)>> = BTreeMap::new();
+        let mut by_partition: BTreeMap<(String, PartitionIndex), Vec<(usize, ValidatedBatches)>> =
+            BTreeMap::new();
         let mut outcomes = Vec::with_capacity(prepared.len());
-        for (at, part) in prepared.into_iter().enumerate() {
-            match part {
-                Ok(ready) => {
-                    rows.entry((ready.topic.clone(), ready.partition)).or_default().push((at, ready))
-                }
-                Err(refused) => outcomes.push((at, refused)),
+        for (index, entry) in prepared.into_iter().enumerate() {
+            match entry {
+                Ok(batches) => by_partition
+                    .entry((batches.topic.clone(), batches.partition))
+                    .or_default()
+                    .push((index, batches)),
+                Err(rejected) => outcomes.push((index, rejected)),
             }
         }
-        let written = rows.into_values().map(|row| async move {
-            let mut outcomes = Vec::with_capacity(row.len());
-            for (at, ready) in row {
-                outcomes.push((at, self.hand_over(image, ready, options).await));
+        let writes = by_partition.into_values().map(|queue| async move {
+            let mut outcomes = Vec::with_capacity(queue.len());
+            for (index, batches) in queue {
+                outcomes.push((index, self.submit_batches(image, batches, options).await));
             }
             outcomes
         });
-        outcomes.extend(join_all(written).await.into_iter().flatten());
-        outcomes.sort_by_key(|(at, _)| *at);
+        outcomes.extend(join_all(writes).await.into_iter().flatten());
+        outcomes.sort_by_key(|(index, _)| *index);
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
@@ -87,23 +89,23 @@ impl Records {
         partition: PartitionIndex,
         produce: &ProduceBatches,
     ) -> Result<Receipt, ApiError> {
-        let patience = produce.deadline.min(Instant::now() + LEADER_WITHIN);
+        let retry_deadline = produce.deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
         // The partition deduplicates batches that have a producer id, so retrying them resolves an unknown
         // outcome.
-        let is_recognised = produce.batches.iter().all(|(header, _)| header.producer().is_some());
-        let mut unknown = None;
+        let is_idempotent = produce.batches.iter().all(|(header, _)| header.producer().is_some());
+        let mut unknown_outcome = None;
         loop {
-            let tried = self.try_produce(topic, partition, produce).await;
-            let is_unknown = tried.as_ref().is_err_and(|error| error.code == ErrorCode::OutcomeUnknown);
-            let again = tried.as_ref().is_err_and(is_moving) || is_recognised && is_unknown;
-            if !again || Instant::now() + PAUSE >= patience {
-                return tried.map_err(|error| unknown.unwrap_or(error));
+            let result = self.try_produce(topic, partition, produce).await;
+            let is_unknown = result.as_ref().is_err_and(|error| error.code == ErrorCode::OutcomeUnknown);
+            let should_retry = result.as_ref().is_err_and(is_leader_change) || is_idempotent && is_unknown;
+            if !should_retry || Instant::now() + RETRY_BACKOFF >= retry_deadline {
+                return result.map_err(|error| unknown_outcome.unwrap_or(error));
             }
             if is_unknown {
                 // Keep this error: a later rejection does not prove that this attempt had no effect.
-                unknown = tried.err();
+                unknown_outcome = result.err();
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -113,16 +115,16 @@ impl Records {
         partition: PartitionIndex,
         produce: &ProduceBatches,
     ) -> Result<Receipt, ApiError> {
-        let image = self.parts().metadata.image();
-        let leader = self.leader_at(&image, topic, partition)?;
-        if leader == self.me {
-            self.produce_here(&image, topic, partition, produce.clone()).await
+        let image = self.deps().metadata.image();
+        let leader = self.require_leader(&image, topic, partition)?;
+        if leader == self.broker_id {
+            self.produce_local(&image, topic, partition, produce.clone()).await
         } else {
-            self.ask_produce(leader, topic, partition, produce).await
+            self.forward_produce(leader, topic, partition, produce).await
         }
     }
 
-    fn leader_at(
+    fn require_leader(
         &self,
         image: &MetadataImage,
         topic: &str,
@@ -130,81 +132,89 @@ impl Records {
     ) -> Result<BrokerId, ApiError> {
         let topic = self.topic(image, topic)?;
         let partition = route::partition(topic, partition)?;
-        self.leader_of(partition).ok_or_else(|| route::elsewhere(image, topic, partition))
+        self.leader_of(partition).ok_or_else(|| route::redirect_to_leader(image, topic, partition))
     }
 
     /// Groups partition indexes by leader. Partitions without a leader are returned separately, each with its
     /// error.
-    fn shares<'a>(
+    fn group_by_leader<'a>(
         &self,
         image: &MetadataImage,
-        of: impl Iterator<Item = (&'a str, PartitionIndex)>,
-    ) -> (Shares, Vec<(usize, ApiError)>) {
-        let (mut shares, mut lost) = (Shares::new(), Vec::new());
-        for (at, (topic, partition)) in of.enumerate() {
-            match self.leader_at(image, topic, partition) {
-                Ok(leader) => shares.entry(leader).or_default().push(at),
-                Err(error) => lost.push((at, error)),
+        partitions: impl Iterator<Item = (&'a str, PartitionIndex)>,
+    ) -> (IndexesByLeader, Vec<(usize, ApiError)>) {
+        let (mut by_leader, mut unroutable) = (IndexesByLeader::new(), Vec::new());
+        for (index, (topic, partition)) in partitions.enumerate() {
+            match self.require_leader(image, topic, partition) {
+                Ok(leader) => by_leader.entry(leader).or_default().push(index),
+                Err(error) => unroutable.push((index, error)),
             }
         }
-        (shares, lost)
+        (by_leader, unroutable)
     }
 
     /// Fetches partitions from their leaders. A single leader long-polls directly. With several leaders, all
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
     pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
-        let image = self.parts().metadata.image();
-        let of = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
-        let (shares, lost) = self.shares(&image, of);
-        let max_bytes = request.max_bytes / shares.len().max(1);
-        let parts: Vec<(BrokerId, Vec<usize>, FetchRequest)> = shares
+        let image = self.deps().metadata.image();
+        let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
+        let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
+        let max_bytes = request.max_bytes / by_leader.len().max(1);
+        let subrequests: Vec<(BrokerId, Vec<usize>, FetchRequest)> = by_leader
             .into_iter()
-            .map(|(leader, places)| {
-                let items = places.iter().filter_map(|at| request.items.get(*at).cloned()).collect();
-                (leader, places, FetchRequest { items, max_bytes, ..request.clone() })
+            .map(|(leader, indexes)| {
+                let items = indexes.iter().filter_map(|index| request.items.get(*index).cloned()).collect();
+                (leader, indexes, FetchRequest { items, max_bytes, ..request.clone() })
             })
             .collect();
-        let blank = |item: &FetchItem| FetchedItem {
+        let no_response = |item: &FetchItem| FetchedItem {
             topic: item.topic.clone(),
             partition: item.partition,
             shape: image.by_name(&item.topic),
             result: Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")),
         };
-        let mut answers: Vec<FetchedItem> = request.items.iter().map(blank).collect();
-        let is_alone = parts.len() == 1 && lost.is_empty();
-        lost.into_iter().for_each(|(at, error)| answers[at].result = Err(error));
-        let ask = |(leader, places, request): &(BrokerId, Vec<usize>, FetchRequest), until| {
-            let (leader, places, request) = (*leader, places.clone(), request.clone());
-            async move { (places, self.fetch_from(leader, &request, until).await) }
+        let mut responses: Vec<FetchedItem> = request.items.iter().map(no_response).collect();
+        let is_single_leader = subrequests.len() == 1 && unroutable.is_empty();
+        unroutable.into_iter().for_each(|(index, error)| responses[index].result = Err(error));
+        let send = |(leader, indexes, request): &(BrokerId, Vec<usize>, FetchRequest), until| {
+            let (leader, indexes, request) = (*leader, indexes.clone(), request.clone());
+            async move { (indexes, self.fetch_from_broker(leader, &request, until).await) }
         };
-        let first = if is_alone { until } else { Instant::now() };
-        for (places, found) in join_all(parts.iter().map(|part| ask(part, first))).await {
-            places.into_iter().zip(found).for_each(|(at, result)| answers[at].result = result);
+        let first_deadline = if is_single_leader { until } else { Instant::now() };
+        for (indexes, fetched) in
+            join_all(subrequests.iter().map(|subrequest| send(subrequest, first_deadline))).await
+        {
+            indexes.into_iter().zip(fetched).for_each(|(index, result)| responses[index].result = result);
         }
-        let has_nothing =
-            |item: &FetchedItem| item.result.as_ref().is_ok_and(|found| found.batches.is_empty());
-        if !is_alone && Instant::now() < until && answers.iter().all(has_nothing) {
-            let mut waiting: FuturesUnordered<_> = parts.iter().map(|part| ask(part, until)).collect();
-            if let Some((places, found)) = waiting.next().await {
-                places.into_iter().zip(found).for_each(|(at, result)| answers[at].result = result);
+        let is_empty =
+            |item: &FetchedItem| item.result.as_ref().is_ok_and(|fetched| fetched.batches.is_empty());
+        if !is_single_leader && Instant::now() < until && responses.iter().all(is_empty) {
+            let mut polls: FuturesUnordered<_> =
+                subrequests.iter().map(|subrequest| send(subrequest, until)).collect();
+            if let Some((indexes, fetched)) = polls.next().await {
+                indexes.into_iter().zip(fetched).for_each(|(index, result)| responses[index].result = result);
             }
         }
-        answers
+        responses
     }
 
     /// Fetches partitions from one broker. Returns one result per item, in request order.
-    async fn fetch_from(
+    async fn fetch_from_broker(
         &self,
         leader: BrokerId,
         request: &FetchRequest,
         until: Instant,
-    ) -> Vec<Result<Fetched, ApiError>> {
-        if leader == self.me {
-            return self.fetch_led(request, until).await.into_iter().map(|item| item.result).collect();
+    ) -> Vec<Result<FetchResult, ApiError>> {
+        if leader == self.broker_id {
+            return self
+                .fetch_local_leaders(request, until)
+                .await
+                .into_iter()
+                .map(|item| item.result)
+                .collect();
         }
-        match self.ask_fetch(leader, request, until).await {
-            Ok(found) => found,
+        match self.forward_fetch(leader, request, until).await {
+            Ok(results) => results,
             Err(error) => vec![Err(error); request.items.len()],
         }
     }
@@ -214,51 +224,55 @@ impl Records {
         &self,
         request: &ListOffsetsRequest,
         deadline: Instant,
-    ) -> Vec<OffsetItem> {
-        let patience = deadline.min(Instant::now() + LEADER_WITHIN);
+    ) -> Vec<OffsetQueryResult> {
+        let retry_deadline = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
         loop {
-            let answers = self.try_list_offsets(request, deadline).await;
-            let again = answers.iter().any(|item| item.result.as_ref().is_err_and(is_moving));
-            if !again || Instant::now() + PAUSE >= patience {
-                return answers;
+            let responses = self.try_list_offsets(request, deadline).await;
+            let should_retry = responses.iter().any(|item| item.result.as_ref().is_err_and(is_leader_change));
+            if !should_retry || Instant::now() + RETRY_BACKOFF >= retry_deadline {
+                return responses;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    async fn try_list_offsets(&self, request: &ListOffsetsRequest, deadline: Instant) -> Vec<OffsetItem> {
-        let image = self.parts().metadata.image();
-        let of = request.queries.iter().map(|query| (query.topic.as_str(), query.partition));
-        let (shares, lost) = self.shares(&image, of);
-        let asked = shares.into_iter().map(|(leader, places)| async move {
-            let queries = places.iter().filter_map(|at| request.queries.get(*at).cloned()).collect();
-            let part = ListOffsetsRequest { queries, linearizable: request.linearizable };
-            let found = if leader == self.me {
-                let found = self.list_offsets_here(&part, deadline).await;
-                found.into_iter().map(|item| item.result).collect()
+    async fn try_list_offsets(
+        &self,
+        request: &ListOffsetsRequest,
+        deadline: Instant,
+    ) -> Vec<OffsetQueryResult> {
+        let image = self.deps().metadata.image();
+        let partitions = request.queries.iter().map(|query| (query.topic.as_str(), query.partition));
+        let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
+        let requests = by_leader.into_iter().map(|(leader, indexes)| async move {
+            let queries = indexes.iter().filter_map(|index| request.queries.get(*index).cloned()).collect();
+            let subrequest = ListOffsetsRequest { queries, linearizable: request.linearizable };
+            let results = if leader == self.broker_id {
+                let results = self.list_offsets_local(&subrequest, deadline).await;
+                results.into_iter().map(|item| item.result).collect()
             } else {
-                let asked = self.ask_offsets(leader, &part, deadline).await;
-                asked.unwrap_or_else(|error| vec![Err(error); places.len()])
+                let response = self.forward_list_offsets(leader, &subrequest, deadline).await;
+                response.unwrap_or_else(|error| vec![Err(error); indexes.len()])
             };
-            (places, found)
+            (indexes, results)
         });
-        let blank = |query: &OffsetQuery| OffsetItem {
+        let no_response = |query: &OffsetQuery| OffsetQueryResult {
             topic: query.topic.clone(),
             partition: query.partition,
             topic_id: image.topic(&query.topic).map(|topic| topic.id),
             result: Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")),
         };
-        let mut answers: Vec<OffsetItem> = request.queries.iter().map(blank).collect();
-        lost.into_iter().for_each(|(at, error)| answers[at].result = Err(error));
-        for (places, found) in join_all(asked).await {
-            places.into_iter().zip(found).for_each(|(at, result)| answers[at].result = result);
+        let mut responses: Vec<OffsetQueryResult> = request.queries.iter().map(no_response).collect();
+        unroutable.into_iter().for_each(|(index, error)| responses[index].result = Err(error));
+        for (indexes, results) in join_all(requests).await {
+            indexes.into_iter().zip(results).for_each(|(index, result)| responses[index].result = result);
         }
-        answers
+        responses
     }
 }
 
 /// Returns true if the error indicates a leader change, so that a retry may succeed on the new leader.
-fn is_moving(error: &ApiError) -> bool {
+fn is_leader_change(error: &ApiError) -> bool {
     use ErrorCode::{NoLeader, NotLeader, NotReady, NotReplica, ShuttingDown, Unavailable};
     matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)
 }

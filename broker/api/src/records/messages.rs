@@ -13,93 +13,98 @@ use wire::pb;
 use wire::record::split_batches;
 
 use crate::records::Records;
-use crate::records::filtered::filter_of;
+use crate::records::filtered::parse_filter;
 use crate::records::topics::data_loss::{CountExpiredRequest, CountExpiredResponse};
-use crate::routes::relay::{ANSWER_WITHIN, damaged, encode, unread};
-use crate::routes::{ROOM, ROOM_UNIT};
+use crate::routes::relay::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
+use crate::routes::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{
-    Acks, FetchItem, FetchRequest, Fetched, FetchedItem, FoundOffset, Isolation, ListOffsetsRequest,
-    OffsetItem, OffsetQuery, OffsetSpec, Receipt,
+    Acks, FetchItem, FetchRequest, FetchResult, FetchedItem, FoundOffset, Isolation, ListOffsetsRequest,
+    OffsetQuery, OffsetQueryResult, OffsetSpec, Receipt,
 };
 
-const PRODUCE: u8 = 5;
-const FETCH: u8 = 6;
-const OFFSETS: u8 = 7;
-const COUNT_EXPIRED: u8 = 22;
+const PRODUCE_RPC: u8 = 5;
+const FETCH_RPC: u8 = 6;
+const LIST_OFFSETS_RPC: u8 = 7;
+const COUNT_EXPIRED_RPC: u8 = 22;
 /// How long a produce waits for forwarding capacity before it is rejected.
-const ROOM_WITHIN: Duration = Duration::from_millis(500);
+const FORWARD_PERMIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The remote broker's timeout is shorter by this margin, so that its response arrives before the local
 /// timeout.
-const ON_THE_WAY: Duration = Duration::from_millis(200);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Handles an RPC from another broker. Returns `None` if `rpc_kind` does not belong to this layer.
-pub(crate) async fn answer(api: &Records, question: u8, body: Bytes) -> Option<Result<Bytes, String>> {
-    Some(match question {
-        PRODUCE => produce_for(api, body).await,
-        FETCH => fetch_for(api, body).await,
-        OFFSETS => offsets_for(api, body).await,
-        COUNT_EXPIRED => CountExpiredRequest::decode(body)
+pub(crate) async fn handle_rpc(api: &Records, rpc_kind: u8, body: Bytes) -> Option<Result<Bytes, String>> {
+    Some(match rpc_kind {
+        PRODUCE_RPC => handle_produce(api, body).await,
+        FETCH_RPC => handle_fetch(api, body).await,
+        LIST_OFFSETS_RPC => handle_list_offsets(api, body).await,
+        COUNT_EXPIRED_RPC => CountExpiredRequest::decode(body)
             .map(|request| encode(api.count_expired_local(&request)))
             .map_err(|error| error.to_string()),
         _ => return None,
     })
 }
 
-async fn produce_for(api: &Records, body: Bytes) -> Result<Bytes, String> {
+async fn handle_produce(api: &Records, body: Bytes) -> Result<Bytes, String> {
     let request = pb::ProduceRequest::decode(body).map_err(|error| error.to_string())?;
-    let (of, produce) = produce_in(request)?;
-    let image = api.parts().metadata.image();
-    let written = api.produce_here(&image, &of.topic, of.partition, produce).await;
-    Ok(encode(written.map(|receipt| produce_result(&receipt))))
+    let (topic_partition, produce) = produce_from_proto(request)?;
+    let image = api.deps().metadata.image();
+    let result = api.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await;
+    Ok(encode(result.map(|receipt| receipt_to_proto(&receipt))))
 }
 
-async fn fetch_for(api: &Records, body: Bytes) -> Result<Bytes, String> {
-    let request = fetch_in(pb::FetchRequest::decode(body).map_err(|error| error.to_string())?)?;
-    let fetched = api.fetch_led(&request, Instant::now() + request.wait).await;
-    Ok(encode(Ok(fetched_out(fetched))))
+async fn handle_fetch(api: &Records, body: Bytes) -> Result<Bytes, String> {
+    let request = fetch_from_proto(pb::FetchRequest::decode(body).map_err(|error| error.to_string())?)?;
+    let fetched = api.fetch_local_leaders(&request, Instant::now() + request.wait).await;
+    Ok(encode(Ok(fetch_response_to_proto(fetched))))
 }
 
-async fn offsets_for(api: &Records, body: Bytes) -> Result<Bytes, String> {
-    let request = offsets_in(pb::ListOffsetsRequest::decode(body).map_err(|error| error.to_string())?)?;
-    let found = api.list_offsets_here(&request, Instant::now() + ANSWER_WITHIN).await;
-    Ok(encode(Ok(found_out(found))))
+async fn handle_list_offsets(api: &Records, body: Bytes) -> Result<Bytes, String> {
+    let request =
+        list_offsets_from_proto(pb::ListOffsetsRequest::decode(body).map_err(|error| error.to_string())?)?;
+    let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
+    Ok(encode(Ok(offsets_response_to_proto(results))))
 }
 
 impl Records {
     /// Forwards batches to the broker that leads their partition.
-    pub(crate) async fn ask_produce(
+    pub(crate) async fn forward_produce(
         &self,
         broker: BrokerId,
         topic: &str,
         partition: PartitionIndex,
         produce: &ProduceBatches,
     ) -> Result<Receipt, ApiError> {
-        let pieces = produce.bytes().div_ceil(ROOM_UNIT).clamp(1, ROOM / ROOM_UNIT);
-        let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
-        let room = tokio::time::timeout(ROOM_WITHIN, self.room.acquire_many(pieces)).await;
-        let Ok(Ok(_room)) = room else {
+        let permits =
+            produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
+        let acquired =
+            tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.forward_permits.acquire_many(permits)).await;
+        let Ok(Ok(_permit)) = acquired else {
             let message = "the broker is forwarding too many records to other brokers";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };
-        let within = produce.deadline.saturating_duration_since(Instant::now());
-        let request = produce_out(topic, partition, produce, within.saturating_sub(ON_THE_WAY));
-        self.ask_beside(broker, PRODUCE, &request, within).await.map(|receipt| receipt_in(&receipt))
+        let timeout = produce.deadline.saturating_duration_since(Instant::now());
+        let request = produce_to_proto(topic, partition, produce, timeout.saturating_sub(RESPONSE_MARGIN));
+        self.call_peer_bulk(broker, PRODUCE_RPC, &request, timeout)
+            .await
+            .map(|receipt| receipt_from_proto(&receipt))
     }
 
     /// Forwards a fetch to the broker that leads the partitions. Returns one result per item, in request
     /// order.
-    pub(crate) async fn ask_fetch(
+    pub(crate) async fn forward_fetch(
         &self,
         broker: BrokerId,
         request: &FetchRequest,
         until: Instant,
-    ) -> Result<Vec<Result<Fetched, ApiError>>, ApiError> {
+    ) -> Result<Vec<Result<FetchResult, ApiError>>, ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
-        let question = fetch_out(request, wait);
-        let asked = self.ask_beside(broker, FETCH, &question, wait + ANSWER_WITHIN).await;
-        let answer: pb::FetchResponse = asked.map_err(unread)?;
-        let found: Vec<_> = answer.partitions.into_iter().map(fetched_in).collect();
-        if found.len() == request.items.len() { Ok(found) } else { Err(damaged()) }
+        let message = fetch_to_proto(request, wait);
+        let reply = self.call_peer_bulk(broker, FETCH_RPC, &message, wait + PEER_RPC_TIMEOUT).await;
+        let response: pb::FetchResponse = reply.map_err(map_read_error)?;
+        let results: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
+        if results.len() == request.items.len() { Ok(results) } else { Err(malformed_response()) }
     }
 
     /// Counts the records that exceed retention limits, at the broker that leads the partitions.
@@ -109,73 +114,76 @@ impl Records {
         request: &CountExpiredRequest,
         deadline: Instant,
     ) -> Result<CountExpiredResponse, ApiError> {
-        self.ask(broker, COUNT_EXPIRED, request, deadline).await
+        self.call_peer(broker, COUNT_EXPIRED_RPC, request, deadline).await
     }
 
     /// Forwards an offset lookup to the broker that leads the partitions. Returns one result per query, in
     /// request order.
-    pub(crate) async fn ask_offsets(
+    pub(crate) async fn forward_list_offsets(
         &self,
         broker: BrokerId,
         request: &ListOffsetsRequest,
         deadline: Instant,
     ) -> Result<Vec<Result<FoundOffset, ApiError>>, ApiError> {
-        let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        let asked = self.ask_beside(broker, OFFSETS, &offsets_out(request), within).await;
-        let answer: pb::ListOffsetsResponse = asked.map_err(unread)?;
-        let found: Vec<_> = answer.partitions.into_iter().map(found_in).collect();
-        if found.len() == request.queries.len() { Ok(found) } else { Err(damaged()) }
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        let reply =
+            self.call_peer_bulk(broker, LIST_OFFSETS_RPC, &list_offsets_to_proto(request), timeout).await;
+        let response: pb::ListOffsetsResponse = reply.map_err(map_read_error)?;
+        let results: Vec<_> = response.partitions.into_iter().map(found_offset_from_proto).collect();
+        if results.len() == request.queries.len() { Ok(results) } else { Err(malformed_response()) }
     }
 }
 
-fn millis(duration: Duration) -> u32 {
+fn saturating_millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-fn bound(bytes: usize) -> u32 {
+fn saturating_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-fn size(bytes: u32) -> usize {
+fn saturating_usize(bytes: u32) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-pub(crate) fn produce_out(
+pub(crate) fn produce_to_proto(
     topic: &str,
     partition: PartitionIndex,
     produce: &ProduceBatches,
-    within: Duration,
+    timeout: Duration,
 ) -> pb::ProduceRequest {
     let batches: Vec<_> = produce.batches.iter().map(|(_, batch)| batch.clone()).collect();
-    let one = pb::PartitionProduce {
+    let item = pb::PartitionProduce {
         topic: topic.to_owned(),
         partition: Some(partition.0),
-        batches: ReadBatches::from(batches).joined(),
+        batches: ReadBatches::from(batches).to_contiguous(),
         records: Vec::new(),
     };
     pb::ProduceRequest {
         correlation_id: 0,
-        acks: acks_out(produce.acks).into(),
-        timeout_ms: millis(within),
-        partitions: vec![one],
+        acks: acks_to_proto(produce.acks).into(),
+        timeout_ms: saturating_millis(timeout),
+        partitions: vec![item],
     }
 }
 
-pub(crate) fn produce_in(question: pb::ProduceRequest) -> Result<(TopicPartition, ProduceBatches), String> {
-    let [one] = <[_; 1]>::try_from(question.partitions)
+pub(crate) fn produce_from_proto(
+    request: pb::ProduceRequest,
+) -> Result<(TopicPartition, ProduceBatches), String> {
+    let [item] = <[_; 1]>::try_from(request.partitions)
         .map_err(|_| "a forwarded produce must contain exactly one partition")?;
-    let acks = acks_in(question.acks).ok_or("unknown acks value")?;
+    let acks = acks_from_proto(request.acks).ok_or("unknown acks value")?;
     let batches: Vec<_> =
-        split_batches(one.batches).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-    let partition = PartitionIndex(one.partition.ok_or("the partition is missing")?);
+        split_batches(item.batches).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    let partition = PartitionIndex(item.partition.ok_or("the partition is missing")?);
     if batches.is_empty() {
         return Err("the request contains no records".to_owned());
     }
-    let deadline = Instant::now() + Duration::from_millis(u64::from(question.timeout_ms));
-    Ok((TopicPartition { topic: one.topic, partition }, ProduceBatches { batches, acks, deadline }))
+    let deadline = Instant::now() + Duration::from_millis(u64::from(request.timeout_ms));
+    Ok((TopicPartition { topic: item.topic, partition }, ProduceBatches { batches, acks, deadline }))
 }
 
-fn acks_out(acks: Acks) -> pb::Acks {
+fn acks_to_proto(acks: Acks) -> pb::Acks {
     match acks {
         Acks::None => pb::Acks::None,
         Acks::Leader => pb::Acks::Leader,
@@ -183,7 +191,7 @@ fn acks_out(acks: Acks) -> pb::Acks {
     }
 }
 
-fn acks_in(acks: i32) -> Option<Acks> {
+fn acks_from_proto(acks: i32) -> Option<Acks> {
     match pb::Acks::try_from(acks).ok()? {
         pb::Acks::None => Some(Acks::None),
         pb::Acks::Leader => Some(Acks::Leader),
@@ -194,9 +202,9 @@ fn acks_in(acks: i32) -> Option<Acks> {
 
 /// Converts a receipt to its protobuf form. The topic and partition fields are left unset.
 #[must_use]
-pub fn produce_result(receipt: &Receipt) -> pb::ProduceResult {
+pub fn receipt_to_proto(receipt: &Receipt) -> pb::ProduceResult {
     pb::ProduceResult {
-        level: acks_out(receipt.level).into(),
+        level: acks_to_proto(receipt.level).into(),
         base_offset: receipt.base_offset.map(|offset| offset.0),
         record_count: u32::try_from(receipt.record_count).unwrap_or(u32::MAX),
         leader_epoch: receipt.leader_epoch.map_or(0, |epoch| epoch.0),
@@ -208,98 +216,98 @@ pub fn produce_result(receipt: &Receipt) -> pb::ProduceResult {
     }
 }
 
-pub(crate) fn receipt_in(answer: &pb::ProduceResult) -> Receipt {
-    let level = acks_in(answer.level).unwrap_or_default();
+pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> Receipt {
+    let level = acks_from_proto(response.level).unwrap_or_default();
     // With `Acks::None`, the batch has no known position in the Raft log, so the term and index fields are
     // unset.
-    let is_placed = level != Acks::None;
+    let has_log_position = level != Acks::None;
     Receipt {
         level,
-        base_offset: answer.base_offset.map(Offset),
-        record_count: answer.record_count.into(),
-        leader_epoch: is_placed.then_some(LeaderEpoch(answer.leader_epoch)),
-        raft_index: is_placed.then_some(RaftIndex(answer.raft_index)),
-        provisional: answer.provisional,
-        duplicate: answer.duplicate,
-        on_disk: answer.on_disk_brokers.iter().copied().map(BrokerId).collect(),
+        base_offset: response.base_offset.map(Offset),
+        record_count: response.record_count.into(),
+        leader_epoch: has_log_position.then_some(LeaderEpoch(response.leader_epoch)),
+        raft_index: has_log_position.then_some(RaftIndex(response.raft_index)),
+        provisional: response.provisional,
+        duplicate: response.duplicate,
+        on_disk: response.on_disk_brokers.iter().copied().map(BrokerId).collect(),
     }
 }
 
-pub(crate) fn fetch_out(request: &FetchRequest, wait: Duration) -> pb::FetchRequest {
+pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::FetchRequest {
     let partitions = request.items.iter().map(|item| pb::PartitionFetch {
         topic: item.topic.clone(),
         partition: item.partition.0,
         offset: item.offset.0,
-        max_bytes: bound(item.max_bytes),
+        max_bytes: saturating_u32(item.max_bytes),
         leader_epoch: item.leader_epoch.map_or(0, |epoch| epoch.0),
     });
     pb::FetchRequest {
         partitions: partitions.collect(),
-        min_bytes: bound(request.min_bytes),
-        max_bytes: bound(request.max_bytes),
-        max_wait_ms: millis(wait),
+        min_bytes: saturating_u32(request.min_bytes),
+        max_bytes: saturating_u32(request.max_bytes),
+        max_wait_ms: saturating_millis(wait),
         plain: false,
         gaps: true,
         filter: request.filter.as_ref().map(|filter| filter.text().to_owned()).unwrap_or_default(),
     }
 }
 
-pub(crate) fn fetch_in(question: pb::FetchRequest) -> Result<FetchRequest, String> {
-    let items = question.partitions.into_iter().map(|item| FetchItem {
+pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest, String> {
+    let items = request.partitions.into_iter().map(|item| FetchItem {
         topic: item.topic,
         partition: PartitionIndex(item.partition),
         offset: Offset(item.offset),
-        max_bytes: size(item.max_bytes),
+        max_bytes: saturating_usize(item.max_bytes),
         leader_epoch: (item.leader_epoch != 0).then_some(LeaderEpoch(item.leader_epoch)),
     });
     Ok(FetchRequest {
         items: items.collect(),
-        min_bytes: size(question.min_bytes),
-        max_bytes: size(question.max_bytes),
-        wait: Duration::from_millis(u64::from(question.max_wait_ms)),
+        min_bytes: saturating_usize(request.min_bytes),
+        max_bytes: saturating_usize(request.max_bytes),
+        wait: Duration::from_millis(u64::from(request.max_wait_ms)),
         isolation: Isolation::Committed,
-        filter: filter_of(&question.filter).map_err(|error| error.to_string())?,
+        filter: parse_filter(&request.filter).map_err(|error| error.to_string())?,
     })
 }
 
-pub(crate) fn fetched_out(fetched: Vec<FetchedItem>) -> pb::FetchResponse {
-    let one = |item: FetchedItem| {
-        let blank = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
+pub(crate) fn fetch_response_to_proto(fetched: Vec<FetchedItem>) -> pb::FetchResponse {
+    let to_proto = |item: FetchedItem| {
+        let base = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
         match item.result {
             Ok(fetched) => pb::PartitionFetched {
                 high_watermark: fetched.high_watermark.0,
                 log_start_offset: fetched.log_start.0,
                 leader_epoch: fetched.leader_epoch.0,
-                batches: fetched.batches.joined(),
-                ..blank
+                batches: fetched.batches.to_contiguous(),
+                ..base
             },
-            Err(error) => pb::PartitionFetched { error: Some(error.into()), ..blank },
+            Err(error) => pb::PartitionFetched { error: Some(error.into()), ..base },
         }
     };
-    pb::FetchResponse { partitions: fetched.into_iter().map(one).collect() }
+    pb::FetchResponse { partitions: fetched.into_iter().map(to_proto).collect() }
 }
 
-pub(crate) fn fetched_in(answer: pb::PartitionFetched) -> Result<Fetched, ApiError> {
-    if let Some(error) = answer.error {
+pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<FetchResult, ApiError> {
+    if let Some(error) = response.error {
         return Err(error.into());
     }
-    let batches = split_batches(answer.batches.clone()).map(|cut| cut.map(|(_, batch)| batch));
-    Ok(Fetched {
-        batches: ReadBatches::cut_from(answer.batches, batches.collect::<Result<_, _>>()?),
+    let batches = split_batches(response.batches.clone()).map(|split| split.map(|(_, batch)| batch));
+    Ok(FetchResult {
+        batches: ReadBatches::from_buffer(response.batches, batches.collect::<Result<_, _>>()?),
         aborted: Vec::new(),
-        high_watermark: Offset(answer.high_watermark),
-        end: Offset(answer.high_watermark),
-        log_start: Offset(answer.log_start_offset),
-        leader_epoch: LeaderEpoch(answer.leader_epoch),
+        high_watermark: Offset(response.high_watermark),
+        end: Offset(response.high_watermark),
+        log_start: Offset(response.log_start_offset),
+        leader_epoch: LeaderEpoch(response.leader_epoch),
     })
 }
 
-pub(crate) fn offsets_out(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest {
+pub(crate) fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest {
     use pb::partition_offset_query::At;
     let partitions = request.queries.iter().map(|query| pb::PartitionOffsetQuery {
         topic: query.topic.clone(),
         partition: query.partition.0,
-        at: Some(match query.at {
+        at: Some(match query.spec {
             OffsetSpec::Earliest => At::Earliest(true),
             // `End` is only requested by frontends that query their own broker, so it is never forwarded.
             OffsetSpec::Latest | OffsetSpec::End => At::Latest(true),
@@ -309,44 +317,44 @@ pub(crate) fn offsets_out(request: &ListOffsetsRequest) -> pb::ListOffsetsReques
     pb::ListOffsetsRequest { partitions: partitions.collect(), linearizable: request.linearizable }
 }
 
-pub(crate) fn offsets_in(question: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
+pub(crate) fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
     use pb::partition_offset_query::At;
     let query = |item: pb::PartitionOffsetQuery| {
-        let at = match item.at.ok_or("the offset query has no position")? {
+        let spec = match item.at.ok_or("the offset query has no position")? {
             At::Earliest(_) => OffsetSpec::Earliest,
             At::Latest(_) => OffsetSpec::Latest,
             At::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
         };
-        Ok(OffsetQuery { topic: item.topic, partition: PartitionIndex(item.partition), at })
+        Ok(OffsetQuery { topic: item.topic, partition: PartitionIndex(item.partition), spec })
     };
-    let queries = question.partitions.into_iter().map(query).collect::<Result<_, &str>>()?;
-    Ok(ListOffsetsRequest { queries, linearizable: question.linearizable })
+    let queries = request.partitions.into_iter().map(query).collect::<Result<_, &str>>()?;
+    Ok(ListOffsetsRequest { queries, linearizable: request.linearizable })
 }
 
-pub(crate) fn found_out(found: Vec<OffsetItem>) -> pb::ListOffsetsResponse {
-    let one = |item: OffsetItem| {
-        let blank = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
+pub(crate) fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::ListOffsetsResponse {
+    let to_proto = |item: OffsetQueryResult| {
+        let base = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
         match item.result {
-            Ok(found) => pb::PartitionOffset {
-                offset: found.offset.0,
+            Ok(found_offset) => pb::PartitionOffset {
+                offset: found_offset.offset.0,
                 // 0 means that there is no timestamp.
-                timestamp_ms: found.timestamp_ms.unwrap_or(0),
-                leader_epoch: found.leader_epoch.0,
-                ..blank
+                timestamp_ms: found_offset.timestamp_ms.unwrap_or(0),
+                leader_epoch: found_offset.leader_epoch.0,
+                ..base
             },
-            Err(error) => pb::PartitionOffset { error: Some(error.into()), ..blank },
+            Err(error) => pb::PartitionOffset { error: Some(error.into()), ..base },
         }
     };
-    pb::ListOffsetsResponse { partitions: found.into_iter().map(one).collect() }
+    pb::ListOffsetsResponse { partitions: items.into_iter().map(to_proto).collect() }
 }
 
-pub(crate) fn found_in(answer: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {
-    match answer.error {
+pub(crate) fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {
+    match response.error {
         Some(error) => Err(error.into()),
         None => Ok(FoundOffset {
-            offset: Offset(answer.offset),
-            timestamp_ms: Some(answer.timestamp_ms).filter(|ms| *ms != 0),
-            leader_epoch: LeaderEpoch(answer.leader_epoch),
+            offset: Offset(response.offset),
+            timestamp_ms: Some(response.timestamp_ms).filter(|ms| *ms != 0),
+            leader_epoch: LeaderEpoch(response.leader_epoch),
         }),
     }
 }
@@ -365,22 +373,22 @@ mod tests {
     }
 
     #[test]
-    fn records_survive_the_way_to_the_leader_and_back() {
+    fn produce_and_fetch_messages_round_trip() {
         let batches: Vec<_> =
             ["a", "b"].map(batch).into_iter().map(|b| (BatchHeader::parse(&b).unwrap(), b)).collect();
         let produce = ProduceBatches { batches, acks: Acks::Leader, deadline: Instant::now() };
-        let question = produce_out("orders", PartitionIndex(3), &produce, Duration::from_secs(1));
-        let (of, read) = produce_in(question.clone()).unwrap();
+        let message = produce_to_proto("orders", PartitionIndex(3), &produce, Duration::from_secs(1));
+        let (topic_partition, decoded) = produce_from_proto(message.clone()).unwrap();
         assert_eq!(
-            (of.to_string().as_str(), read.acks, &read.batches),
+            (topic_partition.to_string().as_str(), decoded.acks, &decoded.batches),
             ("orders/3", Acks::Leader, &produce.batches)
         );
-        let mut empty = question.clone();
+        let mut empty = message.clone();
         empty.partitions[0].batches = Bytes::new();
-        assert!(produce_in(empty).is_err(), "a request without batches is rejected");
-        let mut cut = question;
-        cut.partitions[0].batches.truncate(70);
-        assert!(produce_in(cut).is_err());
+        assert!(produce_from_proto(empty).is_err(), "a request without batches is rejected");
+        let mut truncated = message;
+        truncated.partitions[0].batches.truncate(70);
+        assert!(produce_from_proto(truncated).is_err());
 
         let receipt = Receipt {
             level: Acks::All,
@@ -392,9 +400,9 @@ mod tests {
             duplicate: true,
             on_disk: vec![BrokerId(1), BrokerId(3)],
         };
-        assert_eq!(receipt_in(&produce_result(&receipt)), receipt);
+        assert_eq!(receipt_from_proto(&receipt_to_proto(&receipt)), receipt);
 
-        let fetched = Fetched {
+        let fetched = FetchResult {
             batches: vec![batch("a"), batch("bc")].into(),
             aborted: Vec::new(),
             high_watermark: Offset(9),
@@ -405,8 +413,8 @@ mod tests {
         let item =
             |result| FetchedItem { topic: "t".into(), partition: PartitionIndex(0), shape: None, result };
         let error = ApiError::new(ErrorCode::OffsetOutOfRange, "gone");
-        let answer = fetched_out(vec![item(Ok(fetched.clone())), item(Err(error.clone()))]);
-        let read: Vec<_> = answer.partitions.into_iter().map(fetched_in).collect();
-        assert_eq!(read, [Ok(fetched), Err(error)]);
+        let response = fetch_response_to_proto(vec![item(Ok(fetched.clone())), item(Err(error.clone()))]);
+        let decoded: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
+        assert_eq!(decoded, [Ok(fetched), Err(error)]);
     }
 }

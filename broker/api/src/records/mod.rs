@@ -27,31 +27,31 @@ mod whole;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::records::gathered::Together;
-use crate::records::id_block::IdBlock;
-use crate::records::turn::Turn;
-use crate::routes::Routes;
+use crate::records::gathered::WriteCoalescer;
+use crate::records::id_block::ProducerIdBlock;
+use crate::records::turn::StickyPartitioner;
+use crate::routes::Routing;
 
 /// The API layer that manages, writes and reads topics. Cheap to clone.
 #[derive(Clone)]
 pub struct Records {
-    routes: Routes,
-    pub(crate) producer_ids: Arc<IdBlock>,
+    routes: Routing,
+    pub(crate) producer_ids: Arc<ProducerIdBlock>,
     /// Chooses the partition for records without a key.
-    pub(crate) turn: Arc<Turn>,
-    pub(crate) together: Arc<Together>,
+    pub(crate) partitioner: Arc<StickyPartitioner>,
+    pub(crate) coalescer: Arc<WriteCoalescer>,
 }
 
 impl Records {
-    pub(crate) fn new(routes: Routes) -> Self {
-        Self { routes, producer_ids: Arc::default(), turn: Arc::default(), together: Arc::default() }
+    pub(crate) fn new(routes: Routing) -> Self {
+        Self { routes, producer_ids: Arc::default(), partitioner: Arc::default(), coalescer: Arc::default() }
     }
 }
 
 impl Deref for Records {
-    type Target = Routes;
+    type Target = Routing;
 
-    fn deref(&self) -> &Routes {
+    fn deref(&self) -> &Routing {
         &self.routes
     }
 }

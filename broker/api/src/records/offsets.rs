@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use crate::records::Records;
-use crate::{Operation, Reach, RequestContext};
+use crate::{Operation, RequestContext, RoutingScope};
 
 /// A request to look up offsets.
 #[derive(Debug, Clone)]
@@ -27,12 +27,12 @@ pub struct OffsetQuery {
     /// The partition.
     pub partition: PartitionIndex,
     /// The offset to look up.
-    pub at: OffsetSpec,
+    pub spec: OffsetSpec,
 }
 
 /// The result of an [`OffsetQuery`].
 #[derive(Debug, Clone)]
-pub struct OffsetItem {
+pub struct OffsetQueryResult {
     /// The topic name.
     pub topic: String,
     /// The partition.
@@ -66,19 +66,19 @@ impl Records {
         &self,
         context: &RequestContext,
         request: ListOffsetsRequest,
-    ) -> BoxFuture<'_, Result<Vec<OffsetItem>, ApiError>> {
-        let (deadline, reach) = (context.deadline, context.reach);
-        self.serve(
+    ) -> BoxFuture<'_, Result<Vec<OffsetQueryResult>, ApiError>> {
+        let (deadline, reach) = (context.deadline, context.routing_scope);
+        self.run_admitted(
             self.admit(
                 context,
                 Operation::ListOffsets,
                 &request.queries.iter().map(|query| query.topic.as_str()).collect::<Vec<_>>(),
             ),
             async move {
-                if reach == Reach::Broker {
-                    return Ok(self.list_offsets_here(&request, deadline).await);
+                if reach == RoutingScope::Broker {
+                    return Ok(self.list_offsets_local(&request, deadline).await);
                 }
-                self.catch_up_for(
+                self.refresh_if_topics_unknown(
                     request.queries.iter().map(|query| query.topic.as_str()).collect(),
                     deadline,
                 )
@@ -89,21 +89,21 @@ impl Records {
     }
 
     /// Like [`Records::list_offsets`], but uses only the replicas on this broker.
-    pub(crate) async fn list_offsets_here(
+    pub(crate) async fn list_offsets_local(
         &self,
         request: &ListOffsetsRequest,
         deadline: Instant,
-    ) -> Vec<OffsetItem> {
-        let image = self.parts().metadata.image();
-        let answers = request.queries.iter().map(|query| {
+    ) -> Vec<OffsetQueryResult> {
+        let image = self.deps().metadata.image();
+        let lookups = request.queries.iter().map(|query| {
             let image = &image;
             async move {
                 let result = self.list_offset(image, query, request.linearizable, deadline).await;
                 let topic_id = image.topic(&query.topic).map(|topic| topic.id);
-                OffsetItem { topic: query.topic.clone(), partition: query.partition, topic_id, result }
+                OffsetQueryResult { topic: query.topic.clone(), partition: query.partition, topic_id, result }
             }
         });
-        join_all(answers).await
+        join_all(lookups).await
     }
 
     async fn list_offset(
@@ -114,7 +114,7 @@ impl Records {
         deadline: Instant,
     ) -> Result<FoundOffset, ApiError> {
         let replica = self.readable_replica(image, self.topic(image, &query.topic)?, query.partition)?;
-        match (query.at, linearizable) {
+        match (query.spec, linearizable) {
             // Respond from local state, without contacting other replicas.
             (OffsetSpec::Latest, false) => {
                 let (offset, leader_epoch) = (replica.high_watermark(), replica.leader_epoch());
@@ -127,7 +127,7 @@ impl Records {
                 replica.read_index(deadline).await?;
             }
         }
-        let listed = replica.list_offset(query.at, deadline).await?;
+        let listed = replica.list_offset(query.spec, deadline).await?;
         Ok(FoundOffset {
             offset: listed.offset.unwrap_or_else(|| replica.high_watermark()),
             timestamp_ms: listed.timestamp_ms,

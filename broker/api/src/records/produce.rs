@@ -9,7 +9,7 @@ use engine::config::StorageMode;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::level;
 use engine::partition::{Acks, ProduceBatches, Receipt, Replica};
-use engine::transaction::{Identity, untag_producer_id};
+use engine::transaction::{ProducerIdentity, untag_producer_id};
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -23,42 +23,42 @@ use crate::PlainRecord;
 use crate::ProduceItem;
 use crate::ProduceOutcome;
 use crate::ProducePayload;
-use crate::Reach;
+use crate::RoutingScope;
 use crate::invalid;
 use crate::records::Records;
-use crate::records::admission::{admitted, admitted_own};
+use crate::records::admission::{validate_batches, validate_encoded_batch};
 use crate::records::item::WriteOptions;
-use crate::records::keyed::{Again, IdempotencyKey};
-use crate::records::restoring::not_while_restoring;
-use crate::records::together::Way;
+use crate::records::keyed::{DedupMode, IdempotencyKey};
+use crate::records::restoring::reject_if_restoring;
+use crate::records::together::CoalesceResult;
 use crate::routes::route;
 
 /// Timeout for the metadata refresh that checks whether an unknown producer id was issued recently.
-const PRODUCER_KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const PRODUCER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for an internal write by the broker. The caller retries later.
-const OWN_WITHIN: Duration = Duration::from_secs(10);
+const INTERNAL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Validated batches for one partition.
-pub(crate) struct CheckedBatches {
+pub(crate) struct ValidatedBatches {
     pub(crate) topic: String,
     pub(crate) partition: PartitionIndex,
     batches: Vec<(BatchHeader, Bytes)>,
     /// This field and the next three are copied to [`ProduceOutcome`].
-    item: usize,
-    places: Vec<usize>,
-    taken_ms: i64,
+    item_index: usize,
+    record_indexes: Vec<usize>,
+    received_ms: i64,
     append_ms: Option<i64>,
-    again: Again,
+    dedup: DedupMode,
 }
 
-impl CheckedBatches {
+impl ValidatedBatches {
     /// The destination topic and partition.
-    pub(crate) fn of(&self) -> TopicPartition {
+    pub(crate) fn topic_partition(&self) -> TopicPartition {
         TopicPartition { topic: self.topic.clone(), partition: self.partition }
     }
 
     /// The total number of records.
-    pub(crate) fn records(&self) -> u64 {
+    pub(crate) fn record_count(&self) -> u64 {
         self.batches.iter().map(|(header, _)| u64::try_from(header.record_count).unwrap_or(0)).sum()
     }
 
@@ -68,50 +68,63 @@ impl CheckedBatches {
     }
 
     /// Appends the batches of `other`, which must be for the same partition.
-    pub(crate) fn add(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.batches.extend(other.batches);
     }
 
     /// Makes the record indexes relative to a larger item in which these records start at `first_index`.
-    pub(crate) fn from(mut self, first: usize) -> Self {
-        self.places.iter_mut().for_each(|place| *place += first);
+    pub(crate) fn with_index_offset(mut self, first_index: usize) -> Self {
+        self.record_indexes.iter_mut().for_each(|index| *index += first_index);
         self
     }
 
     /// Marks the batches as part of a producer's transaction. `next_sequence` is the producer's next sequence
     /// number in the partition, and is advanced past the batches.
-    pub(crate) fn join(&mut self, by: Identity, next: &mut u32) -> Result<(), ApiError> {
+    pub(crate) fn mark_transactional(
+        &mut self,
+        producer: ProducerIdentity,
+        next_sequence: &mut u32,
+    ) -> Result<(), ApiError> {
         for (header, batch) in &mut self.batches {
-            let mut joined = BytesMut::from(&batch[..]);
-            set_transaction(&mut joined, by.id, by.epoch, *next);
-            *next += header.last_offset_delta.cast_unsigned() + 1;
-            (*header, *batch) = (BatchHeader::parse(&joined)?, joined.freeze());
+            let mut stamped = BytesMut::from(&batch[..]);
+            set_transaction(&mut stamped, producer.id, producer.epoch, *next_sequence);
+            *next_sequence += header.last_offset_delta.cast_unsigned() + 1;
+            (*header, *batch) = (BatchHeader::parse(&stamped)?, stamped.freeze());
         }
         Ok(())
     }
 
     /// Combines these batches with the result of their write.
-    pub(crate) fn outcome(self, result: Result<Receipt, ApiError>) -> ProduceOutcome {
-        let Self { topic, partition, item, places, taken_ms, append_ms, .. } = self;
-        let scheduled = Vec::new();
-        ProduceOutcome { topic, partition, item, places, taken_ms, append_ms, result, scheduled }
+    pub(crate) fn into_outcome(self, result: Result<Receipt, ApiError>) -> ProduceOutcome {
+        let Self { topic, partition, item_index, record_indexes, received_ms, append_ms, .. } = self;
+        let delayed_ids = Vec::new();
+        ProduceOutcome {
+            topic,
+            partition,
+            item_index,
+            record_indexes,
+            received_ms,
+            append_ms,
+            result,
+            delayed_ids,
+        }
     }
 }
 
 impl Records {
     /// Writes an internal record of the broker. Retries with the same idempotency `key` write it only once.
-    pub(crate) async fn write_once(
+    pub(crate) async fn write_internal_record(
         &self,
         topic: &str,
         partition: Option<PartitionIndex>,
         record: PlainRecord,
         key: &str,
     ) -> Result<Receipt, ApiError> {
-        let key = IdempotencyKey::check(key)?;
-        let deadline = Instant::now() + OWN_WITHIN;
+        let key = IdempotencyKey::new_internal(key)?;
+        let deadline = Instant::now() + INTERNAL_WRITE_TIMEOUT;
         let payload = ProducePayload::Records(vec![record]);
         let item = ProduceItem { topic: topic.to_owned(), partition, payload };
-        let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
+        let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
         let outcome = self.append([(0, item)], Some(&key), options).await.pop();
         outcome.map_or_else(
             || Err(invalid("the request contains no records", "send at least one record")),
@@ -126,50 +139,61 @@ impl Records {
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
     ) -> Vec<ProduceOutcome> {
-        let image = self.parts().metadata.image();
-        let mut left = INFLATED_REQUEST_BYTES_MAX;
+        let image = self.deps().metadata.image();
+        let mut decompress_budget = INFLATED_REQUEST_BYTES_MAX;
         let mut items: Vec<_> = items.into_iter().collect();
-        let _ahead = match key {
+        let _in_flight = match key {
             Some(_) => None,
-            None => match self.write_with_others(&image, &mut items, options).await {
-                Way::Alone(ahead) => ahead,
-                Way::WithOthers(outcome) => return vec![outcome],
+            None => match self.try_coalesce(&image, &mut items, options).await {
+                CoalesceResult::NotCoalesced(guard) => guard,
+                CoalesceResult::Coalesced(outcome) => return vec![outcome],
             },
         };
-        let prepared: Vec<_> =
-            items.into_iter().flat_map(|item| self.prepare(&image, item, key, &mut left)).collect();
-        if options.reach == Reach::Cluster {
-            return self.hand_over_in_rows(&image, prepared, options).await;
+        let prepared: Vec<_> = items
+            .into_iter()
+            .flat_map(|item| self.prepare_item(&image, item, key, &mut decompress_budget))
+            .collect();
+        if options.reach == RoutingScope::Cluster {
+            return self.submit_in_partition_order(&image, prepared, options).await;
         }
-        let handed = prepared.into_iter().map(|part| async {
-            match part {
-                Ok(ready) => self.hand_over(&image, ready, options).await,
-                Err(refused) => refused,
+        let writes = prepared.into_iter().map(|entry| async {
+            match entry {
+                Ok(validated) => self.submit_batches(&image, validated, options).await,
+                Err(rejected) => rejected,
             }
         });
         // `join_all` first polls the futures in order, so the batches are submitted in request order.
-        join_all(handed).await
+        join_all(writes).await
     }
 
-    pub(crate) async fn hand_over(
+    pub(crate) async fn submit_batches(
         &self,
         image: &MetadataImage,
-        part: CheckedBatches,
+        validated: ValidatedBatches,
         options: WriteOptions,
     ) -> ProduceOutcome {
-        let CheckedBatches { topic, partition, batches, item, places, taken_ms, append_ms, again } = part;
+        let ValidatedBatches {
+            topic,
+            partition,
+            batches,
+            item_index,
+            record_indexes,
+            received_ms,
+            append_ms,
+            dedup,
+        } = validated;
         let produce = ProduceBatches { batches, acks: options.acks, deadline: options.deadline };
         let outcome = |result| ProduceOutcome {
             topic: topic.clone(),
             partition,
-            item,
-            places,
-            taken_ms,
+            item_index,
+            record_indexes,
+            received_ms,
             append_ms,
             result,
-            scheduled: Vec::new(),
+            delayed_ids: Vec::new(),
         };
-        if again == Again::Asked {
+        if dedup == DedupMode::Probe {
             return outcome(self.produce_at_leader(&topic, partition, &produce).await);
         }
         let (records, bytes) = (produce.records(), u64::try_from(produce.bytes()).unwrap_or(u64::MAX));
@@ -179,28 +203,32 @@ impl Records {
         for (header, _) in &produce.batches {
             metrics.batch_size.observe(f64::from(header.record_count));
         }
-        let keyed = produce.batches.first().filter(|_| again != Again::Never).cloned();
-        let known = if keyed.is_some() { Ok(()) } else { self.known_producers(image, &produce).await };
-        let result = match (known, options.reach) {
-            (Err(error), _) => Err(error),
-            (Ok(()), Reach::Broker) => self.produce_here(image, &topic, partition, produce).await,
-            (Ok(()), Reach::Cluster) => self.produce_at_leader(&topic, partition, &produce).await,
+        let idempotent_batch = produce.batches.first().filter(|_| dedup != DedupMode::Disabled).cloned();
+        let producer_check = if idempotent_batch.is_some() {
+            Ok(())
+        } else {
+            self.check_producer_ids_issued(image, &produce).await
         };
-        let result = match keyed {
+        let result = match (producer_check, options.reach) {
+            (Err(error), _) => Err(error),
+            (Ok(()), RoutingScope::Broker) => self.produce_local(image, &topic, partition, produce).await,
+            (Ok(()), RoutingScope::Cluster) => self.produce_at_leader(&topic, partition, &produce).await,
+        };
+        let result = match idempotent_batch {
             Some((_, sent)) => {
-                let of = (topic.as_str(), partition, again);
-                self.told_under_key(of, &sent, result, options.deadline).await
+                let target = (topic.as_str(), partition, dedup);
+                self.resolve_idempotent_result(target, &sent, result, options.deadline).await
             }
             None => result,
         };
         match &result {
             Ok(_) => {
-                metrics.topics.stored(&topic, records, bytes);
+                metrics.topics.record_stored(&topic, records, bytes);
                 metrics.stored_bytes.inc_by(bytes);
                 metrics.messages_stored.inc_by(records)
             }
             Err(error) => {
-                metrics.failed(error.code, records);
+                metrics.record_failed(error.code, records);
                 0
             }
         };
@@ -208,7 +236,7 @@ impl Records {
     }
 
     /// Appends validated batches to a replica on this broker.
-    pub(crate) async fn produce_here(
+    pub(crate) async fn produce_local(
         &self,
         image: &MetadataImage,
         topic: &str,
@@ -216,11 +244,11 @@ impl Records {
         produce: ProduceBatches,
     ) -> Result<Receipt, ApiError> {
         let replica = self.replica(image, self.topic(image, topic)?, partition)?;
-        let mut receipt = match transaction_of(&produce) {
-            Some(by) => self.produce_in_transaction(&replica, by, produce).await?,
+        let mut receipt = match transactional_producer(&produce) {
+            Some(producer) => self.produce_in_transaction(&replica, producer, produce).await?,
             None => replica.produce(produce).await?,
         };
-        if self.parts().config.storage.mode == StorageMode::Memory {
+        if self.deps().config.storage.mode == StorageMode::Memory {
             // In memory mode, no broker has the records on a real disk.
             receipt.on_disk.clear();
         }
@@ -232,24 +260,24 @@ impl Records {
     async fn produce_in_transaction(
         &self,
         replica: &Replica,
-        by: Identity,
+        producer: ProducerIdentity,
         produce: ProduceBatches,
     ) -> Result<Receipt, ApiError> {
         let deadline = produce.deadline;
-        let at = replica.at();
-        let metadata = &self.parts().metadata;
-        let mut number = metadata.image().transactions.number_of(by, &at);
+        let partition_id = replica.topic_partition();
+        let metadata = &self.deps().metadata;
+        let mut number = metadata.image().transactions.open_transaction_number(producer, &partition_id);
         if number.is_err() {
             // The partition may have been added through another broker, and the local image may not show that
             // yet.
             metadata.refresh(deadline).await?;
-            number = metadata.image().transactions.number_of(by, &at);
+            number = metadata.image().transactions.open_transaction_number(producer, &partition_id);
         }
         let number = number?;
-        if replica.is_in_transaction(by, number) {
+        if replica.is_in_transaction(producer, number) {
             return replica.produce(produce).await;
         }
-        let opened = replica.open_transaction(by, number, deadline);
+        let opened = replica.open_transaction(producer, number, deadline);
         if produce.acks != Acks::All {
             // Open the transaction first: without `Acks::All`, the producer would never learn that its
             // batches were rejected.
@@ -263,25 +291,25 @@ impl Records {
                 opened?;
                 replica.produce(produce).await
             }
-            (_, written) => written,
+            (_, result) => result,
         }
     }
 
     /// Rejects producer ids that were never issued. A client that guessed one could fence the producer that
     /// receives the id later.
-    pub(crate) async fn known_producers(
+    pub(crate) async fn check_producer_ids_issued(
         &self,
         image: &MetadataImage,
         produce: &ProduceBatches,
     ) -> Result<(), ApiError> {
         let producers = produce.batches.iter().filter_map(|(header, _)| header.producer());
         match producers.map(|producer| producer.id).max_by_key(|id| untag_producer_id(*id)) {
-            Some(id) => self.known_producer(image, id, produce.deadline).await,
+            Some(id) => self.check_producer_id_issued(image, id, produce.deadline).await,
             None => Ok(()),
         }
     }
 
-    pub(crate) async fn known_producer(
+    pub(crate) async fn check_producer_id_issued(
         &self,
         image: &MetadataImage,
         id: ProducerId,
@@ -291,8 +319,11 @@ impl Records {
             return Ok(());
         }
         // Another broker may have issued the id a moment ago.
-        let metadata = &self.parts().metadata;
-        metadata.refresh(deadline.min(Instant::now() + PRODUCER_KNOWN_WITHIN)).await.map_err(not_yet)?;
+        let metadata = &self.deps().metadata;
+        metadata
+            .refresh(deadline.min(Instant::now() + PRODUCER_LOOKUP_TIMEOUT))
+            .await
+            .map_err(producer_lookup_error)?;
         if untag_producer_id(id) < metadata.image().next_producer {
             return Ok(());
         }
@@ -301,49 +332,49 @@ impl Records {
     }
 
     /// Validates an item and splits it by partition. If validation fails, returns a single failed outcome.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare_item(
         &self,
         image: &MetadataImage,
-        (at, item): (usize, ProduceItem),
+        (item_index, item): (usize, ProduceItem),
         key: Option<&IdempotencyKey>,
-        left: &mut usize,
-    ) -> Vec<Result<CheckedBatches, ProduceOutcome>> {
-        let plain = match &item.payload {
+        decompress_budget: &mut usize,
+    ) -> Vec<Result<ValidatedBatches, ProduceOutcome>> {
+        let record_count = match &item.payload {
             ProducePayload::Batches(_) => 0,
             ProducePayload::Records(records) => records.len(),
         };
         let (topic, partition) = (item.topic.clone(), item.partition.unwrap_or_default());
-        match self.check(image, (at, item), key, left) {
+        match self.validate_item(image, (item_index, item), key, decompress_budget) {
             Ok(parts) => parts.into_iter().map(Ok).collect(),
             Err(error) => {
-                let records = u64::try_from(plain.max(1)).unwrap_or(u64::MAX);
+                let records = u64::try_from(record_count.max(1)).unwrap_or(u64::MAX);
                 self.metrics().messages_received.inc_by(records);
-                self.metrics().failed(error.code, records);
-                let (places, taken_ms) = ((0..plain).collect(), self.now_ms());
-                let (item, append_ms, result, scheduled) = (at, None, Err(error), Vec::new());
+                self.metrics().record_failed(error.code, records);
+                let (record_indexes, received_ms) = ((0..record_count).collect(), self.now_ms());
+                let (item_index, append_ms, result, delayed_ids) = (item_index, None, Err(error), Vec::new());
                 vec![Err(ProduceOutcome {
                     topic,
                     partition,
-                    item,
-                    places,
-                    taken_ms,
+                    item_index,
+                    record_indexes,
+                    received_ms,
                     append_ms,
                     result,
-                    scheduled,
+                    delayed_ids,
                 })]
             }
         }
     }
 
-    fn check(
+    fn validate_item(
         &self,
         image: &MetadataImage,
-        (at, item): (usize, ProduceItem),
+        (item_index, item): (usize, ProduceItem),
         key: Option<&IdempotencyKey>,
-        left: &mut usize,
-    ) -> Result<Vec<CheckedBatches>, ApiError> {
+        decompress_budget: &mut usize,
+    ) -> Result<Vec<ValidatedBatches>, ApiError> {
         let topic = self.topic(image, &item.topic)?;
-        not_while_restoring(topic)?;
+        reject_if_restoring(topic)?;
         match (item.payload, item.partition) {
             (ProducePayload::Batches(_), _) if key.is_some() => Err(invalid(
                 "an idempotency key cannot be used with record batches",
@@ -355,25 +386,26 @@ impl Records {
             )),
             (ProducePayload::Batches(bytes), Some(partition)) => {
                 route::partition(topic, partition)?;
-                let taken_ms = self.now_ms();
-                let batches = admitted(topic, bytes, left)?;
-                check_transaction(image, &batches)?;
-                let (batches, append_ms) = timed(topic, batches, taken_ms);
-                Ok(vec![CheckedBatches {
+                let received_ms = self.now_ms();
+                let batches = validate_batches(topic, bytes, decompress_budget)?;
+                check_transactional_batches(image, &batches)?;
+                let (batches, append_ms) = apply_append_time(topic, batches, received_ms);
+                Ok(vec![ValidatedBatches {
                     topic: item.topic,
                     partition,
                     batches,
-                    item: at,
-                    places: Vec::new(),
-                    taken_ms,
+                    item_index,
+                    record_indexes: Vec::new(),
+                    received_ms,
                     append_ms,
-                    again: Again::Never,
+                    dedup: DedupMode::Disabled,
                 }])
             }
             (ProducePayload::Records(records), partition) => {
-                let mut ready = self.pack(topic, partition, records, key.map(|key| (key, at)))?;
-                ready.iter_mut().for_each(|ready| ready.item = at);
-                Ok(ready)
+                let mut validated =
+                    self.build_batches(topic, partition, records, key.map(|key| (key, item_index)))?;
+                validated.iter_mut().for_each(|validated| validated.item_index = item_index);
+                Ok(validated)
             }
         }
     }
@@ -382,86 +414,95 @@ impl Records {
     ///
     /// # Errors
     /// The error that writing the record would return.
-    pub(crate) fn would_take(
+    pub(crate) fn validate_record(
         &self,
         topic: &Topic,
         partition: Option<PartitionIndex>,
         record: &PlainRecord,
     ) -> Result<(), ApiError> {
-        self.pack(topic, partition, vec![record.clone()], None).map(drop)
+        self.build_batches(topic, partition, vec![record.clone()], None).map(drop)
     }
 
     /// Encodes plain records into one batch per partition.
-    pub(crate) fn pack(
+    pub(crate) fn build_batches(
         &self,
         topic: &Topic,
         partition: Option<PartitionIndex>,
         records: Vec<PlainRecord>,
         key: Option<(&IdempotencyKey, usize)>,
-    ) -> Result<Vec<CheckedBatches>, ApiError> {
+    ) -> Result<Vec<ValidatedBatches>, ApiError> {
         if records.is_empty() {
             return Err(invalid("the request contains no records", "send at least one record"));
         }
         if let Some(partition) = partition {
             route::partition(topic, partition)?;
         }
-        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
+        let partition_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
         // All records without a key in one request go to the same partition, because one large batch is
         // cheaper than many small ones.
-        let keyless = match key {
-            Some((key, _)) => key.partition(count),
-            None => PartitionIndex(self.turn.at(self.started.elapsed()) % count),
+        let keyless_partition = match key {
+            Some((key, _)) => key.partition(partition_count),
+            None => PartitionIndex(self.partitioner.window_at(self.started.elapsed()) % partition_count),
         };
-        let batch = || RecordBatchBuilder::new(Compression::None);
-        let again = key.map_or(Again::Never, |(key, _)| key.again(&records));
+        let new_builder = || RecordBatchBuilder::new(Compression::None);
+        let dedup = key.map_or(DedupMode::Disabled, |(key, _)| key.dedup_mode(&records));
         let now = self.now_ms();
         let mut builders: BTreeMap<PartitionIndex, (RecordBatchBuilder, Vec<usize>)> = BTreeMap::new();
-        for (place, record) in records.iter().enumerate() {
-            let at = partition.unwrap_or_else(|| match &record.key {
-                Some(key) => partition_for_key(key, count),
-                None => keyless,
+        for (index, record) in records.iter().enumerate() {
+            let target = partition.unwrap_or_else(|| match &record.key {
+                Some(key) => partition_for_key(key, partition_count),
+                None => keyless_partition,
             });
-            let (builder, places) = builders.entry(at).or_insert_with(|| (batch(), Vec::new()));
-            push(builder, record, now);
-            places.push(place);
+            let (builder, record_indexes) =
+                builders.entry(target).or_insert_with(|| (new_builder(), Vec::new()));
+            push_record(builder, record, now);
+            record_indexes.push(index);
         }
-        let mut ready = Vec::with_capacity(builders.len());
-        for (partition, (mut builder, places)) in builders {
-            if let Some((key, item)) = key {
-                let batched = places.iter().filter_map(|place| records.get(*place));
-                builder =
-                    key.stamp(builder, (item, again), batched, self.parts().metadata.image().feature_level);
+        let mut validated = Vec::with_capacity(builders.len());
+        for (partition, (mut builder, record_indexes)) in builders {
+            if let Some((key, item_index)) = key {
+                let batched = record_indexes.iter().filter_map(|index| records.get(*index));
+                builder = key.stamp(
+                    builder,
+                    (item_index, dedup),
+                    batched,
+                    self.deps().metadata.image().feature_level,
+                );
             }
-            let (batches, append_ms) = timed(topic, vec![admitted_own(topic, builder.build()?)?], now);
-            ready.push(CheckedBatches {
+            let (batches, append_ms) =
+                apply_append_time(topic, vec![validate_encoded_batch(topic, builder.build()?)?], now);
+            validated.push(ValidatedBatches {
                 topic: topic.name.clone(),
                 partition,
                 batches,
-                item: 0,
-                places,
-                taken_ms: now,
+                item_index: 0,
+                record_indexes,
+                received_ms: now,
                 append_ms,
-                again,
+                dedup,
             });
         }
-        Ok(ready)
+        Ok(validated)
     }
 }
 
 /// Rejects transactional batches if the cluster does not support transactions yet, or if they are mixed with
 /// batches from outside that transaction, which the replica would have to separate.
-fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) -> Result<(), ApiError> {
+fn check_transactional_batches(
+    image: &MetadataImage,
+    batches: &[(BatchHeader, Bytes)],
+) -> Result<(), ApiError> {
     if !batches.iter().any(|(header, _)| header.is_transactional()) {
         return Ok(());
     }
     if image.feature_level < level::TRANSACTIONS {
         return Err(ApiError::new(ErrorCode::NotSupported, "the cluster does not support transactions yet"));
     }
-    let who = |header: &BatchHeader| {
+    let producer_of = |header: &BatchHeader| {
         (header.is_transactional(), header.producer().map(|stamp| (stamp.id, stamp.epoch)))
     };
-    let first = batches.first().map(|(header, _)| who(header));
-    if batches.iter().all(|(header, _)| Some(who(header)) == first) {
+    let first = batches.first().map(|(header, _)| producer_of(header));
+    if batches.iter().all(|(header, _)| Some(producer_of(header)) == first) {
         return Ok(());
     }
     Err(invalid(
@@ -471,14 +512,14 @@ fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) ->
 }
 
 /// Returns the producer's id and epoch if the batches are transactional.
-fn transaction_of(produce: &ProduceBatches) -> Option<Identity> {
+fn transactional_producer(produce: &ProduceBatches) -> Option<ProducerIdentity> {
     let (first, _) = produce.batches.first().filter(|(first, _)| first.is_transactional())?;
-    first.producer().map(|stamp| Identity { id: stamp.id, epoch: stamp.epoch })
+    first.producer().map(|stamp| ProducerIdentity { id: stamp.id, epoch: stamp.epoch })
 }
 
 /// Stamps the batches with `now_ms` if the topic uses the broker's append time. Also returns that time if it
 /// was applied.
-fn timed(
+fn apply_append_time(
     topic: &Topic,
     batches: Vec<(BatchHeader, Bytes)>,
     now_ms: i64,
@@ -486,24 +527,24 @@ fn timed(
     if !topic.has_append_time() {
         return (batches, None);
     }
-    let timed = batches.into_iter().map(|(header, batch)| {
+    let stamped = batches.into_iter().map(|(header, batch)| {
         let mut batch = BytesMut::from(batch);
         set_append_time(&mut batch, now_ms);
         let batch = batch.freeze();
         (BatchHeader::parse(&batch).unwrap_or(header), batch)
     });
-    (timed.collect(), Some(now_ms))
+    (stamped.collect(), Some(now_ms))
 }
 
 /// Converts a failed metadata refresh to a retriable error: nothing was written, and a retry may reach the
 /// metadata leader.
-fn not_yet(error: ApiError) -> ApiError {
+fn producer_lookup_error(error: ApiError) -> ApiError {
     ApiError::new(ErrorCode::NotReady, "this broker cannot verify the producer id yet")
         .reason(error.message)
         .retry_after_ms(100)
 }
 
-fn push(builder: &mut RecordBatchBuilder, record: &PlainRecord, now: i64) {
+fn push_record(builder: &mut RecordBatchBuilder, record: &PlainRecord, now: i64) {
     let headers: Vec<(&str, &[u8])> =
         record.headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
     let timestamp = if record.timestamp_ms == 0 { now } else { record.timestamp_ms };

@@ -15,7 +15,7 @@ use crate::{Operation, RequestContext};
 
 /// The number of ids in a block. Ids that are left when a broker stops are never used, which is harmless with
 /// 2^64 ids.
-const BLOCK: u32 = 1000;
+const ID_BLOCK_SIZE: u32 = 1000;
 
 impl Records {
     /// Returns a new producer id, to be used with epoch 0.
@@ -25,22 +25,24 @@ impl Records {
     /// quorum for a while.
     pub fn init_producer(&self, context: &RequestContext) -> BoxFuture<'_, Result<ProducerId, ApiError>> {
         let admitted = self.admit(context, Operation::InitProducer, &[]);
-        let admitted = admitted.and_then(|pass| self.needs_login(context).map(|()| pass));
+        let admitted = admitted.and_then(|guard| self.require_authentication(context).map(|()| guard));
         let (owner, deadline) =
-            (producer_owner(&self.parts().metadata.image(), &context.principal), context.deadline);
-        self.serve(admitted, async move { Ok(tag_producer_id(self.fresh_producer(deadline).await?, owner)) })
+            (producer_owner(&self.deps().metadata.image(), &context.principal), context.deadline);
+        self.run_admitted(admitted, async move {
+            Ok(tag_producer_id(self.allocate_producer_id(deadline).await?, owner))
+        })
     }
 
-    async fn fresh_producer(&self, deadline: Instant) -> Result<ProducerId, ApiError> {
+    async fn allocate_producer_id(&self, deadline: Instant) -> Result<ProducerId, ApiError> {
         if let Some(id) = self.producer_ids.take() {
             return Ok(id);
         }
         let reply = tokio::select! {
             biased;
-            reply = self.change(Command::AllocateProducerIds { count: BLOCK }, deadline) => reply?,
+            reply = self.propose_metadata(Command::AllocateProducerIds { count: ID_BLOCK_SIZE }, deadline) => reply?,
             // Producers use short timeouts, so fail fast and report the cause. A block that is allocated
             // later is not used.
-            error = self.parts().metadata.lost_quorum() => return Err(error),
+            error = self.deps().metadata.wait_for_quorum_loss() => return Err(error),
         };
         let CommandReply::ProducerIds { first, count } = reply else {
             return Err(ApiError::new(ErrorCode::Internal, "the metadata group did not return producer ids"));

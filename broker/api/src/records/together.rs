@@ -19,37 +19,39 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::murmur2::partition_for_key;
 
-use crate::Reach;
+use crate::RoutingScope;
 use crate::invalid;
 use crate::records::Records;
-use crate::records::gathered::{Gathered, Line, Waiting, Written, size};
+use crate::records::gathered::{
+    CoalesceKey, CoalesceQueue, CoalescedWriteResult, QueuedRecord, max_encoded_size,
+};
 use crate::records::item::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, WriteOptions};
 use crate::routes::route;
 
 /// Maximum size of a record that is coalesced. Larger records gain nothing from batching.
-const RECORD_MAX: usize = 16 << 10;
+const MAX_RECORD_BYTES: usize = 16 << 10;
 /// Maximum size of a coalesced batch. Records are not coalesced for topics whose `max_batch_bytes` is below
 /// `MIN_TOPIC_BATCH_LIMIT`, because those could reject such a batch.
-const BATCH_MAX: usize = 64 << 10;
-const TAKEN_BY_TOPIC: u32 = 2 * (64 << 10);
+const MAX_BATCH_BYTES: usize = 64 << 10;
+const MIN_TOPIC_BATCH_LIMIT: u32 = 2 * (64 << 10);
 /// A record that has been queued for this long is written separately, because the write ahead of it may be
 /// stuck.
-const WAITS_MAX: Duration = Duration::from_millis(500);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Held while a single-record write is in flight. Dropping it flushes the records queued behind it, even if
 /// the request was cancelled.
-pub(crate) struct Ahead(Records, Line);
+pub(crate) struct InFlightWriteGuard(Records, CoalesceKey);
 
-impl Drop for Ahead {
+impl Drop for InFlightWriteGuard {
     fn drop(&mut self) {
-        let Self(records, line) = self;
-        if !records.together.leave(*line)
-            && let Some(tasks) = records.together.tasks.get()
+        let Self(records, queue_key) = self;
+        if !records.coalescer.remove_if_empty(*queue_key)
+            && let Some(tasks) = records.coalescer.tasks.get()
         {
-            let (records, line, stop) = (records.clone(), *line, tasks.token());
+            let (records, queue_key, stop) = (records.clone(), *queue_key, tasks.token());
             tasks.spawn("together", 0, async move {
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = records.write_line(line) => {}
+                    () = records.drain_coalesce_queue(queue_key) => {}
                 }
             });
         }
@@ -57,141 +59,155 @@ impl Drop for Ahead {
 }
 
 /// The result of trying to coalesce a record.
-pub(crate) enum Way {
+pub(crate) enum CoalesceResult {
     /// The caller must write the record itself. While it holds the guard, other records queue behind that
     /// write.
-    Alone(Option<Ahead>),
+    NotCoalesced(Option<InFlightWriteGuard>),
     /// The record was handled as part of a coalesced batch, with this outcome.
-    WithOthers(ProduceOutcome),
+    Coalesced(ProduceOutcome),
 }
 
 impl Records {
     /// Enables write coalescing, with its background writes running in `tasks`.
-    pub fn serve_writes(&self, tasks: &Tasks) {
-        drop(self.together.tasks.set(tasks.clone()));
+    pub fn enable_write_coalescing(&self, tasks: &Tasks) {
+        drop(self.coalescer.tasks.set(tasks.clone()));
     }
 
     /// If the request has a single eligible record and another write to its partition is in flight, queues
     /// the record and waits for the coalesced write. Otherwise the caller must write the request itself.
-    pub(crate) async fn write_with_others(
+    pub(crate) async fn try_coalesce(
         &self,
         image: &MetadataImage,
         items: &mut [(usize, ProduceItem)],
         options: WriteOptions,
-    ) -> Way {
-        let Some((line, at, item, record)) = self.single(image, items, options) else {
-            return Way::Alone(None);
+    ) -> CoalesceResult {
+        let Some((queue_key, item_index, topic_name, record)) =
+            self.coalescible_record(image, items, options)
+        else {
+            return CoalesceResult::NotCoalesced(None);
         };
-        let (taken_ms, number) = (self.now_ms(), self.together.next_number.fetch_add(1, Ordering::Relaxed));
-        let answer = match locked(&self.together.lines).entry(line) {
+        let (received_ms, id) = (self.now_ms(), self.coalescer.next_id.fetch_add(1, Ordering::Relaxed));
+        let receiver = match locked(&self.coalescer.queues).entry(queue_key) {
             Entry::Vacant(entry) => {
-                entry.insert(Gathered::default());
+                entry.insert(CoalesceQueue::default());
                 None
             }
-            Entry::Occupied(entry) if entry.get().bytes + size(record) > BATCH_MAX => {
-                return Way::Alone(None);
+            Entry::Occupied(entry) if entry.get().bytes + max_encoded_size(record) > MAX_BATCH_BYTES => {
+                return CoalesceResult::NotCoalesced(None);
             }
             Entry::Occupied(mut entry) => {
-                let mut waiting = std::mem::take(record);
-                if waiting.timestamp_ms == 0 {
-                    waiting.timestamp_ms = taken_ms;
+                let mut queued = std::mem::take(record);
+                if queued.timestamp_ms == 0 {
+                    queued.timestamp_ms = received_ms;
                 }
-                let (reply, answer) = oneshot::channel();
-                let gathered = entry.get_mut();
-                gathered.bytes += size(&waiting);
-                let (record, deadline) = (waiting, options.deadline);
-                gathered.waiting.push_back(Waiting { number, record, deadline, reply });
-                Some(answer)
+                let (reply, receiver) = oneshot::channel();
+                let queue = entry.get_mut();
+                queue.bytes += max_encoded_size(&queued);
+                let (record, deadline) = (queued, options.deadline);
+                queue.records.push_back(QueuedRecord { id, record, deadline, reply });
+                Some(receiver)
             }
         };
-        let Some(mut answer) = answer else { return Way::Alone(Some(Ahead(self.clone(), line))) };
-        let mut heard = timeout(WAITS_MAX, &mut answer).await;
-        if heard.is_err() {
-            if let Some(withdrawn) = self.together.withdraw(line, number) {
+        let Some(mut receiver) = receiver else {
+            return CoalesceResult::NotCoalesced(Some(InFlightWriteGuard(self.clone(), queue_key)));
+        };
+        let mut response = timeout(QUEUE_TIMEOUT, &mut receiver).await;
+        if response.is_err() {
+            if let Some(withdrawn) = self.coalescer.withdraw(queue_key, id) {
                 *record = withdrawn;
-                return Way::Alone(None);
+                return CoalesceResult::NotCoalesced(None);
             }
-            heard = timeout_at(options.deadline, answer).await;
+            response = timeout_at(options.deadline, receiver).await;
         }
-        let unknown = |message| (Err(ApiError::new(ErrorCode::OutcomeUnknown, message)), None);
-        let (result, append_ms) = match heard {
+        let unknown_outcome = |message| (Err(ApiError::new(ErrorCode::OutcomeUnknown, message)), None);
+        let (result, append_ms) = match response {
             Ok(Ok(written)) => written,
-            Ok(Err(_)) => unknown("the broker stopped before the outcome of the write was known"),
-            Err(_) => unknown("timed out waiting for the outcome of the write"),
+            Ok(Err(_)) => unknown_outcome("the broker stopped before the outcome of the write was known"),
+            Err(_) => unknown_outcome("timed out waiting for the outcome of the write"),
         };
-        let (topic, partition) = (item, line.partition);
-        let (places, scheduled) = (vec![0], Vec::new());
-        Way::WithOthers(ProduceOutcome {
+        let (topic, partition) = (topic_name, queue_key.partition);
+        let (record_indexes, delayed_ids) = (vec![0], Vec::new());
+        CoalesceResult::Coalesced(ProduceOutcome {
             topic,
             partition,
-            item: at,
-            places,
-            taken_ms,
+            item_index,
+            record_indexes,
+            received_ms,
             append_ms,
             result,
-            scheduled,
+            delayed_ids,
         })
     }
 
     /// If the request has exactly one record that can be coalesced, fixes its partition and returns its queue
     /// key, item index, topic name and the record.
-    fn single<'a>(
+    fn coalescible_record<'a>(
         &self,
         image: &MetadataImage,
         items: &'a mut [(usize, ProduceItem)],
         options: WriteOptions,
-    ) -> Option<(Line, usize, String, &'a mut PlainRecord)> {
-        let [(at, ProduceItem { topic: name, partition, payload: ProducePayload::Records(records) })] = items
+    ) -> Option<(CoalesceKey, usize, String, &'a mut PlainRecord)> {
+        let [(item_index, ProduceItem { topic: name, partition, payload: ProducePayload::Records(records) })] =
+            items
         else {
             return None;
         };
         let [record] = &mut records[..] else { return None };
         let topic = image.topic(name)?;
-        let is_taken = topic.config.max_batch_bytes >= TAKEN_BY_TOPIC
-            && size(record) <= RECORD_MAX
+        let is_eligible = topic.config.max_batch_bytes >= MIN_TOPIC_BATCH_LIMIT
+            && max_encoded_size(record) <= MAX_RECORD_BYTES
             && !topic.is_restoring()
             && (record.key.is_some() || !topic.is_compacted());
-        if options.reach != Reach::Cluster || !is_taken || self.together.tasks.get().is_none() {
+        if options.reach != RoutingScope::Cluster || !is_eligible || self.coalescer.tasks.get().is_none() {
             return None;
         }
-        let count = u32::try_from(topic.partitions.len()).ok()?;
+        let partition_count = u32::try_from(topic.partitions.len()).ok()?;
         let chosen = match (*partition, &record.key) {
             (Some(partition), _) => partition,
-            (None, Some(key)) => partition_for_key(key, count),
-            (None, None) => PartitionIndex(self.turn.at(self.started.elapsed()) % count),
+            (None, Some(key)) => partition_for_key(key, partition_count),
+            (None, None) => {
+                PartitionIndex(self.partitioner.window_at(self.started.elapsed()) % partition_count)
+            }
         };
         route::partition(topic, chosen).ok()?;
         *partition = Some(chosen);
-        Some((Line { topic: topic.id, partition: chosen, acks: options.acks }, *at, name.clone(), record))
+        Some((
+            CoalesceKey { topic: topic.id, partition: chosen, acks: options.acks },
+            *item_index,
+            name.clone(),
+            record,
+        ))
     }
 
     /// Writes the queued records batch by batch until the queue is empty.
-    async fn write_line(self, line: Line) {
+    async fn drain_coalesce_queue(self, queue_key: CoalesceKey) {
         loop {
-            let waiting = self.together.next(line);
-            let Some(deadline) = waiting.iter().map(|waiting| waiting.deadline).max() else { return };
+            let queued = self.coalescer.take_batch(queue_key);
+            let Some(deadline) = queued.iter().map(|queued| queued.deadline).max() else { return };
             let (records, replies): (Vec<_>, Vec<_>) =
-                waiting.into_iter().map(|waiting| (waiting.record, waiting.reply)).unzip();
-            let Ok((result, append_ms)) = self.write_gathered(line, records.clone(), deadline).await else {
+                queued.into_iter().map(|queued| (queued.record, queued.reply)).unzip();
+            let Ok((result, append_ms)) =
+                self.write_coalesced_batch(queue_key, records.clone(), deadline).await
+            else {
                 // The topic's settings may have changed, and it may still accept some of the records.
                 for (record, reply) in records.into_iter().zip(replies) {
-                    let written = self.write_gathered(line, vec![record], deadline).await;
+                    let written = self.write_coalesced_batch(queue_key, vec![record], deadline).await;
                     drop(reply.send(written.unwrap_or_else(|error| {
                         self.metrics().messages_received.inc();
-                        self.metrics().failed(error.code, 1);
+                        self.metrics().record_failed(error.code, 1);
                         (Err(error), None)
                     })));
                 }
                 continue;
             };
             // Sending fails only if the caller has cancelled.
-            for (place, reply) in (0..).zip(replies) {
-                let own = result.clone().map(|whole| Receipt {
-                    base_offset: whole.base_offset.map(|base| Offset(base.0 + place)),
+            for (index, reply) in (0..).zip(replies) {
+                let receipt = result.clone().map(|batch| Receipt {
+                    base_offset: batch.base_offset.map(|base| Offset(base.0 + index)),
                     record_count: 1,
-                    ..whole
+                    ..batch
                 });
-                drop(reply.send((own, append_ms)));
+                drop(reply.send((receipt, append_ms)));
             }
         }
     }
@@ -200,21 +216,25 @@ impl Records {
     ///
     /// # Errors
     /// If the batch fails validation. Nothing was submitted or counted then.
-    async fn write_gathered(
+    async fn write_coalesced_batch(
         &self,
-        line: Line,
+        queue_key: CoalesceKey,
         records: Vec<PlainRecord>,
         deadline: Instant,
-    ) -> Result<Written, ApiError> {
-        let image = self.parts().metadata.image();
-        let gone =
+    ) -> Result<CoalescedWriteResult, ApiError> {
+        let image = self.deps().metadata.image();
+        let deleted_error =
             || ApiError::new(ErrorCode::UnknownTopic, "the topic was deleted before the record was written");
-        let topic = image.topic_by_id(line.topic).filter(|topic| topic.deleted_ms.is_none()).ok_or_else(gone);
-        let packed = topic.and_then(|topic| self.pack(topic, Some(line.partition), records, None));
-        let nothing = || invalid("the request contains no records", "send at least one record");
-        let batch = packed?.pop().ok_or_else(nothing)?;
-        let options = WriteOptions { acks: line.acks, reach: Reach::Cluster, deadline };
-        let outcome = self.hand_over(&image, batch, options).await;
+        let topic = image
+            .topic_by_id(queue_key.topic)
+            .filter(|topic| topic.deleted_ms.is_none())
+            .ok_or_else(deleted_error);
+        let built =
+            topic.and_then(|topic| self.build_batches(topic, Some(queue_key.partition), records, None));
+        let empty_error = || invalid("the request contains no records", "send at least one record");
+        let batch = built?.pop().ok_or_else(empty_error)?;
+        let options = WriteOptions { acks: queue_key.acks, reach: RoutingScope::Cluster, deadline };
+        let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }
 }

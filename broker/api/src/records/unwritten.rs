@@ -6,30 +6,30 @@ use std::path::Path;
 
 use disk::frame::{FrameError, read_framed, write_framed};
 use disk::{Disk, DiskError};
-use raft_store::layout::audit_trail_file;
+use raft_store::layout::audit_spool_file;
 use serde::{Deserialize, Serialize};
 
-use crate::access::trail::Written;
+use crate::access::trail::EncodedAuditEntry;
 
 const MAGIC: [u8; 8] = *b"ALTRAUDT";
 const VERSION: u16 = 1;
 
 /// Audit log entries that are written together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Batch {
+pub(crate) struct AuditBatch {
     /// The idempotency key, which ensures that retries write the entries only once.
     pub(crate) key: String,
-    pub(crate) entries: Vec<Written>,
+    pub(crate) entries: Vec<EncodedAuditEntry>,
 }
 
 /// Loads the batches spooled by the previous run. Logs an error and returns none if the file is unreadable.
-pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Vec<Batch> {
-    let read = match read_framed(disk, &audit_trail_file(root), MAGIC) {
+pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Vec<AuditBatch> {
+    let result = match read_framed(disk, &audit_spool_file(data_dir), MAGIC) {
         Err(FrameError::Missing { .. }) => return Vec::new(),
         Err(error) => Err(error.to_string()),
         Ok((_, payload)) => serde_json::from_slice(&payload).map_err(|error| error.to_string()),
     };
-    read.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         tracing::error!(error, "failed to read the audit log entries spooled by the previous run");
         Vec::new()
     })
@@ -39,8 +39,8 @@ pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Vec<Batch> {
 ///
 /// # Errors
 /// If a disk operation fails.
-pub(crate) fn leave(disk: &dyn Disk, root: &Path, batches: &[Batch]) -> Result<(), DiskError> {
-    let file = audit_trail_file(root);
+pub(crate) fn save(disk: &dyn Disk, data_dir: &Path, batches: &[AuditBatch]) -> Result<(), DiskError> {
+    let file = audit_spool_file(data_dir);
     if !batches.is_empty() {
         // Serializing strings and integers cannot fail.
         let payload = serde_json::to_vec(batches).unwrap_or_default();
@@ -56,15 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_found_again_until_it_is_written() {
-        let (disk, root) = (FaultyDisk::quiet(), Path::new("/data"));
-        disk.create_dir_all(root).unwrap();
-        assert_eq!(read(&disk, root), []);
-        let batches = [Batch { key: "audit-1".into(), entries: vec![(7, r#"{"user":"anna"}"#.into())] }];
-        leave(&disk, root, &batches).unwrap();
-        assert_eq!(read(&disk, root), batches);
-        leave(&disk, root, &[]).unwrap();
-        assert_eq!(read(&disk, root), []);
-        leave(&disk, root, &[]).unwrap();
+    fn spooled_batches_are_loaded_until_cleared() {
+        let (disk, data_dir) = (FaultyDisk::without_crashes(), Path::new("/data"));
+        disk.create_dir_all(data_dir).unwrap();
+        assert_eq!(load(&disk, data_dir), []);
+        let batches = [AuditBatch { key: "audit-1".into(), entries: vec![(7, r#"{"user":"anna"}"#.into())] }];
+        save(&disk, data_dir, &batches).unwrap();
+        assert_eq!(load(&disk, data_dir), batches);
+        save(&disk, data_dir, &[]).unwrap();
+        assert_eq!(load(&disk, data_dir), []);
+        save(&disk, data_dir, &[]).unwrap();
     }
 }

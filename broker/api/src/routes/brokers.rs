@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use engine::metadata::image::{BrokerEntry, BrokerState, MetadataImage, Partition, Topic};
-use engine::raft::{Listeners, Verdict};
+use engine::raft::{AdvertisedListeners, PeerLiveness};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
-use crate::access::rights::CLUSTER;
-use crate::routes::Routes;
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::routes::Routing;
 use crate::{Operation, RequestContext};
 
 /// A broker's registration, state and replica counts.
@@ -19,7 +19,7 @@ pub struct BrokerDescription {
     /// The broker's `node.id`.
     pub id: BrokerId,
     /// The advertised addresses, by listener name.
-    pub listeners: Listeners,
+    pub listeners: AdvertisedListeners,
     /// The rack (failure domain), or empty if none is configured.
     pub rack: String,
     /// The broker's state in the cluster.
@@ -70,28 +70,35 @@ pub struct BrokerPartitions {
     pub follows: Vec<TopicPartition>,
 }
 
-impl Routes {
+impl Routing {
     /// All brokers in `image`, ordered by ID. A broker that the failure detector considers dead is reported
     /// as fenced, even if the metadata does not say so yet.
     pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
-        let loads = Loads::of(image);
-        image.brokers.values().map(|entry| self.describe(image, &loads, entry)).collect()
+        let counts = BrokerReplicaCounts::from_image(image);
+        image.brokers.values().map(|entry| self.describe_with_liveness(image, &counts, entry)).collect()
     }
 
-    fn describe(&self, image: &MetadataImage, loads: &Loads, entry: &BrokerEntry) -> BrokerDescription {
-        let mut described = describe(image, loads, entry);
-        if self.parts().groups.peers().verdict(entry.id) == Verdict::Dead {
-            described.state = BrokerState::Fenced;
+    fn describe_with_liveness(
+        &self,
+        image: &MetadataImage,
+        counts: &BrokerReplicaCounts,
+        entry: &BrokerEntry,
+    ) -> BrokerDescription {
+        let mut description = describe_entry(image, counts, entry);
+        if self.deps().groups.peers().liveness(entry.id) == PeerLiveness::Dead {
+            description.state = BrokerState::Fenced;
         }
-        described
+        description
     }
 
     /// True if any broker advertises this host name to clients.
     pub fn is_advertised(&self, host: &str) -> bool {
-        let image = self.parts().metadata.image();
-        let mut told = image.brokers.values().flat_map(|broker| broker.listeners.iter());
-        told.any(|(_, address)| {
-            address.rsplit_once(':').is_some_and(|(own, _)| own.eq_ignore_ascii_case(host))
+        let image = self.deps().metadata.image();
+        let mut advertised = image.brokers.values().flat_map(|broker| broker.listeners.iter());
+        advertised.any(|(_, address)| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(advertised_host, _)| advertised_host.eq_ignore_ascii_case(host))
         })
     }
 
@@ -100,8 +107,8 @@ impl Routes {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_brokers(&self, context: &RequestContext) -> Result<Vec<BrokerDescription>, ApiError> {
-        self.admit(context, Operation::ListBrokers, &[CLUSTER])?;
-        Ok(self.all_brokers(&self.parts().metadata.image()))
+        self.admit(context, Operation::ListBrokers, &[CLUSTER_RESOURCE])?;
+        Ok(self.all_brokers(&self.deps().metadata.image()))
     }
 
     /// Describes one broker and the partitions that it leads and follows.
@@ -113,22 +120,26 @@ impl Routes {
         context: &RequestContext,
         id: BrokerId,
     ) -> Result<BrokerPartitions, ApiError> {
-        self.admit(context, Operation::DescribeBroker, &[CLUSTER])?;
-        let image = self.parts().metadata.image();
+        self.admit(context, Operation::DescribeBroker, &[CLUSTER_RESOURCE])?;
+        let image = self.deps().metadata.image();
         let Some(entry) = image.broker(id) else {
-            return Err(self.in_doubt(unknown_broker(id)));
+            return Err(self.not_ready_if_stale(unknown_broker(id)));
         };
         let (mut leads, mut follows) = (Vec::new(), Vec::new());
         for topic in image.live_topics() {
             for partition in &topic.partitions {
                 if partition.leader_broker() == Some(id) {
-                    leads.push(name_of(topic, partition));
+                    leads.push(topic_partition(topic, partition));
                 } else if partition.replica_on(id).is_some() {
-                    follows.push(name_of(topic, partition));
+                    follows.push(topic_partition(topic, partition));
                 }
             }
         }
-        Ok(BrokerPartitions { broker: self.describe(&image, &Loads::of(&image), entry), leads, follows })
+        Ok(BrokerPartitions {
+            broker: self.describe_with_liveness(&image, &BrokerReplicaCounts::from_image(&image), entry),
+            leads,
+            follows,
+        })
     }
 }
 
@@ -138,19 +149,23 @@ pub(crate) fn unknown_broker(id: BrokerId) -> ApiError {
 }
 
 /// Identifies a partition by topic name and index.
-pub(crate) fn name_of(topic: &Topic, partition: &Partition) -> TopicPartition {
+pub(crate) fn topic_partition(topic: &Topic, partition: &Partition) -> TopicPartition {
     TopicPartition { topic: topic.name.clone(), partition: partition.index }
 }
 
 /// True if the partition has fewer in-sync replicas than it should, including when replicas were removed and
 /// not yet replaced.
-pub(crate) fn lacks_replicas(topic: &Topic, partition: &Partition) -> bool {
-    let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-    partition.isr.len() < partition.replicas.len().max(wanted)
+pub(crate) fn is_under_replicated(topic: &Topic, partition: &Partition) -> bool {
+    let replication_factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
+    partition.isr.len() < partition.replicas.len().max(replication_factor)
 }
 
-fn describe(image: &MetadataImage, loads: &Loads, broker: &BrokerEntry) -> BrokerDescription {
-    let (replicas, leaders) = loads.0.get(&broker.id).copied().unwrap_or_default();
+fn describe_entry(
+    image: &MetadataImage,
+    counts: &BrokerReplicaCounts,
+    broker: &BrokerEntry,
+) -> BrokerDescription {
+    let (replicas, leaders) = counts.0.get(&broker.id).copied().unwrap_or_default();
     BrokerDescription {
         id: broker.id,
         listeners: broker.listeners.clone(),
@@ -175,19 +190,19 @@ fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
 }
 
 /// The number of replicas and of partition leaders on each broker.
-struct Loads(BTreeMap<BrokerId, (u32, u32)>);
+struct BrokerReplicaCounts(BTreeMap<BrokerId, (u32, u32)>);
 
-impl Loads {
-    fn of(image: &MetadataImage) -> Self {
-        let mut loads = BTreeMap::new();
+impl BrokerReplicaCounts {
+    fn from_image(image: &MetadataImage) -> Self {
+        let mut counts = BTreeMap::new();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
             for broker in partition.brokers() {
-                loads.entry(broker).or_insert((0, 0)).0 += 1;
+                counts.entry(broker).or_insert((0, 0)).0 += 1;
             }
             if let Some(leader) = partition.leader_broker() {
-                loads.entry(leader).or_insert((0, 0)).1 += 1;
+                counts.entry(leader).or_insert((0, 0)).1 += 1;
             }
         }
-        Self(loads)
+        Self(counts)
     }
 }

@@ -13,24 +13,24 @@ use crate::access::Access;
 
 /// Maximum size of the records being forwarded to other brokers, equal to the default in-flight limit of one
 /// client connection. It is counted in units of [`FORWARD_PERMIT_BYTES`].
-pub(crate) const ROOM: usize = 64 << 20;
-pub(crate) const ROOM_UNIT: usize = 1 << 10;
+pub(crate) const MAX_FORWARD_BYTES: usize = 64 << 20;
+pub(crate) const FORWARD_PERMIT_BYTES: usize = 1 << 10;
 
 /// The API layer that locates partitions and calls other brokers. Cheap to clone.
 #[derive(Clone)]
-pub struct Routes {
+pub struct Routing {
     access: Access,
     /// Limits the bytes forwarded to other brokers on behalf of this broker's clients.
-    pub(crate) room: Arc<Semaphore>,
+    pub(crate) forward_permits: Arc<Semaphore>,
 }
 
-impl Routes {
+impl Routing {
     pub(crate) fn new(access: Access) -> Self {
-        Self { access, room: Arc::new(Semaphore::new(ROOM / ROOM_UNIT)) }
+        Self { access, forward_permits: Arc::new(Semaphore::new(MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES)) }
     }
 }
 
-impl Deref for Routes {
+impl Deref for Routing {
     type Target = Access;
 
     fn deref(&self) -> &Access {

@@ -47,29 +47,29 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::pb;
 
-use crate::routes::Routes;
+use crate::routes::Routing;
 
 /// The ID of this service in the peer RPC protocol.
-pub(crate) const SERVICE: u8 = 2;
+pub(crate) const PEER_SERVICE_ID: u8 = 2;
 /// Default timeout of an RPC to another broker. The caller's deadline applies if it is earlier.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const PEER_RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
-const GOOD: u8 = 0;
-const FAILED: u8 = 1;
+const STATUS_OK: u8 = 0;
+const STATUS_ERROR: u8 = 1;
 /// The exact error text that released brokers send for an unknown method. It must not change.
-pub(crate) const UNKNOWN_QUESTION: &str = "this broker does not know the question";
+pub(crate) const UNKNOWN_METHOD_ERROR: &str = "this broker does not know the question";
 
-pub(crate) fn encode<M: Message>(answer: Result<M, ApiError>) -> Bytes {
-    match answer {
-        Ok(message) => behind(GOOD, &message),
-        Err(error) => behind(FAILED, &pb::ErrorDetail::from(error)),
+pub(crate) fn encode<M: Message>(response: Result<M, ApiError>) -> Bytes {
+    match response {
+        Ok(message) => encode_tagged(STATUS_OK, &message),
+        Err(error) => encode_tagged(STATUS_ERROR, &pb::ErrorDetail::from(error)),
     }
 }
 
 /// Encodes a message, prefixed with a method or status byte.
-fn behind(what: u8, message: &impl Message) -> Bytes {
+fn encode_tagged(tag: u8, message: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + message.encoded_len());
-    out.put_u8(what);
+    out.put_u8(tag);
     // Encoding cannot fail, because the buffer grows as needed.
     let _ = message.encode(&mut out);
     out.freeze()
@@ -77,82 +77,89 @@ fn behind(what: u8, message: &impl Message) -> Bytes {
 
 pub(crate) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, ApiError> {
     if body.is_empty() {
-        return Err(damaged());
+        return Err(malformed_response());
     }
     match body.split_to(1).first().copied() {
-        Some(GOOD) => M::decode(body).map_err(|_| damaged()),
-        Some(FAILED) => Err(pb::ErrorDetail::decode(body).map_err(|_| damaged())?.into()),
-        _ => Err(damaged()),
+        Some(STATUS_OK) => M::decode(body).map_err(|_| malformed_response()),
+        Some(STATUS_ERROR) => Err(pb::ErrorDetail::decode(body).map_err(|_| malformed_response())?.into()),
+        _ => Err(malformed_response()),
     }
 }
 
-impl Routes {
-    pub(crate) async fn ask<M: Message + Default>(
+impl Routing {
+    pub(crate) async fn call_peer<M: Message + Default>(
         &self,
         broker: BrokerId,
-        question: u8,
+        method: u8,
         request: &impl Message,
         deadline: Instant,
     ) -> Result<M, ApiError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        self.ask_within(broker, question, request, left.min(ANSWER_WITHIN)).await
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        self.call_peer_with_timeout(broker, method, request, remaining.min(PEER_RPC_TIMEOUT)).await
     }
 
-    pub(crate) async fn ask_within<M: Message + Default>(
+    pub(crate) async fn call_peer_with_timeout<M: Message + Default>(
         &self,
         broker: BrokerId,
-        question: u8,
+        method: u8,
         request: &impl Message,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<M, ApiError> {
-        self.call(broker, question, request, within).await.map_err(|error| unreached(broker, &error))?
+        self.try_call_peer(broker, method, request, timeout)
+            .await
+            .map_err(|error| map_peer_error(broker, &error))?
     }
 
     /// Calls another broker. The outer error is a transport failure, and the inner result is the broker's
     /// response.
-    pub(crate) async fn call<M: Message + Default>(
+    pub(crate) async fn try_call_peer<M: Message + Default>(
         &self,
         broker: BrokerId,
-        question: u8,
+        method: u8,
         request: &impl Message,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Result<M, ApiError>, PeerError> {
-        let answer =
-            self.parts().groups.peers().call(broker, SERVICE, behind(question, request), within).await?;
-        Ok(decode(answer))
+        let response = self
+            .deps()
+            .groups
+            .peers()
+            .call(broker, PEER_SERVICE_ID, encode_tagged(method, request), timeout)
+            .await?;
+        Ok(decode(response))
     }
 }
 
 /// RPCs that carry records use a separate connection, so that they do not delay Raft votes and heartbeats.
-impl Routes {
-    pub(crate) async fn ask_beside<M: Message + Default>(
+impl Routing {
+    pub(crate) async fn call_peer_bulk<M: Message + Default>(
         &self,
         broker: BrokerId,
-        question: u8,
+        method: u8,
         request: &impl Message,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<M, ApiError> {
-        let peers = self.parts().groups.peers();
-        let answer = peers.call_beside(broker, SERVICE, behind(question, request), within).await;
-        decode(answer.map_err(|error| unreached(broker, &error))?)
+        let peers = self.deps().groups.peers();
+        let response =
+            peers.call_bulk(broker, PEER_SERVICE_ID, encode_tagged(method, request), timeout).await;
+        decode(response.map_err(|error| map_peer_error(broker, &error))?)
     }
 }
 
 /// Maps `OutcomeUnknown` to `Unavailable` for read requests, which have no effect whose outcome could be
 /// unknown.
-pub(crate) fn unread(error: ApiError) -> ApiError {
+pub(crate) fn map_read_error(error: ApiError) -> ApiError {
     if error.code != ErrorCode::OutcomeUnknown {
         return error;
     }
     ApiError { code: ErrorCode::Unavailable, ..error }
 }
 
-pub(crate) fn damaged() -> ApiError {
+pub(crate) fn malformed_response() -> ApiError {
     ApiError::new(ErrorCode::Internal, "failed to decode the response from another broker")
 }
 
-fn unreached(broker: BrokerId, error: &PeerError) -> ApiError {
-    if *error == PeerError::Refused(UNKNOWN_QUESTION.to_owned()) {
+fn map_peer_error(broker: BrokerId, error: &PeerError) -> ApiError {
+    if *error == PeerError::Rejected(UNKNOWN_METHOD_ERROR.to_owned()) {
         let message =
             format!("broker {broker} runs an older version that does not support this forwarded request");
         return ApiError::new(ErrorCode::Unavailable, message).hint(
@@ -172,15 +179,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_survive_the_way_and_garbage_is_an_error() {
+    fn responses_round_trip_and_malformed_bytes_are_rejected() {
         let response = pb::TransferLeaderResponse { leader: 2, leader_epoch: 9 };
         assert_eq!(decode::<pb::TransferLeaderResponse>(encode(Ok(response))), Ok(response));
         let error = ApiError::new(ErrorCode::NoLeader, "no leader");
         let failed = encode::<pb::TransferLeaderResponse>(Err(error.clone()));
         assert_eq!(decode::<pb::TransferLeaderResponse>(failed), Err(error));
         for garbage in [&b""[..], b"\x00\xff\xff\xff", b"\x01\xff", b"\x07abc"] {
-            let read = decode::<pb::TransferLeaderResponse>(Bytes::copy_from_slice(garbage));
-            assert_eq!(read.expect_err("garbage").code, ErrorCode::Internal, "{garbage:?}");
+            let decoded = decode::<pb::TransferLeaderResponse>(Bytes::copy_from_slice(garbage));
+            assert_eq!(decoded.expect_err("garbage").code, ErrorCode::Internal, "{garbage:?}");
         }
     }
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::partition::Replica;
-use engine::raft::GRPC;
+use engine::raft::GRPC_LISTENER;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
-use crate::routes::Routes;
+use crate::routes::Routing;
 
 /// The error for a topic that does not exist.
 pub(crate) fn unknown_topic(name: &str) -> ApiError {
     // The name comes from the client and may be arbitrarily long.
-    let shown: String = name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
-    ApiError::new(ErrorCode::UnknownTopic, format!("topic {shown:?} does not exist"))
+    let truncated: String = name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
+    ApiError::new(ErrorCode::UnknownTopic, format!("topic {truncated:?} does not exist"))
 }
 
 /// Looks up a topic by name.
@@ -36,11 +36,11 @@ pub(crate) fn partition(topic: &Topic, index: PartitionIndex) -> Result<&Arc<Par
 /// The partition leader's address and epoch, according to this broker's metadata image.
 pub(crate) fn leader_hint(image: &MetadataImage, partition: &Partition) -> Option<LeaderHint> {
     let broker = image.leader_broker(partition)?;
-    Some(broker.hint(GRPC, partition.leader_epoch))
+    Some(broker.leader_hint(GRPC_LISTENER, partition.leader_epoch))
 }
 
 /// The error that redirects a client to the partition leader, or `NoLeader` if there is none.
-pub(crate) fn elsewhere(image: &MetadataImage, topic: &Topic, partition: &Partition) -> ApiError {
+pub(crate) fn redirect_to_leader(image: &MetadataImage, topic: &Topic, partition: &Partition) -> ApiError {
     let name = format!("{}/{}", topic.name, partition.index);
     match leader_hint(image, partition) {
         Some(hint) => {
@@ -53,17 +53,17 @@ pub(crate) fn elsewhere(image: &MetadataImage, topic: &Topic, partition: &Partit
     }
 }
 
-impl Routes {
+impl Routing {
     /// The partition leader according to the local Raft state, falling back to the metadata image.
     pub(crate) fn leader_of(&self, partition: &Partition) -> Option<BrokerId> {
-        let by_raft = self.parts().groups.status(partition.group).and_then(|status| status.leader);
-        by_raft.map(|(_, broker)| broker).or_else(|| partition.leader_broker())
+        let raft_leader = self.deps().groups.status(partition.group).and_then(|status| status.leader);
+        raft_leader.map(|(_, broker)| broker).or_else(|| partition.leader_broker())
     }
 
     /// Looks up a topic by name. If it is missing and the metadata is stale, returns `NotReady` instead of
     /// `UnknownTopic`.
     pub(crate) fn topic<'a>(&self, image: &'a MetadataImage, name: &str) -> Result<&'a Arc<Topic>, ApiError> {
-        topic(image, name).map_err(|error| self.in_doubt(error))
+        topic(image, name).map_err(|error| self.not_ready_if_stale(error))
     }
 
     /// The local replica of a partition, for reads. A replica that is still catching up redirects to the
@@ -75,10 +75,10 @@ impl Routes {
         index: PartitionIndex,
     ) -> Result<Arc<Replica>, ApiError> {
         let replica = self.replica(image, topic, index)?;
-        let is_copied = partition(topic, index)?.adding.is_some_and(|adding| adding.id == replica.id());
+        let is_catching_up = partition(topic, index)?.adding.is_some_and(|adding| adding.id == replica.id());
         // The image may still list the replica as being added after it has become a voter, or even the
         // leader.
-        if is_copied && !replica.is_leader() { Err(replica.not_leader()) } else { Ok(replica) }
+        if is_catching_up && !replica.is_leader() { Err(replica.not_leader_error()) } else { Ok(replica) }
     }
 
     /// The local replica of a partition.
@@ -89,16 +89,16 @@ impl Routes {
         index: PartitionIndex,
     ) -> Result<Arc<Replica>, ApiError> {
         let partition = partition(topic, index)?;
-        if let Some(replica) = self.parts().partitions.get(topic.id, index) {
+        if let Some(replica) = self.deps().partitions.get(topic.id, index) {
             return Ok(replica);
         }
-        if partition.replica_on(self.me).is_some() {
-            if let Some(why) = self.parts().partitions.failure(partition.group) {
-                if image.leader_broker(partition).is_some_and(|leader| leader.id != self.me) {
-                    return Err(elsewhere(image, topic, partition));
+        if partition.replica_on(self.broker_id).is_some() {
+            if let Some(reason) = self.deps().partitions.failure(partition.group) {
+                if image.leader_broker(partition).is_some_and(|leader| leader.id != self.broker_id) {
+                    return Err(redirect_to_leader(image, topic, partition));
                 }
                 let message = format!("the replica of {}/{index} on this broker is unavailable", topic.name);
-                return Err(ApiError::new(ErrorCode::NotReady, message).reason(why).retry_after_ms(1000));
+                return Err(ApiError::new(ErrorCode::NotReady, message).reason(reason).retry_after_ms(1000));
             }
             // Replicas are opened shortly after they appear in the metadata image.
             return Err(ApiError::new(
@@ -107,6 +107,6 @@ impl Routes {
             )
             .retry_after_ms(20));
         }
-        Err(elsewhere(image, topic, partition))
+        Err(redirect_to_leader(image, topic, partition))
     }
 }

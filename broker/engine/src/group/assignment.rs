@@ -8,22 +8,22 @@ use wire::ids::{MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition
 
 /// The member that currently owns a partition and may read it. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owner {
+pub struct PartitionOwner {
     /// The ID of the owning member.
     pub member: MemberId,
     /// The epoch at which the partition was assigned to the member. The member may commit only after it has
     /// received this epoch or a later one.
-    pub since: MemberEpoch,
+    pub assigned_epoch: MemberEpoch,
     /// The epoch at which the member was asked to release the partition. The member remains the owner until
     /// it does.
-    pub revoking: Option<MemberEpoch>,
+    pub revoke_epoch: Option<MemberEpoch>,
 }
 
 /// The assignment state of one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Slot {
+pub struct PartitionSlot {
     /// Current owner.
-    pub owner: Option<Owner>,
+    pub owner: Option<PartitionOwner>,
     /// Intended owner, or `None` if no member subscribes to the partition's topic.
     pub target: Option<MemberId>,
 }
@@ -32,43 +32,43 @@ pub struct Slot {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Assignment {
-    slots: BTreeMap<TopicIdPartition, Slot>,
+    slots: BTreeMap<TopicIdPartition, PartitionSlot>,
 }
 
 impl Assignment {
     /// Every partition with an owner or a target.
-    pub fn slots(&self) -> &BTreeMap<TopicIdPartition, Slot> {
+    pub fn slots(&self) -> &BTreeMap<TopicIdPartition, PartitionSlot> {
         &self.slots
     }
 
     /// Returns the current owner of a partition.
-    pub fn owner(&self, at: TopicIdPartition) -> Option<&Owner> {
-        self.slots.get(&at)?.owner.as_ref()
+    pub fn owner(&self, tp: TopicIdPartition) -> Option<&PartitionOwner> {
+        self.slots.get(&tp)?.owner.as_ref()
     }
 
     /// True if a partition of the topic has an owner or a target.
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {
-        let at = |n| TopicIdPartition { topic, partition: PartitionIndex(n) };
-        self.slots.range(at(0)..=at(u32::MAX)).next().is_some()
+        let partition_id = |n| TopicIdPartition { topic, partition: PartitionIndex(n) };
+        self.slots.range(partition_id(0)..=partition_id(u32::MAX)).next().is_some()
     }
 
     /// Returns the partitions that a member owns, including those that it has been asked to release.
-    pub fn owned_by(&self, member: MemberId) -> impl Iterator<Item = (TopicIdPartition, &Owner)> {
-        self.slots.iter().filter_map(move |(at, slot)| {
-            Some((*at, slot.owner.as_ref().filter(|owner| owner.member == member)?))
+    pub fn owned_by(&self, member: MemberId) -> impl Iterator<Item = (TopicIdPartition, &PartitionOwner)> {
+        self.slots.iter().filter_map(move |(tp, slot)| {
+            Some((*tp, slot.owner.as_ref().filter(|owner| owner.member == member)?))
         })
     }
 
     /// Returns true if every partition is owned by its target.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         self.slots.values().all(|slot| slot.owner.map(|owner| owner.member) == slot.target)
     }
 
     /// Returns each partition's owner, or its target if it has no owner. This is the input for the sticky
     /// assignor.
-    pub(super) fn holders(&self) -> BTreeMap<TopicIdPartition, MemberId> {
-        let holder = |slot: &Slot| slot.owner.map(|owner| owner.member).or(slot.target);
-        self.slots.iter().filter_map(|(at, slot)| Some((*at, holder(slot)?))).collect()
+    pub(super) fn current_owners(&self) -> BTreeMap<TopicIdPartition, MemberId> {
+        let owner_or_target = |slot: &PartitionSlot| slot.owner.map(|owner| owner.member).or(slot.target);
+        self.slots.iter().filter_map(|(tp, slot)| Some((*tp, owner_or_target(slot)?))).collect()
     }
 
     /// Applies new targets: assigns free partitions, asks owners to release the others, and drops partitions
@@ -79,21 +79,21 @@ impl Assignment {
         exists: impl Fn(TopicIdPartition) -> bool,
         epoch: MemberEpoch,
     ) -> BTreeSet<MemberId> {
-        let mut concerned = BTreeSet::new();
-        for at in targets.keys() {
-            self.slots.entry(*at).or_default();
+        let mut to_notify = BTreeSet::new();
+        for tp in targets.keys() {
+            self.slots.entry(*tp).or_default();
         }
-        self.slots.retain(|at, slot| {
-            if !exists(*at) {
-                concerned.extend(slot.owner.map(|owner| owner.member));
+        self.slots.retain(|tp, slot| {
+            if !exists(*tp) {
+                to_notify.extend(slot.owner.map(|owner| owner.member));
                 return false;
             }
-            slot.target = targets.get(at).copied();
-            concerned.extend(slot.move_on(epoch));
+            slot.target = targets.get(tp).copied();
+            to_notify.extend(slot.advance(epoch));
             slot.owner.is_some() || slot.target.is_some()
         });
         assert!(targets.len() <= self.slots.len(), "every target must refer to an existing partition");
-        concerned
+        to_notify
     }
 
     /// Releases the partitions that `member` was asked to release at or before `member_epoch`. Other
@@ -102,26 +102,27 @@ impl Assignment {
     pub(super) fn release(
         &mut self,
         member: MemberId,
-        told: MemberEpoch,
+        member_epoch: MemberEpoch,
         partitions: &[TopicIdPartition],
         epoch: MemberEpoch,
     ) -> BTreeSet<MemberId> {
-        assert!(told < epoch, "the member's epoch must precede the new epoch");
-        let mut concerned = BTreeSet::new();
-        for at in partitions {
-            let Some(slot) = self.slots.get_mut(at) else { continue };
-            let asked = slot.owner.filter(|owner| owner.member == member).and_then(|owner| owner.revoking);
-            if asked.is_none_or(|asked| asked > told) {
+        assert!(member_epoch < epoch, "the member's epoch must precede the new epoch");
+        let mut to_notify = BTreeSet::new();
+        for tp in partitions {
+            let Some(slot) = self.slots.get_mut(tp) else { continue };
+            let revoked_at =
+                slot.owner.filter(|owner| owner.member == member).and_then(|owner| owner.revoke_epoch);
+            if revoked_at.is_none_or(|revoked_at| revoked_at > member_epoch) {
                 continue;
             }
             slot.owner = None;
-            concerned.insert(member);
-            concerned.extend(slot.move_on(epoch));
+            to_notify.insert(member);
+            to_notify.extend(slot.advance(epoch));
             if slot.target.is_none() {
-                self.slots.remove(at);
+                self.slots.remove(tp);
             }
         }
-        concerned
+        to_notify
     }
 
     /// Removes a member as owner and as target of all partitions.
@@ -134,12 +135,16 @@ impl Assignment {
 
     /// Transfers all partitions and targets from a static member's old ID to the new ID that it rejoined
     /// with. Commits under the old ID become stale.
-    pub(super) fn hand_over(&mut self, old: MemberId, new: MemberId, epoch: MemberEpoch) {
+    pub(super) fn replace_member(&mut self, old: MemberId, new: MemberId, epoch: MemberEpoch) {
         assert_ne!(old, new, "the old and new member IDs must differ");
         for slot in self.slots.values_mut() {
             if let Some(owner) = slot.owner.as_mut().filter(|owner| owner.member == old) {
                 // The old ID has stopped reading, but the new member must still confirm a pending release.
-                *owner = Owner { member: new, since: epoch, revoking: owner.revoking.map(|_| epoch) };
+                *owner = PartitionOwner {
+                    member: new,
+                    assigned_epoch: epoch,
+                    revoke_epoch: owner.revoke_epoch.map(|_| epoch),
+                };
             }
             if slot.target == Some(old) {
                 slot.target = Some(new);
@@ -149,32 +154,33 @@ impl Assignment {
 
     /// Reassigns a partition to its current owner at a new epoch, so that commits sent earlier become stale.
     /// Returns the owner.
-    pub(super) fn renew(&mut self, at: TopicIdPartition, epoch: MemberEpoch) -> Option<MemberId> {
-        let owner = self.slots.get_mut(&at)?.owner.as_mut()?;
-        assert!(owner.since <= epoch, "a partition's assignment epoch must not decrease");
-        owner.since = epoch;
+    pub(super) fn bump_epoch(&mut self, tp: TopicIdPartition, epoch: MemberEpoch) -> Option<MemberId> {
+        let owner = self.slots.get_mut(&tp)?.owner.as_mut()?;
+        assert!(owner.assigned_epoch <= epoch, "a partition's assignment epoch must not decrease");
+        owner.assigned_epoch = epoch;
         Some(owner.member)
     }
 }
 
-impl Slot {
+impl PartitionSlot {
     /// Moves the partition one step towards its target. Returns the member to notify.
-    fn move_on(&mut self, epoch: MemberEpoch) -> Option<MemberId> {
+    fn advance(&mut self, epoch: MemberEpoch) -> Option<MemberId> {
         match (&mut self.owner, self.target) {
             (None, None) => None,
             (None, Some(target)) => {
-                self.owner = Some(Owner { member: target, since: epoch, revoking: None });
+                self.owner =
+                    Some(PartitionOwner { member: target, assigned_epoch: epoch, revoke_epoch: None });
                 Some(target)
             }
             (Some(owner), target) if target == Some(owner.member) => {
-                owner.revoking.take().map(|_| owner.member)
+                owner.revoke_epoch.take().map(|_| owner.member)
             }
-            (Some(owner), Some(target)) if mutant::on(Mutant::GrantBeforeRelease) => {
-                *owner = Owner { member: target, since: epoch, revoking: None };
+            (Some(owner), Some(target)) if mutant::is_active(Mutant::GrantBeforeRelease) => {
+                *owner = PartitionOwner { member: target, assigned_epoch: epoch, revoke_epoch: None };
                 Some(target)
             }
-            (Some(owner), _) if owner.revoking.is_none() => {
-                owner.revoking = Some(epoch);
+            (Some(owner), _) if owner.revoke_epoch.is_none() => {
+                owner.revoke_epoch = Some(epoch);
                 Some(owner.member)
             }
             (Some(_), _) => None,

@@ -15,7 +15,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{MemberId, TopicIdPartition};
 
-pub(super) use input::Input;
+pub(super) use input::AssignorInput;
 
 /// A partition assignment strategy. Variant order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl Assignor {
     }
 
     /// Computes the target member of every partition whose topic has a subscriber.
-    pub(super) fn assign(self, input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
+    pub(super) fn assign(self, input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
         match self {
             Self::Sticky => sticky::assign(input),
             Self::Range => range::assign(input),
@@ -65,8 +65,8 @@ impl FromStr for Assignor {
             "range" => Ok(Self::Range),
             "round_robin" | "round-robin" | "roundrobin" => Ok(Self::RoundRobin),
             other => {
-                let shown: String = other.chars().take(60).collect();
-                Err(ApiError::new(ErrorCode::UnknownAssignor, format!("unknown assignor {shown:?}")))
+                let truncated: String = other.chars().take(60).collect();
+                Err(ApiError::new(ErrorCode::UnknownAssignor, format!("unknown assignor {truncated:?}")))
             }
         }
     }

@@ -4,7 +4,7 @@ use wire::ids::{TopicId, TopicIdPartition};
 
 /// A topic's ID and partition count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TopicShape {
+pub struct CatalogTopic {
     /// The topic ID.
     pub id: TopicId,
     /// Number of partitions; they are numbered from 0.
@@ -16,16 +16,16 @@ pub struct TopicShape {
 // SEAM: implemented by the metadata image, and by an in-memory map in tests.
 pub trait TopicCatalog {
     /// Looks up a topic by name.
-    fn by_name(&self, name: &str) -> Option<TopicShape>;
+    fn by_name(&self, name: &str) -> Option<CatalogTopic>;
 
     /// Looks up a topic by ID.
-    fn by_id(&self, id: TopicId) -> Option<TopicShape>;
+    fn by_id(&self, id: TopicId) -> Option<CatalogTopic>;
 
     /// Visits every topic, ordered by name.
-    fn each(&self, visit: &mut dyn FnMut(&str, TopicShape));
+    fn for_each_topic(&self, visit: &mut dyn FnMut(&str, CatalogTopic));
 
     /// True if the partition exists.
-    fn has(&self, at: TopicIdPartition) -> bool {
-        self.by_id(at.topic).is_some_and(|topic| at.partition.0 < topic.partitions)
+    fn has_partition(&self, tp: TopicIdPartition) -> bool {
+        self.by_id(tp.topic).is_some_and(|topic| tp.partition.0 < topic.partitions)
     }
 }

@@ -6,9 +6,9 @@
 //! leader sends the assignment in `SyncGroup` while the other members wait for it. Member metadata and
 //! assignments are opaque to the broker and are stored unchanged.
 //!
-//! [`LiveGroup`] is the pure state machine of one group: it takes requests and the current time, and produces
-//! responses and changes to persist. The persisted state is a [`ClassicGroup`], from which the next
-//! coordinator resumes. [`member_topics`] decodes consumer metadata so that a group can be described to
+//! [`ClassicGroupMachine`] is the pure state machine of one group: it takes requests and the current time,
+//! and produces responses and changes to persist. The persisted state is a [`ClassicGroup`], from which the
+//! next coordinator resumes. [`member_topics`] decodes consumer metadata so that a group can be described to
 //! operators.
 
 mod consumer;
@@ -19,6 +19,9 @@ mod stored;
 mod tests;
 
 pub use consumer::{assigned_partitions, member_topics};
-pub use live::{JoinCall, LeaveCall, LiveGroup, SyncCall};
-pub use state::{Answer, ClassicPhase, Joined, JoinedMember, Order, Step, StoredChange, Ticket};
+pub use live::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
+pub use state::{
+    ClassicOutput, ClassicPhase, ClassicResponse, ClassicWrite, JoinResult, JoinedMember, RequestTicket,
+    StoredChange,
+};
 pub use stored::{ClassicGroup, ClassicMember, ClassicProtocol};

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition};
 
 use super::assignor::Assignor;
-use super::cause::Cause;
+use super::cause::RebalanceReason;
 use super::classic::ClassicGroup;
 use super::error::GroupError;
 use super::member::Subscription;
 
 /// Adds a member to a group, or changes its subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Join {
+pub struct JoinCommand {
     /// The member ID, chosen at random by the client or the proposer. A retry carries the same ID, so it does
     /// not add a second member.
     pub member: MemberId,
@@ -41,7 +41,7 @@ pub struct Join {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitOffset {
     /// The partition.
-    pub at: TopicIdPartition,
+    pub topic_partition: TopicIdPartition,
     /// The offset of the next record to read.
     pub offset: Offset,
     /// Leader epoch of the last record that was read.
@@ -52,10 +52,10 @@ pub struct CommitOffset {
 
 /// Commits the offsets of several partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Commit {
+pub struct CommitCommand {
     /// The committing member and the latest epoch that it received. `None` for a non-member such as an admin
     /// tool, which may commit only while the group is empty.
-    pub by: Option<(MemberId, MemberEpoch)>,
+    pub committer: Option<(MemberId, MemberEpoch)>,
     /// The offsets to commit. Each is accepted or rejected individually.
     pub offsets: Vec<CommitOffset>,
     /// Cluster time, as Unix time in milliseconds.
@@ -67,7 +67,7 @@ pub struct Commit {
 pub enum Committer {
     /// An admin tool, or a consumer with manually assigned partitions. It may commit only while the group is
     /// empty.
-    Nobody,
+    NonMember,
     /// A member that uses the classic protocol.
     Classic {
         /// The member ID.
@@ -88,7 +88,7 @@ pub enum Committer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KafkaCommit {
     /// The committing client.
-    pub by: Committer,
+    pub committer: Committer,
     /// The offsets to commit. Each is accepted or rejected individually.
     pub offsets: Vec<CommitOffset>,
     /// Cluster time, as Unix time in milliseconds.
@@ -99,7 +99,7 @@ pub struct KafkaCommit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupCommand {
     /// A member joins or changes its subscription; the first join creates the group.
-    Join(Join),
+    Join(JoinCommand),
     /// A member has stopped reading the partitions that it was asked to release at `epoch`.
     Release {
         /// The member ID.
@@ -114,7 +114,7 @@ pub enum GroupCommand {
         /// The member ID.
         member: MemberId,
         /// True for a static member that will return: it keeps its partitions until its session times out.
-        keep_place: bool,
+        keep_assignment: bool,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
@@ -126,7 +126,7 @@ pub enum GroupCommand {
         time_ms: i64,
     },
     /// Commits offsets.
-    Commit(Commit),
+    Commit(CommitCommand),
     /// Resets offsets to arbitrary values, including earlier ones. The partitions' owners resume from the new
     /// offsets.
     Reset {
@@ -148,13 +148,13 @@ pub enum GroupCommand {
         paused: bool,
     },
     /// Deletes a group that has had neither members nor commits since a given time.
-    Forget {
+    DeleteIfIdle {
         /// The start of the idle period as seen by the coordinator. The group is kept if it has been used
         /// since.
         idle_since_ms: i64,
     },
     /// Stores the state of a classic-protocol group after a rebalance. Requires feature level 10.
-    KeepClassic {
+    StoreClassic {
         /// The complete group state, with all members.
         group: ClassicGroup,
         /// Cluster time, as Unix time in milliseconds.
@@ -174,7 +174,7 @@ pub enum GroupCommand {
     /// stored outside the group. Requires feature level 12.
     RecordLoss {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
         /// The new log start offset.
         log_start: Offset,
         /// Cluster time, as Unix time in milliseconds.
@@ -184,9 +184,9 @@ pub enum GroupCommand {
 
 /// An offset that was rejected from a commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RejectedOffset {
     /// The index of the offset in the commit.
-    pub at: u32,
+    pub index: u32,
     /// The reason for the rejection.
     pub error: GroupError,
 }
@@ -206,37 +206,37 @@ pub enum GroupReply {
     /// All offsets were committed except the rejected ones.
     Committed {
         /// The rejected offsets, in commit order.
-        refused: Vec<Refused>,
+        rejected: Vec<RejectedOffset>,
     },
 }
 
 /// When to rebalance a group after a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sharing {
+pub enum RebalanceTiming {
     /// Rebalance as part of the command.
-    Now,
+    Immediate,
     /// Rebalance once for a batch of changes. [`RebalanceOutcome::Deferred`] carries the pending rebalance.
-    Together,
+    Batched,
 }
 
 /// A rebalance that was deferred after a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owed {
+pub struct PendingRebalance {
     /// The most recent change.
-    pub(super) cause: Cause,
+    pub(super) reason: RebalanceReason,
     /// The time of the change according to the coordinator's wall clock, as Unix time in milliseconds.
     pub(super) time_ms: i64,
 }
 
 /// Whether applying a command rebalanced the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Rebalanced {
+pub enum RebalanceOutcome {
     /// The command did not trigger a rebalance.
-    Not,
+    NotNeeded,
     /// The group was rebalanced, which also satisfies any pending rebalance.
-    Now,
+    Completed,
     /// The rebalance was deferred. The caller must run it before the group's state becomes visible.
-    Later(Owed),
+    Deferred(PendingRebalance),
 }
 
 impl GroupCommand {

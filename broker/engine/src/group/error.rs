@@ -23,28 +23,28 @@ pub enum GroupError {
         member: MemberId,
     },
     /// The member sent an epoch that was never issued to it.
-    #[error("member epoch {given} was never issued to this member; its current epoch is {known}")]
+    #[error("member epoch {requested} was never issued to this member; its current epoch is {current}")]
     FencedEpoch {
         /// Epoch in the request.
-        given: MemberEpoch,
+        requested: MemberEpoch,
         /// The member's current epoch.
-        known: MemberEpoch,
+        current: MemberEpoch,
     },
     /// The partition was assigned at a later epoch than the one in the request.
-    #[error("stale member epoch {given}: partition {} was assigned at epoch {since}", .topic_partition.partition)]
-    Stale {
+    #[error("stale member epoch {requested}: partition {} was assigned at epoch {assigned_epoch}", .topic_partition.partition)]
+    StaleEpoch {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
         /// Epoch in the request.
-        given: MemberEpoch,
+        requested: MemberEpoch,
         /// The epoch at which the partition was assigned.
-        since: MemberEpoch,
+        assigned_epoch: MemberEpoch,
     },
     /// The member does not own the partition.
     #[error("the member does not own partition {}", .topic_partition.partition)]
     NotOwner {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
     },
     /// A non-member tried to commit while the group has members.
     #[error("the group has {}; only members can commit offsets", format_member_count(*.members))]
@@ -53,12 +53,12 @@ pub enum GroupError {
         members: u32,
     },
     /// The offset is lower than the committed offset.
-    #[error("offset {given} is lower than the committed offset {committed} of partition {}", .topic_partition.partition)]
-    GoesBack {
+    #[error("offset {requested} is lower than the committed offset {committed} of partition {}", .topic_partition.partition)]
+    OffsetRegression {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
         /// Offset in the request.
-        given: Offset,
+        requested: Offset,
         /// Committed offset.
         committed: Offset,
     },
@@ -76,48 +76,48 @@ pub enum GroupError {
     },
     /// A member owns the partition.
     #[error("partition {} is assigned to a member", .topic_partition.partition)]
-    Owned {
+    PartitionInUse {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
     },
     /// A size or count limit would be exceeded.
-    #[error("{what} are limited to {most}")]
-    Limit {
+    #[error("{resource} are limited to {limit}")]
+    LimitExceeded {
         /// The limited resource, as a plural phrase such as "members per group".
-        what: String,
+        resource: String,
         /// The limit.
-        most: u32,
+        limit: u32,
     },
     /// The metadata string of an offset is too long.
-    #[error("offset metadata is too large: {bytes} bytes (maximum {most})")]
+    #[error("offset metadata is too large: {bytes} bytes (maximum {limit})")]
     MetadataTooLarge {
         /// The length of the metadata, in bytes.
         bytes: u32,
         /// The limit.
-        most: u32,
+        limit: u32,
     },
     /// The partition does not exist, or its topic is deleted.
     #[error("topic {} has no partition {}", .topic_partition.topic, .topic_partition.partition)]
     UnknownPartition {
         /// The partition.
-        at: TopicIdPartition,
+        topic_partition: TopicIdPartition,
     },
     /// The group has been used since the coordinator found it idle.
     #[error("the group is no longer idle")]
     NotIdle,
     /// The group's members use an incompatible protocol.
     #[error("inconsistent group protocol: the group's members {}", describe_protocol_mismatch(.protocol_type))]
-    OtherProtocol {
+    InconsistentProtocol {
         /// The members' classic protocol type. Empty if they do not use the classic protocol.
-        spoken: String,
+        protocol_type: String,
     },
     /// The request's generation does not match the classic group's generation.
-    #[error("generation {given} does not match the current generation {known}")]
+    #[error("generation {requested} does not match the current generation {current}")]
     IllegalGeneration {
         /// Generation in the request.
-        given: i32,
+        requested: i32,
         /// The group's current generation.
-        known: i32,
+        current: i32,
     },
     /// Another process has taken over the instance id.
     #[error("fenced: another process has taken over instance ID {instance:?}")]
@@ -136,22 +136,25 @@ pub enum GroupError {
     Rebalancing,
 }
 
-fn others(spoken: &str) -> String {
-    if spoken.is_empty() {
+fn describe_protocol_mismatch(protocol_type: &str) -> String {
+    if protocol_type.is_empty() {
         return "do not use Kafka's classic protocol, or no common protocol was offered".to_owned();
     }
-    format!("use Kafka's classic protocol of type {spoken:?} and have no protocol in common with this client")
+    format!(
+        "use Kafka's classic protocol of type {protocol_type:?} and have no protocol in common with this \
+         client"
+    )
 }
 
-fn count(members: u32) -> String {
+fn format_member_count(members: u32) -> String {
     if members == 1 { "1 member".to_owned() } else { format!("{members} members") }
 }
 
 impl GroupError {
     /// Creates a [`GroupError::LimitExceeded`] error.
     #[must_use]
-    pub fn limit(what: &str, most: usize) -> Self {
-        Self::Limit { what: what.to_owned(), most: u32::try_from(most).unwrap_or(u32::MAX) }
+    pub fn limit(resource: &str, limit: usize) -> Self {
+        Self::LimitExceeded { resource: resource.to_owned(), limit: u32::try_from(limit).unwrap_or(u32::MAX) }
     }
 
     /// Returns the API error code for this error.
@@ -160,16 +163,16 @@ impl GroupError {
             Self::UnknownGroup { .. } => ErrorCode::UnknownGroup,
             Self::UnknownMember { .. } => ErrorCode::UnknownMember,
             Self::FencedEpoch { .. } => ErrorCode::FencedMemberEpoch,
-            Self::Stale { .. } => ErrorCode::StaleGeneration,
+            Self::StaleEpoch { .. } => ErrorCode::StaleGeneration,
             Self::NotOwner { .. } | Self::MembersOnly { .. } => ErrorCode::NotOwner,
-            Self::GoesBack { .. } => ErrorCode::CommitGoesBack,
+            Self::OffsetRegression { .. } => ErrorCode::CommitGoesBack,
             Self::InstanceInUse { .. } => ErrorCode::InstanceIdInUse,
-            Self::NotEmpty { .. } | Self::Owned { .. } => ErrorCode::GroupNotEmpty,
-            Self::Limit { .. } => ErrorCode::GroupLimit,
+            Self::NotEmpty { .. } | Self::PartitionInUse { .. } => ErrorCode::GroupNotEmpty,
+            Self::LimitExceeded { .. } => ErrorCode::GroupLimit,
             Self::MetadataTooLarge { .. } => ErrorCode::CommitMetadataTooLarge,
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Self::NotIdle => ErrorCode::Conflict,
-            Self::OtherProtocol { .. } => ErrorCode::OtherGroupProtocol,
+            Self::InconsistentProtocol { .. } => ErrorCode::OtherGroupProtocol,
             Self::IllegalGeneration { .. } => ErrorCode::IllegalGeneration,
             Self::FencedInstance { .. } => ErrorCode::FencedInstanceId,
             Self::UnknownInstance { .. } => ErrorCode::UnknownMember,

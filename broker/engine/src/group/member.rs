@@ -36,16 +36,16 @@ impl Subscription {
 
     /// Returns the IDs of the existing topics that match the subscription.
     pub(crate) fn resolve(&self, catalog: &dyn TopicCatalog) -> BTreeSet<TopicId> {
-        let mut found: BTreeSet<TopicId> =
+        let mut topic_ids: BTreeSet<TopicId> =
             self.topics.iter().filter_map(|name| catalog.by_name(name)).map(|topic| topic.id).collect();
         if !self.patterns.is_empty() {
-            catalog.each(&mut |name, topic| {
+            catalog.for_each_topic(&mut |name, topic| {
                 if self.patterns.iter().any(|pattern| pattern.matches(name)) {
-                    found.insert(topic.id);
+                    topic_ids.insert(topic.id);
                 }
             });
         }
-        found
+        topic_ids
     }
 }
 
@@ -65,7 +65,7 @@ pub struct Member {
     /// Session timeout, in milliseconds.
     pub session_timeout_ms: u32,
     /// The group epoch at which the member joined.
-    pub joined: MemberEpoch,
+    pub join_epoch: MemberEpoch,
     /// The epoch of the last change that affected this member. A client that reports an older epoch needs to
     /// fetch its updated assignment.
     pub epoch: MemberEpoch,
@@ -73,5 +73,5 @@ pub struct Member {
     pub joined_ms: i64,
     /// True for a static member that has left and is expected to rejoin. Its partitions are not consumed in
     /// the meantime.
-    pub away: bool,
+    pub is_away: bool,
 }

@@ -31,20 +31,20 @@ mod size;
 #[cfg(test)]
 mod tests;
 
-pub use assignment::{Assignment, Owner, Slot};
+pub use assignment::{Assignment, PartitionOwner, PartitionSlot};
 pub use assignor::Assignor;
-pub use catalog::{TopicCatalog, TopicShape};
-pub use cause::Cause;
+pub use catalog::{CatalogTopic, TopicCatalog};
+pub use cause::RebalanceReason;
 pub use command::{
-    Commit, CommitOffset, Committer, GroupCommand, GroupReply, Join, KafkaCommit, Owed, Rebalanced, Refused,
-    Sharing,
+    CommitCommand, CommitOffset, Committer, GroupCommand, GroupReply, JoinCommand, KafkaCommit,
+    PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
 };
 pub use error::GroupError;
-pub use loss::{Loss, Losses};
+pub use loss::{PartitionLoss, PartitionLosses};
 pub use member::{Member, Subscription};
-pub use offsets::{Committed, TopicOffsets};
-pub use one::{Group, Phase, Rebalance};
-pub use registry::{GroupEntry, Groups};
+pub use offsets::{OffsetAndMetadata, TopicOffsets};
+pub use one::{Group, GroupPhase, Rebalance};
+pub use registry::{ConsumerGroupRegistry, GroupEntry};
 
 /// Maximum number of groups in a cluster. Every broker keeps all of them in memory.
 pub const GROUPS_MAX: usize = 10_000;
@@ -62,4 +62,4 @@ pub const SUBSCRIPTION_BYTES_MAX: usize = 64 << 10;
 /// 16 MiB. The difference is headroom, because the assignment also grows when topics gain partitions.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 /// Maximum total size of all groups, in bytes. Every broker keeps all groups in memory and in its snapshots.
-pub const GROUPS_BYTES_MAX: usize = 64 << 20;
+pub const TOTAL_GROUP_BYTES_MAX: usize = 64 << 20;

@@ -7,7 +7,7 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 
 /// The offset that a group committed for a partition. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
+pub struct OffsetAndMetadata {
     /// The offset of the next record to read.
     pub offset: Offset,
     /// Leader epoch of the last record that was read, if the consumer sent it.
@@ -19,4 +19,4 @@ pub struct Committed {
 }
 
 /// Committed offsets of one topic.
-pub type TopicOffsets = BTreeMap<PartitionIndex, Committed>;
+pub type TopicOffsets = BTreeMap<PartitionIndex, OffsetAndMetadata>;

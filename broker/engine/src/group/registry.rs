@@ -9,14 +9,17 @@ use std::sync::Arc;
 use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
 use super::catalog::TopicCatalog;
-use super::cause::Cause;
+use super::cause::RebalanceReason;
 use super::classic::ClassicGroup;
-use super::command::{CommitOffset, Committer, GroupCommand, GroupReply, Owed, Rebalanced, Refused, Sharing};
+use super::command::{
+    CommitOffset, Committer, GroupCommand, GroupReply, PendingRebalance, RebalanceOutcome, RebalanceTiming,
+    RejectedOffset,
+};
 use super::error::GroupError;
-use super::offsets::{Committed, TopicOffsets};
-use super::one::{Group, limit};
+use super::offsets::{OffsetAndMetadata, TopicOffsets};
+use super::one::{Group, limit_error};
 use super::size::offset_bytes;
-use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_BYTES_MAX, GROUPS_MAX};
+use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
 
 /// A consumer group and its committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,73 +31,78 @@ pub struct GroupEntry {
     /// The classic-protocol state, if the group has ever had classic members.
     pub classic: Option<Arc<ClassicGroup>>,
     /// Sizes in bytes: first that of `group` plus `classic`, then that of `offsets`.
-    weight: (usize, usize),
+    sizes: (usize, usize),
 }
 
 impl GroupEntry {
     /// Creates an entry from state loaded from storage.
     pub fn new(group: Group, offsets: BTreeMap<TopicId, Arc<TopicOffsets>>) -> Self {
-        let weight = (group.bytes(), offset_bytes(&offsets));
-        Self { group: Arc::new(group), offsets, classic: None, weight }
+        let sizes = (group.bytes(), offset_bytes(&offsets));
+        Self { group: Arc::new(group), offsets, classic: None, sizes }
     }
 
     /// Returns the number of members, regardless of protocol.
-    pub fn members(&self) -> usize {
-        self.group.members.len() + self.classic_members()
+    pub fn member_count(&self) -> usize {
+        self.group.members.len() + self.classic_member_count()
     }
 
     /// Returns the number of members that use Kafka's classic protocol.
-    pub fn classic_members(&self) -> usize {
+    pub fn classic_member_count(&self) -> usize {
         self.classic.as_ref().map_or(0, |classic| classic.members.len())
     }
 
     /// The committed offset of a partition.
-    pub fn committed(&self, at: TopicIdPartition) -> Option<&Committed> {
-        self.offsets.get(&at.topic)?.get(&at.partition)
+    pub fn committed(&self, tp: TopicIdPartition) -> Option<&OffsetAndMetadata> {
+        self.offsets.get(&tp.topic)?.get(&tp.partition)
     }
 
     /// Returns the time since which the group has had no members and no commits, as Unix time in
     /// milliseconds. Returns `None` while it has members.
     pub fn idle_since_ms(&self) -> Option<i64> {
-        if self.members() > 0 {
+        if self.member_count() > 0 {
             return None;
         }
-        let commits = self.offsets.values().flat_map(|of_topic| of_topic.values()).map(|at| at.time_ms);
+        let commits = self
+            .offsets
+            .values()
+            .flat_map(|topic_offsets| topic_offsets.values())
+            .map(|committed| committed.time_ms);
         Some(commits.max().unwrap_or(i64::MIN).max(self.group.idle_since_ms))
     }
 
     fn bytes(&self) -> usize {
-        self.weight.0 + self.weight.1
+        self.sizes.0 + self.sizes.1
     }
 
-    fn set(&mut self, at: TopicIdPartition, committed: Committed) {
-        let of_topic = Arc::make_mut(self.offsets.entry(at.topic).or_default());
-        self.weight.1 += committed.bytes();
-        let before = of_topic.insert(at.partition, committed).map_or(0, |before| before.bytes());
-        assert!(before <= self.weight.1, "the tracked size must include the replaced offset");
-        self.weight.1 -= before;
+    fn set_offset(&mut self, tp: TopicIdPartition, committed: OffsetAndMetadata) {
+        let topic_offsets = Arc::make_mut(self.offsets.entry(tp.topic).or_default());
+        self.sizes.1 += committed.bytes();
+        let old_bytes =
+            topic_offsets.insert(tp.partition, committed).map_or(0, |old_bytes| old_bytes.bytes());
+        assert!(old_bytes <= self.sizes.1, "the tracked size must include the replaced offset");
+        self.sizes.1 -= old_bytes;
     }
 }
 
 /// All consumer groups of a cluster, with their committed offsets.
 #[derive(Debug, Clone, Default)]
-pub struct Groups {
+pub struct ConsumerGroupRegistry {
     groups: Arc<BTreeMap<GroupId, Arc<GroupEntry>>>,
     /// Size of all groups, in bytes.
     bytes: usize,
 }
 
-impl PartialEq for Groups {
+impl PartialEq for ConsumerGroupRegistry {
     fn eq(&self, other: &Self) -> bool {
         self.bytes == other.bytes && self.groups == other.groups
     }
 }
 
-impl Eq for Groups {}
+impl Eq for ConsumerGroupRegistry {}
 
-impl Groups {
+impl ConsumerGroupRegistry {
     /// Creates the registry from groups loaded from storage.
-    pub fn restored(groups: BTreeMap<GroupId, GroupEntry>) -> Self {
+    pub fn from_stored(groups: BTreeMap<GroupId, GroupEntry>) -> Self {
         let bytes = groups.values().map(GroupEntry::bytes).sum();
         let groups = groups.into_iter().map(|(id, entry)| (id, Arc::new(entry))).collect();
         Self { groups: Arc::new(groups), bytes }
@@ -124,22 +132,22 @@ impl Groups {
         id: &GroupId,
         command: &GroupCommand,
         catalog: &dyn TopicCatalog,
-        sharing: Sharing,
-    ) -> Result<(GroupReply, Rebalanced), GroupError> {
+        timing: RebalanceTiming,
+    ) -> Result<(GroupReply, RebalanceOutcome), GroupError> {
         let unknown = || GroupError::UnknownGroup { group: id.clone() };
         let reply = match command {
             GroupCommand::Commit(commit) => {
-                let by = commit
-                    .by
-                    .map_or(Committer::Nobody, |(member, epoch)| Committer::Member { member, epoch });
+                let committer = commit
+                    .committer
+                    .map_or(Committer::NonMember, |(member, epoch)| Committer::Member { member, epoch });
                 let (offsets, time_ms) = (&commit.offsets, commit.time_ms);
-                self.commit(id, &Committing { by, offsets, time_ms, may_go_back: false }, catalog)
+                self.commit(id, &CommitRequest { committer, offsets, time_ms, allow_rewind: false }, catalog)
             }
             GroupCommand::CommitAsKafka(commit) => {
-                let (by, offsets, time_ms) = (commit.by, &commit.offsets, commit.time_ms);
-                self.commit(id, &Committing { by, offsets, time_ms, may_go_back: true }, catalog)
+                let (committer, offsets, time_ms) = (commit.committer, &commit.offsets, commit.time_ms);
+                self.commit(id, &CommitRequest { committer, offsets, time_ms, allow_rewind: true }, catalog)
             }
-            GroupCommand::KeepClassic { group, time_ms } => self.keep_classic(id, group, *time_ms),
+            GroupCommand::StoreClassic { group, time_ms } => self.store_classic(id, group, *time_ms),
             GroupCommand::RemoveClassic { members, time_ms } => {
                 Ok(self.remove_classic(id, members, *time_ms))
             }
@@ -149,97 +157,106 @@ impl Groups {
                 self.get(id).ok_or_else(unknown)?.check_empty()?;
                 Ok(self.remove(id))
             }
-            GroupCommand::Forget { idle_since_ms } => {
+            GroupCommand::DeleteIfIdle { idle_since_ms } => {
                 if self.get(id).ok_or_else(unknown)?.idle_since_ms() != Some(*idle_since_ms) {
                     return Err(GroupError::NotIdle);
                 }
                 Ok(self.remove(id))
             }
-            other => return self.change_members(id, other, catalog, sharing),
+            other => return self.apply_membership_command(id, other, catalog, timing),
         };
-        Ok((reply?, Rebalanced::Not))
+        Ok((reply?, RebalanceOutcome::NotNeeded))
     }
 
     /// Applies a command that changes the group's members or assignment rather than its offsets.
-    fn change_members(
+    fn apply_membership_command(
         &mut self,
         id: &GroupId,
         command: &GroupCommand,
         catalog: &dyn TopicCatalog,
-        sharing: Sharing,
-    ) -> Result<(GroupReply, Rebalanced), GroupError> {
-        self.check_own_protocol(id, command)?;
+        timing: RebalanceTiming,
+    ) -> Result<(GroupReply, RebalanceOutcome), GroupError> {
+        self.check_no_classic_members(id, command)?;
         let mut group = match (self.get(id), command) {
             (Some(entry), _) => Group::clone(&entry.group),
-            (None, GroupCommand::Join(join)) => self.room_for_one(join.time_ms)?,
+            (None, GroupCommand::Join(join)) => self.try_new_group(join.time_ms)?,
             (None, _) => return Err(GroupError::UnknownGroup { group: id.clone() }),
         };
-        let owed = |cause: Option<Cause>, time_ms| cause.map(|cause| Owed { cause, time_ms });
-        let owed = match command {
-            GroupCommand::Join(join) => owed(group.join(join)?, join.time_ms),
+        let to_pending = |reason: Option<RebalanceReason>, time_ms| {
+            reason.map(|reason| PendingRebalance { reason, time_ms })
+        };
+        let pending = match command {
+            GroupCommand::Join(join) => to_pending(group.join(join)?, join.time_ms),
             GroupCommand::Release { member, epoch, partitions } => {
                 group.release(*member, *epoch, partitions)?;
                 None
             }
-            GroupCommand::Leave { member, keep_place, time_ms } => {
-                owed(group.leave(*member, *keep_place, *time_ms), *time_ms)
+            GroupCommand::Leave { member, keep_assignment: keep_place, time_ms } => {
+                to_pending(group.leave(*member, *keep_place, *time_ms), *time_ms)
             }
-            GroupCommand::Expire { member, time_ms } => owed(group.expire(*member, *time_ms), *time_ms),
+            GroupCommand::Expire { member, time_ms } => to_pending(group.expire(*member, *time_ms), *time_ms),
             GroupCommand::SetPaused { paused } => {
                 group.set_paused(*paused);
                 None
             }
             _ => None,
         };
-        let rebalanced = match owed {
-            Some(owed) if sharing == Sharing::Together && may_wait(&group, command, catalog) => {
-                Rebalanced::Later(owed)
+        let outcome = match pending {
+            Some(pending)
+                if timing == RebalanceTiming::Batched && can_defer_rebalance(&group, command, catalog) =>
+            {
+                RebalanceOutcome::Deferred(pending)
             }
-            Some(owed) => {
-                group.rebalance(catalog, owed.cause, Some(owed.time_ms));
-                Rebalanced::Now
+            Some(pending) => {
+                group.rebalance(catalog, pending.reason, Some(pending.time_ms));
+                RebalanceOutcome::Completed
             }
-            None => Rebalanced::Not,
+            None => RebalanceOutcome::NotNeeded,
         };
         let reply = match command {
             GroupCommand::Join(join) => {
-                self.check_room(id, &group)?;
-                group.joined(join.member)
+                self.check_size_limits(id, &group)?;
+                group.join_reply(join.member)
             }
             _ => GroupReply::Done,
         };
         if self.get(id).is_none_or(|entry| *entry.group != group) {
             self.put(id, group);
         }
-        Ok((reply, rebalanced))
+        Ok((reply, outcome))
     }
 
     /// Runs a deferred rebalance.
-    pub fn share_out(&mut self, id: &GroupId, owed: Owed, catalog: &dyn TopicCatalog) {
+    pub fn run_pending_rebalance(
+        &mut self,
+        id: &GroupId,
+        pending: PendingRebalance,
+        catalog: &dyn TopicCatalog,
+    ) {
         let Some(entry) = self.get(id) else { return };
         let mut group = Group::clone(&entry.group);
-        group.rebalance(catalog, owed.cause, Some(owed.time_ms));
+        group.rebalance(catalog, pending.reason, Some(pending.time_ms));
         self.put(id, group);
     }
 
     /// Builds the join reply for a member. Returns `None` if the member does not exist.
-    pub fn joined(&self, id: &GroupId, member: MemberId) -> Option<GroupReply> {
-        self.member(id, member).map(|(entry, _)| entry.group.joined(member))
+    pub fn join_reply(&self, id: &GroupId, member: MemberId) -> Option<GroupReply> {
+        self.member(id, member).map(|(entry, _)| entry.group.join_reply(member))
     }
 
     /// Rejects a join that would exceed the size limits. Growth for other reasons, such as a topic gaining
     /// partitions, is never rejected.
-    fn check_room(&self, id: &GroupId, group: &Group) -> Result<(), GroupError> {
+    fn check_size_limits(&self, id: &GroupId, group: &Group) -> Result<(), GroupError> {
         let (before, after) = (self.get(id).map_or(0, |entry| entry.group.bytes()), group.bytes());
         if after > before && after > GROUP_BYTES_MAX {
-            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
+            return Err(limit_error("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
-        self.check_total(after.saturating_sub(before))
+        self.check_total_size(after.saturating_sub(before))
     }
 
-    fn check_total(&self, more: usize) -> Result<(), GroupError> {
-        if more > 0 && self.bytes.saturating_add(more) > GROUPS_BYTES_MAX {
-            return Err(limit("bytes of group state per cluster", GROUPS_BYTES_MAX));
+    fn check_total_size(&self, additional_bytes: usize) -> Result<(), GroupError> {
+        if additional_bytes > 0 && self.bytes.saturating_add(additional_bytes) > TOTAL_GROUP_BYTES_MAX {
+            return Err(limit_error("bytes of group state per cluster", TOTAL_GROUP_BYTES_MAX));
         }
         Ok(())
     }
@@ -247,38 +264,38 @@ impl Groups {
     fn commit(
         &mut self,
         id: &GroupId,
-        commit: &Committing<'_>,
+        commit: &CommitRequest<'_>,
         catalog: &dyn TopicCatalog,
     ) -> Result<GroupReply, GroupError> {
-        self.check_committer(id, commit.by)?;
-        let begins = self.get(id).is_none();
-        if begins {
-            let group = self.room_for_one(commit.time_ms)?;
+        self.check_committer(id, commit.committer)?;
+        let is_new_group = self.get(id).is_none();
+        if is_new_group {
+            let group = self.try_new_group(commit.time_ms)?;
             self.put(id, group);
         }
-        let others = self.bytes - self.get(id).map_or(0, |entry| entry.bytes());
-        let room = GROUPS_BYTES_MAX.max(self.bytes) - others;
-        let mut refused = Vec::new();
-        self.change(id, |entry| {
-            for (place, offset) in (0..).zip(commit.offsets) {
-                if let Err(error) = may_commit(entry, commit, offset, catalog, room) {
-                    refused.push(Refused { at: place, error });
+        let other_groups_bytes = self.bytes - self.get(id).map_or(0, |entry| entry.bytes());
+        let max_bytes = TOTAL_GROUP_BYTES_MAX.max(self.bytes) - other_groups_bytes;
+        let mut rejected = Vec::new();
+        self.update(id, |entry| {
+            for (index, offset) in (0..).zip(commit.offsets) {
+                if let Err(error) = validate_offset(entry, commit, offset, catalog, max_bytes) {
+                    rejected.push(RejectedOffset { index, error });
                     continue;
                 }
-                let committed = Committed {
+                let committed = OffsetAndMetadata {
                     offset: offset.offset,
                     leader_epoch: offset.leader_epoch,
                     metadata: offset.metadata.clone(),
                     time_ms: commit.time_ms,
                 };
-                entry.set(offset.at, committed);
+                entry.set_offset(offset.topic_partition, committed);
             }
         });
-        if begins && refused.len() == commit.offsets.len() {
+        if is_new_group && rejected.len() == commit.offsets.len() {
             // No offset was accepted, so the new group is not needed.
             self.remove(id);
         }
-        Ok(GroupReply::Committed { refused })
+        Ok(GroupReply::Committed { rejected })
     }
 
     /// Validates a commit without applying it. Returns the offsets that would be rejected, each with its
@@ -286,33 +303,33 @@ impl Groups {
     ///
     /// # Errors
     /// Returns an error if the committer may not commit any offsets.
-    pub fn refused(
+    pub fn check_commit(
         &self,
         id: &GroupId,
-        by: Option<Committer>,
+        committer: Option<Committer>,
         offsets: &[CommitOffset],
         catalog: &dyn TopicCatalog,
-    ) -> Result<Vec<Refused>, GroupError> {
-        by.map_or(Ok(()), |by| self.check_committer(id, by))?;
-        let by = by.unwrap_or(Committer::Nobody);
-        let nobody = Arc::default();
-        let entry = self.get(id).unwrap_or(&nobody);
-        let commit = Committing { by, offsets, time_ms: 0, may_go_back: true };
-        let room =
-            GROUPS_BYTES_MAX.max(self.bytes) - (self.bytes - self.get(id).map_or(0, |entry| entry.bytes()));
-        let refusal = |(at, offset)| {
-            let refused = may_commit(entry, &commit, offset, catalog, room);
-            refused.err().map(|error| Refused { at, error })
+    ) -> Result<Vec<RejectedOffset>, GroupError> {
+        committer.map_or(Ok(()), |committer| self.check_committer(id, committer))?;
+        let committer = committer.unwrap_or(Committer::NonMember);
+        let empty_entry = Arc::default();
+        let entry = self.get(id).unwrap_or(&empty_entry);
+        let commit = CommitRequest { committer, offsets, time_ms: 0, allow_rewind: true };
+        let max_bytes = TOTAL_GROUP_BYTES_MAX.max(self.bytes)
+            - (self.bytes - self.get(id).map_or(0, |entry| entry.bytes()));
+        let to_rejection = |(index, offset)| {
+            let result = validate_offset(entry, &commit, offset, catalog, max_bytes);
+            result.err().map(|error| RejectedOffset { index, error })
         };
-        Ok((0..).zip(offsets).filter_map(refusal).collect())
+        Ok((0..).zip(offsets).filter_map(to_rejection).collect())
     }
 
     /// Commits offsets that were validated earlier, such as those of a transaction, regardless of the group's
     /// current members.
-    pub fn settle(
+    pub fn commit_validated(
         &mut self,
         id: &GroupId,
-        offsets: BTreeMap<TopicIdPartition, Committed>,
+        offsets: BTreeMap<TopicIdPartition, OffsetAndMetadata>,
         time_ms: i64,
         catalog: &dyn TopicCatalog,
     ) {
@@ -321,9 +338,9 @@ impl Groups {
             // it.
             self.put(id, Group::new(time_ms));
         }
-        self.change(id, |entry| {
-            let there = offsets.into_iter().filter(|(at, _)| catalog.has(*at));
-            there.for_each(|(at, committed)| entry.set(at, committed));
+        self.update(id, |entry| {
+            let existing = offsets.into_iter().filter(|(tp, _)| catalog.has_partition(*tp));
+            existing.for_each(|(tp, committed)| entry.set_offset(tp, committed));
         });
     }
 
@@ -334,24 +351,27 @@ impl Groups {
         time_ms: i64,
         catalog: &dyn TopicCatalog,
     ) -> Result<GroupReply, GroupError> {
-        if let Some((at, _)) = offsets.iter().find(|(at, _)| !catalog.has(*at)) {
-            return Err(GroupError::UnknownPartition { at: *at });
+        if let Some((tp, _)) = offsets.iter().find(|(tp, _)| !catalog.has_partition(*tp)) {
+            return Err(GroupError::UnknownPartition { topic_partition: *tp });
         }
-        if let Some(entry) = self.get(id).filter(|entry| entry.classic_members() > 0) {
+        if let Some(entry) = self.get(id).filter(|entry| entry.classic_member_count() > 0) {
             // Classic members would not notice the reset and would overwrite it with their next commit.
             entry.check_empty()?;
         }
         let mut group = match self.get(id) {
             Some(entry) => Group::clone(&entry.group),
-            None => self.room_for_one(time_ms)?,
+            None => self.try_new_group(time_ms)?,
         };
-        let fresh = |offset| Committed { offset, leader_epoch: None, metadata: String::new(), time_ms };
-        let blank = fresh(wire::ids::Offset(0)).bytes();
-        let known = |at| self.get(id).and_then(|entry| entry.committed(at)).is_some();
-        self.check_total(blank * offsets.iter().filter(|(at, _)| !known(*at)).count())?;
-        group.renew(offsets.iter().map(|(at, _)| *at));
+        let new_offset =
+            |offset| OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), time_ms };
+        let bytes_per_offset = new_offset(wire::ids::Offset(0)).bytes();
+        let has_offset = |tp| self.get(id).and_then(|entry| entry.committed(tp)).is_some();
+        self.check_total_size(bytes_per_offset * offsets.iter().filter(|(tp, _)| !has_offset(*tp)).count())?;
+        group.bump_partition_epochs(offsets.iter().map(|(tp, _)| *tp));
         self.put(id, group);
-        self.change(id, |entry| offsets.iter().for_each(|(at, offset)| entry.set(*at, fresh(*offset))));
+        self.update(id, |entry| {
+            offsets.iter().for_each(|(tp, offset)| entry.set_offset(*tp, new_offset(*offset)))
+        });
         Ok(GroupReply::Done)
     }
 
@@ -362,19 +382,19 @@ impl Groups {
         catalog: &dyn TopicCatalog,
     ) -> Result<GroupReply, GroupError> {
         let entry = self.get(id).ok_or_else(|| GroupError::UnknownGroup { group: id.clone() })?;
-        entry.check_unread(partitions, catalog)?;
-        if let Some(at) = partitions.iter().find(|at| entry.group.assignment.owner(**at).is_some()) {
-            return Err(GroupError::Owned { at: *at });
+        entry.check_not_subscribed(partitions, catalog)?;
+        if let Some(tp) = partitions.iter().find(|tp| entry.group.assignment.owner(**tp).is_some()) {
+            return Err(GroupError::PartitionInUse { topic_partition: *tp });
         }
-        self.change(id, |entry| {
-            for at in partitions {
-                let Some(of_topic) = entry.offsets.get_mut(&at.topic) else { continue };
-                if of_topic.contains_key(&at.partition) {
-                    let removed = Arc::make_mut(of_topic).remove(&at.partition);
-                    entry.weight.1 -= removed.map_or(0, |removed| removed.bytes());
+        self.update(id, |entry| {
+            for tp in partitions {
+                let Some(topic_offsets) = entry.offsets.get_mut(&tp.topic) else { continue };
+                if topic_offsets.contains_key(&tp.partition) {
+                    let removed = Arc::make_mut(topic_offsets).remove(&tp.partition);
+                    entry.sizes.1 -= removed.map_or(0, |removed| removed.bytes());
                 }
-                if of_topic.is_empty() {
-                    entry.offsets.remove(&at.topic);
+                if topic_offsets.is_empty() {
+                    entry.offsets.remove(&tp.topic);
                 }
             }
         });
@@ -389,26 +409,26 @@ impl Groups {
         time_ms: Option<i64>,
         catalog: &dyn TopicCatalog,
     ) {
-        let concerned: Vec<(GroupId, Arc<Group>)> = self
+        let affected: Vec<(GroupId, Arc<Group>)> = self
             .groups
             .iter()
-            .filter(|(_, entry)| entry.group.is_concerned(name, topic))
+            .filter(|(_, entry)| entry.group.is_affected_by_topic(name, topic))
             .map(|(id, entry)| (id.clone(), entry.group.clone()))
             .collect();
-        for (id, group) in concerned {
+        for (id, group) in affected {
             let mut group = Group::clone(&group);
-            group.rebalance(catalog, Cause::Topic { name: name.to_owned() }, time_ms);
+            group.rebalance(catalog, RebalanceReason::TopicChanged { name: name.to_owned() }, time_ms);
             self.put(&id, group);
         }
     }
 
     /// Removes the committed offsets of a topic whose data has been permanently deleted.
     pub fn topic_purged(&mut self, topic: TopicId) {
-        let having = self.groups.iter().filter(|(_, entry)| entry.offsets.contains_key(&topic));
-        for id in having.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.change(&id, |entry| {
-                let gone = entry.offsets.remove(&topic).unwrap_or_default();
-                entry.weight.1 -= gone.values().map(Committed::bytes).sum::<usize>();
+        let with_offsets = self.groups.iter().filter(|(_, entry)| entry.offsets.contains_key(&topic));
+        for id in with_offsets.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.update(&id, |entry| {
+                let removed = entry.offsets.remove(&topic).unwrap_or_default();
+                entry.sizes.1 -= removed.values().map(OffsetAndMetadata::bytes).sum::<usize>();
             });
         }
     }
@@ -419,39 +439,39 @@ impl Groups {
         Some((entry, entry.group.members.get(&member)?))
     }
 
-    fn room_for_one(&self, time_ms: i64) -> Result<Group, GroupError> {
+    fn try_new_group(&self, time_ms: i64) -> Result<Group, GroupError> {
         if self.groups.len() >= GROUPS_MAX {
-            return Err(limit("groups per cluster", GROUPS_MAX));
+            return Err(limit_error("groups per cluster", GROUPS_MAX));
         }
         let group = Group::new(time_ms);
-        self.check_total(group.bytes())?;
+        self.check_total_size(group.bytes())?;
         Ok(group)
     }
 
     /// Modifies an entry and updates the total size. The entry is cloned first if it is shared with an older
     /// state.
-    fn change<T>(&mut self, id: &GroupId, change: impl FnOnce(&mut GroupEntry) -> T) -> T {
+    fn update<T>(&mut self, id: &GroupId, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).entry(id.clone()).or_default());
         let before = entry.bytes();
         assert!(before <= self.bytes, "the total size must include this group's size");
-        let changed = change(entry);
+        let result = update(entry);
         debug_assert_eq!(
-            entry.weight.1,
+            entry.sizes.1,
             offset_bytes(&entry.offsets),
             "the tracked size must match the group's offsets"
         );
         self.bytes = self.bytes - before + entry.bytes();
-        changed
+        result
     }
 
     fn put(&mut self, id: &GroupId, group: Group) {
-        group.assert_members();
-        self.change(id, |entry| {
+        group.assert_member_invariants();
+        self.update(id, |entry| {
             assert!(entry.group.epoch <= group.epoch, "a group's epoch must not decrease");
             assert!(entry.group.generation <= group.generation, "a group's generation must not decrease");
-            let is_mixed = !group.members.is_empty() && entry.classic_members() > 0;
+            let is_mixed = !group.members.is_empty() && entry.classic_member_count() > 0;
             assert!(!is_mixed, "a group must not mix classic and non-classic members");
-            entry.weight.0 = group.bytes() + entry.classic.as_ref().map_or(0, |classic| classic.bytes());
+            entry.sizes.0 = group.bytes() + entry.classic.as_ref().map_or(0, |classic| classic.bytes());
             entry.group = Arc::new(group);
         });
     }
@@ -466,55 +486,62 @@ impl Groups {
 }
 
 /// A commit in a form that is independent of the client protocol.
-struct Committing<'a> {
-    by: Committer,
+struct CommitRequest<'a> {
+    committer: Committer,
     offsets: &'a [CommitOffset],
     time_ms: i64,
     /// True if an offset lower than the committed one is accepted.
-    may_go_back: bool,
+    allow_rewind: bool,
 }
 
 /// Returns true if the rebalance can be deferred. It cannot if a member subscribes to new topics, because
 /// only the rebalance shows whether their partitions fit within the group's size limit.
-fn may_wait(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -> bool {
+fn can_defer_rebalance(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -> bool {
     match command {
-        GroupCommand::Join(join) => group.knows_topics_of(&join.subscription, catalog),
+        GroupCommand::Join(join) => group.has_all_topics_assigned(&join.subscription, catalog),
         _ => true,
     }
 }
 
 /// Checks invariant I12 for one partition, and that the group does not exceed `max_bytes` with the new
 /// offset.
-fn may_commit(
+fn validate_offset(
     entry: &GroupEntry,
-    commit: &Committing<'_>,
+    commit: &CommitRequest<'_>,
     offset: &CommitOffset,
     catalog: &dyn TopicCatalog,
-    room: usize,
+    max_bytes: usize,
 ) -> Result<(), GroupError> {
-    let at = offset.at;
+    let tp = offset.topic_partition;
     if offset.metadata.len() > COMMIT_METADATA_BYTES_MAX {
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let (bytes, most) = (count(offset.metadata.len()), count(COMMIT_METADATA_BYTES_MAX));
-        return Err(GroupError::MetadataTooLarge { bytes, most });
+        let to_u32 = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let (bytes, limit) = (to_u32(offset.metadata.len()), to_u32(COMMIT_METADATA_BYTES_MAX));
+        return Err(GroupError::MetadataTooLarge { bytes, limit });
     }
-    if !catalog.has(at) {
-        return Err(GroupError::UnknownPartition { at });
+    if !catalog.has_partition(tp) {
+        return Err(GroupError::UnknownPartition { topic_partition: tp });
     }
-    if let Committer::Member { member, epoch: given } = commit.by {
-        let owner = entry.group.assignment.owner(at).filter(|owner| owner.member == member);
-        let since = owner.ok_or(GroupError::NotOwner { at })?.since;
-        if given < since {
-            return Err(GroupError::Stale { at, given, since });
+    if let Committer::Member { member, epoch: requested } = commit.committer {
+        let owner = entry.group.assignment.owner(tp).filter(|owner| owner.member == member);
+        let assigned_epoch = owner.ok_or(GroupError::NotOwner { topic_partition: tp })?.assigned_epoch;
+        if requested < assigned_epoch {
+            return Err(GroupError::StaleEpoch { topic_partition: tp, requested, assigned_epoch });
         }
     }
-    let known = entry.committed(at);
-    if let Some(known) = known.filter(|known| !commit.may_go_back && known.offset > offset.offset) {
-        return Err(GroupError::GoesBack { at, given: offset.offset, committed: known.offset });
+    let current = entry.committed(tp);
+    if let Some(current) = current.filter(|current| !commit.allow_rewind && current.offset > offset.offset) {
+        return Err(GroupError::OffsetRegression {
+            topic_partition: tp,
+            requested: offset.offset,
+            committed: current.offset,
+        });
     }
-    let (before, after) = (known.map_or(0, Committed::bytes), Committed::bytes_with(&offset.metadata));
-    if after > before && entry.bytes() - before + after > room {
-        return Err(limit("bytes of group state per cluster", GROUPS_BYTES_MAX));
+    let (before, after) = (
+        current.map_or(0, OffsetAndMetadata::bytes),
+        OffsetAndMetadata::bytes_with_metadata(&offset.metadata),
+    );
+    if after > before && entry.bytes() - before + after > max_bytes {
+        return Err(limit_error("bytes of group state per cluster", TOTAL_GROUP_BYTES_MAX));
     }
     Ok(())
 }

@@ -9,32 +9,32 @@ use std::sync::Arc;
 use wire::ids::TopicId;
 
 use super::member::{Member, Subscription};
-use super::offsets::{Committed, TopicOffsets};
+use super::offsets::{OffsetAndMetadata, TopicOffsets};
 use super::one::Group;
 
 /// Size of a member excluding its strings, in bytes.
-const MEMBER: usize = 128;
+const MEMBER_BYTES: usize = 128;
 /// Size of a partition in an assignment, in bytes.
-const SLOT: usize = 80;
+const SLOT_BYTES: usize = 80;
 /// Size of a committed offset, including its partition index but excluding its metadata string, in bytes.
-const OFFSET: usize = 48;
+const OFFSET_BYTES: usize = 48;
 /// Fixed size of a group, in bytes.
-const AROUND: usize = 512;
+const GROUP_OVERHEAD_BYTES: usize = 512;
 /// Size of a string's length prefix, in bytes.
-const TEXT: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 
 impl Subscription {
     /// Returns the size of the topic names and patterns, in bytes.
     pub fn bytes(&self) -> usize {
         let patterns = self.patterns.iter().map(|pattern| pattern.as_str().len());
-        self.topics.iter().map(String::len).chain(patterns).map(|bytes| bytes + TEXT).sum()
+        self.topics.iter().map(String::len).chain(patterns).map(|bytes| bytes + LENGTH_PREFIX_BYTES).sum()
     }
 }
 
 impl Member {
     fn bytes(&self) -> usize {
         let instance = self.instance.as_ref().map_or(0, String::len);
-        MEMBER + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
+        MEMBER_BYTES + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
     }
 }
 
@@ -42,22 +42,22 @@ impl Group {
     /// Size of members and assignment, in bytes.
     pub fn bytes(&self) -> usize {
         let members: usize = self.members.values().map(Member::bytes).sum();
-        AROUND + members + SLOT * self.assignment.slots().len()
+        GROUP_OVERHEAD_BYTES + members + SLOT_BYTES * self.assignment.slots().len()
     }
 }
 
-impl Committed {
+impl OffsetAndMetadata {
     /// Returns the size of the offset including its metadata string, in bytes.
     pub fn bytes(&self) -> usize {
-        Self::bytes_with(&self.metadata)
+        Self::bytes_with_metadata(&self.metadata)
     }
 
-    pub(crate) fn bytes_with(metadata: &str) -> usize {
-        OFFSET + metadata.len()
+    pub(crate) fn bytes_with_metadata(metadata: &str) -> usize {
+        OFFSET_BYTES + metadata.len()
     }
 }
 
 /// Size of all offsets of a group, in bytes.
 pub(super) fn offset_bytes(offsets: &BTreeMap<TopicId, Arc<TopicOffsets>>) -> usize {
-    offsets.values().flat_map(|of_topic| of_topic.values()).map(Committed::bytes).sum()
+    offsets.values().flat_map(|topic_offsets| topic_offsets.values()).map(OffsetAndMetadata::bytes).sum()
 }

@@ -17,40 +17,40 @@ use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
 use super::command::Command;
-use super::core::Core;
+use super::core::MetadataCore;
 use super::heartbeats::no_coordinator;
 use super::leases;
-use super::proposer::{Attempt, propose_here};
+use super::proposer::{ProposeOutcome, propose_local};
 use crate::group::GroupCommand;
-use crate::group::classic::{JoinCall, LeaveCall, StoredChange, SyncCall};
+use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredChange};
 
-use table::{Queued, Table};
+use table::{ClassicGroupTable, QueuedGroupWrite};
 
 /// Interval between two clock ticks.
-const LOOK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Tick interval while there are no groups or another broker is the leader.
-const LOOK_IDLE: Duration = Duration::from_millis(500);
+const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of group changes in one proposal.
-const STORED_AT_ONCE: usize = 256;
+const MAX_WRITES_PER_BATCH: usize = 256;
 /// Timeout for one proposal.
-const LIMIT: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff before retrying a proposal.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A classic protocol request whose response may have to wait for other members.
 #[derive(Debug)]
-pub enum ClassicCall {
+pub enum ClassicRequest {
     /// A `JoinGroup` request.
-    Join(JoinCall),
+    Join(ClassicJoinRequest),
     /// A `SyncGroup` request: a member asks for its assignment.
-    Sync(SyncCall),
+    Sync(ClassicSyncRequest),
     /// A `LeaveGroup` request for one or more members.
-    Leave(Vec<LeaveCall>),
+    Leave(Vec<ClassicLeaveRequest>),
 }
 
 /// The identity that a group member sends with its requests.
 #[derive(Debug, Clone)]
-pub struct ClassicIdentity {
+pub struct ClassicMemberKey {
     /// The member id.
     pub member: MemberId,
     /// The member's `group.instance.id`, if it is a static member.
@@ -64,24 +64,24 @@ pub struct ClassicIdentity {
 /// # Errors
 /// `NotCoordinator` if this broker is not the metadata leader, or `CoordinatorLoading` until it has applied
 /// everything that earlier leaders committed. In both cases, pending requests from an earlier term fail.
-pub(super) fn enter(core: &Core) -> Result<MutexGuard<'_, Table>, ApiError> {
-    let leads = core.leads();
-    let begun = leases::begin(core);
-    let (term, now) = locked(&core.sessions).standing();
+pub(super) fn lock_table(core: &MetadataCore) -> Result<MutexGuard<'_, ClassicGroupTable>, ApiError> {
+    let is_leader = core.is_leader();
+    let quorum_age = leases::refresh_sessions(core);
+    let (term, now) = locked(&core.sessions).term_and_clock();
     let mut table = locked(&core.classic.table);
-    if !leads {
-        table.end();
+    if !is_leader {
+        table.clear();
         return Err(no_coordinator());
     }
-    if begun.is_none() {
+    if quorum_age.is_none() {
         if table.term != term {
-            table.end();
+            table.clear();
         }
         let message = "the group coordinator is still loading";
         return Err(ApiError::new(ErrorCode::CoordinatorLoading, message).retry_after_ms(100));
     }
     if table.term != term {
-        table.begin(term, now, &core.image());
+        table.start_term(term, now, &core.image());
     }
     table.now = now;
     Ok(table)
@@ -89,68 +89,68 @@ pub(super) fn enter(core: &Core) -> Result<MutexGuard<'_, Table>, ApiError> {
 
 /// Runs the coordinator loop until `token` is cancelled. It does nothing while another broker is the metadata
 /// leader.
-pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
     loop {
         let idle = locked(&core.classic.table).groups.is_empty();
         tokio::select! {
             biased;
             () = token.cancelled() => return,
-            () = core.classic.ordered.notified() => {}
-            () = tokio::time::sleep(if idle { LOOK_IDLE } else { LOOK }) => {}
+            () = core.classic.write_queued.notified() => {}
+            () = tokio::time::sleep(if idle { IDLE_TICK_INTERVAL } else { TICK_INTERVAL }) => {}
         }
-        if let Ok(mut table) = enter(&core) {
-            table.pass();
+        if let Ok(mut table) = lock_table(&core) {
+            table.tick();
         }
-        let (term, orders, is_more) = {
+        let (term, writes, has_more) = {
             let mut table = locked(&core.classic.table);
-            let count = table.orders.len().min(STORED_AT_ONCE);
-            let orders: Vec<Queued> = table.orders.drain(..count).collect();
-            (table.term, orders, !table.orders.is_empty())
+            let count = table.writes.len().min(MAX_WRITES_PER_BATCH);
+            let writes: Vec<QueuedGroupWrite> = table.writes.drain(..count).collect();
+            (table.term, writes, !table.writes.is_empty())
         };
-        if !orders.is_empty() {
+        if !writes.is_empty() {
             tokio::select! {
                 biased;
                 () = token.cancelled() => return,
-                () = store(&core, term, orders) => {}
+                () = persist(&core, term, writes) => {}
             }
         }
-        if is_more {
-            core.classic.ordered.notify_one();
+        if has_more {
+            core.classic.write_queued.notify_one();
         }
     }
 }
 
 /// Persists a batch of group changes in order. Only one batch is in flight at a time, and changes that arrive
 /// meanwhile go into the next batch.
-async fn store(core: &Core, term: u64, orders: Vec<Queued>) {
+async fn persist(core: &MetadataCore, term: u64, writes: Vec<QueuedGroupWrite>) {
     let time_ms = core.now_ms();
-    let command = |queued: &Queued| {
-        let command = match queued.change.clone() {
-            StoredChange::Keep(group) => GroupCommand::KeepClassic { group, time_ms },
+    let command = |write: &QueuedGroupWrite| {
+        let command = match write.change.clone() {
+            StoredChange::Replace(group) => GroupCommand::StoreClassic { group, time_ms },
             StoredChange::Remove(members) => GroupCommand::RemoveClassic { members, time_ms },
         };
-        Command::Group { id: queued.group.clone(), command }
+        Command::Group { id: write.group.clone(), command }
     };
-    let commands: Vec<Command> = orders.iter().map(command).collect();
+    let commands: Vec<Command> = writes.iter().map(command).collect();
     let results: Vec<Result<(), ApiError>> = loop {
-        match propose_here(core, commands.clone(), LIMIT).await {
-            Attempt::Applied(replies) => {
+        match propose_local(core, commands.clone(), PROPOSE_TIMEOUT).await {
+            ProposeOutcome::Applied(replies) => {
                 break replies
                     .results
                     .into_iter()
                     .map(|result| result.map(drop).map_err(Into::into))
                     .collect();
             }
-            Attempt::Refused(error) => break vec![Err(error); orders.len()],
+            ProposeOutcome::Rejected(error) => break vec![Err(error); writes.len()],
             // Retrying is safe because no other change to these groups is persisted in between.
-            Attempt::NotLeader | Attempt::Unknown(_) => {
+            ProposeOutcome::NotLeader | ProposeOutcome::Unknown(_) => {
                 // This broker may still be the leader even though no quorum responds, so check whether the
                 // term has ended.
-                drop(enter(core));
+                drop(lock_table(core));
                 if locked(&core.classic.table).term != term {
                     return;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
         }
     };
@@ -159,10 +159,13 @@ async fn store(core: &Core, term: u64, orders: Vec<Queued>) {
         return;
     }
     let now = table.now;
-    for (queued, result) in orders.into_iter().zip(results) {
-        if let Some(group) = table.groups.get_mut(&queued.group) {
-            queued.numbers.into_iter().for_each(|number| group.at(now).stored(number, result.clone()));
+    for (write, result) in writes.into_iter().zip(results) {
+        if let Some(group) = table.groups.get_mut(&write.group) {
+            write
+                .sequences
+                .into_iter()
+                .for_each(|number| group.set_time(now).on_write_complete(number, result.clone()));
         }
-        table.settle(&queued.group);
+        table.process_output(&write.group);
     }
 }

@@ -28,7 +28,7 @@ pub const DEFAULTS: [(&str, &str); 5] = [
 
 /// The parsed cleanup settings of a topic.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Cleanup {
+pub struct CleanupPolicy {
     /// Whether records are deleted when they exceed the retention time or size.
     pub deletes: bool,
     /// Whether the topic is compacted, which keeps only the latest record of each key.
@@ -41,18 +41,18 @@ pub struct Cleanup {
     pub compaction_lag_ms: u64,
 }
 
-impl Cleanup {
+impl CleanupPolicy {
     /// Builds the policy from a topic's overridden settings, using defaults for the rest.
-    pub fn of(overridden: &BTreeSet<String>) -> Self {
+    pub fn from_overrides(overridden: &BTreeSet<String>) -> Self {
         let [policy, ratio, retention, lag, _] =
-            DEFAULTS.map(|(key, default)| value(overridden, key).unwrap_or(default));
-        let number = |text: &str| text.parse().unwrap_or_default();
+            DEFAULTS.map(|(key, default)| override_value(overridden, key).unwrap_or(default));
+        let parse_number = |text: &str| text.parse().unwrap_or_default();
         Self {
             deletes: policy.contains("delete"),
             compacts: policy.contains("compact"),
             dirty_ratio: ratio.parse().unwrap_or_default(),
-            delete_retention_ms: number(retention),
-            compaction_lag_ms: number(lag),
+            delete_retention_ms: parse_number(retention),
+            compaction_lag_ms: parse_number(lag),
         }
     }
 
@@ -63,15 +63,15 @@ impl Cleanup {
 }
 
 /// Looks up the value of `key` in a topic's overridden settings.
-pub fn value<'a>(overridden: &'a BTreeSet<String>, key: &str) -> Option<&'a str> {
+pub fn override_value<'a>(overridden: &'a BTreeSet<String>, key: &str) -> Option<&'a str> {
     overridden.iter().find_map(|entry| entry.strip_prefix(key)?.strip_prefix('='))
 }
 
 /// Validates a setting's value and returns its stored form. The error describes the expected format.
-pub(super) fn read(
+pub(super) fn parse_setting(
     key: &str,
     text: &str,
-    duration_ms: fn(&str) -> Option<u64>,
+    parse_duration_ms: fn(&str) -> Option<u64>,
 ) -> Result<String, &'static str> {
     let text = text.trim().to_ascii_lowercase();
     match key {
@@ -82,17 +82,17 @@ pub(super) fn read(
             is_known.then_some(policy).ok_or("delete, compact, or compact,delete")
         }
         DIRTY_RATIO => {
-            let is_share = text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
-            is_share.then_some(text).ok_or("a number from 0 to 1")
+            let is_ratio = text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
+            is_ratio.then_some(text).ok_or("a number from 0 to 1")
         }
         MAX_COMPACTION_LAG_MS if text == NO_MAX_LAG || text == "-1" => Ok(NO_MAX_LAG.to_owned()),
         MAX_COMPACTION_LAG_MS => {
-            let lag_ms = duration_ms(&text).filter(|ms| *ms > 0);
+            let lag_ms = parse_duration_ms(&text).filter(|ms| *ms > 0);
             lag_ms
                 .map(|ms| ms.to_string())
                 .ok_or("a positive number of milliseconds, a duration such as 7d or 12h, or none")
         }
-        _ => duration_ms(&text)
+        _ => parse_duration_ms(&text)
             .map(|ms| ms.to_string())
             .ok_or("a number of milliseconds, or a duration such as 7d or 12h"),
     }
@@ -103,17 +103,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_deletes_unless_it_was_told_otherwise() {
-        let of = |entries: &[&str]| Cleanup::of(&entries.iter().map(|entry| (*entry).to_owned()).collect());
-        let plain = of(&["retention_ms"]);
-        assert_eq!((plain.deletes, plain.compacts, plain.delete_retention_ms), (true, false, 24 * 3_600_000));
-        let both = of(&[
+    fn cleanup_policy_defaults_to_delete() {
+        let policy = |entries: &[&str]| {
+            CleanupPolicy::from_overrides(&entries.iter().map(|entry| (*entry).to_owned()).collect())
+        };
+        let defaults = policy(&["retention_ms"]);
+        assert_eq!(
+            (defaults.deletes, defaults.compacts, defaults.delete_retention_ms),
+            (true, false, 24 * 3_600_000)
+        );
+        let both = policy(&[
             "cleanup_policy=compact,delete",
             "min_cleanable_dirty_ratio=0.01",
             "min_compaction_lag_ms=7",
         ]);
         assert_eq!((both.deletes, both.compacts, both.compaction_lag_ms), (true, true, 7));
         assert!((both.dirty_ratio - 0.01).abs() < f64::EPSILON);
-        assert!(!of(&["cleanup_policy=compact"]).deletes);
+        assert!(!policy(&["cleanup_policy=compact"]).deletes);
     }
 }

@@ -16,23 +16,23 @@ pub(crate) const SNAPSHOT: u8 = 2;
 /// Envelope kind of a request between brokers.
 pub(crate) const REQUEST: u8 = 4;
 /// Envelope kind of a response between brokers.
-pub(crate) const ANSWER: u8 = 5;
+pub(crate) const RESPONSE: u8 = 5;
 /// Envelope kind of a snapshot section with consumer groups.
 pub(crate) const GROUPS: u8 = 6;
 /// Envelope kind of the snapshot section with the registered broker starts.
 pub(crate) const STARTS: u8 = 7;
 /// Envelope kind of a broker's Paxos acceptor state for cluster bootstrap.
-pub(crate) const PROMISES: u8 = 8;
+pub(crate) const ACCEPTOR_STATE: u8 = 8;
 /// Envelope kind of a single tagged field.
 pub(crate) const FIELD: u8 = 9;
 /// Envelope kind of the snapshot section with the tagged fields of stored structures.
-pub(crate) const GAINED: u8 = 10;
+pub(crate) const TAGGED_FIELDS: u8 = 10;
 /// Envelope kind of a snapshot section with one queue.
 pub(crate) const QUEUE: u8 = 11;
 /// Envelope kind of a snapshot section with security entries.
-pub(crate) const SECURED: u8 = 12;
+pub(crate) const SECURITY: u8 = 12;
 /// Envelope kind of the snapshot section with the fenced replicas.
-pub(crate) const BARRED: u8 = 13;
+pub(crate) const FENCED_REPLICAS: u8 = 13;
 /// Envelope kind of a snapshot section with operator jobs and the data directories of removed brokers.
 pub(crate) const JOBS: u8 = 14;
 /// Envelope kind of a snapshot section with the members of classic protocol groups.
@@ -87,7 +87,7 @@ pub enum DecodeError {
     },
     /// The data is well-formed, but its sections are inconsistent with each other.
     #[error("inconsistent metadata: {0}")]
-    Contradiction(&'static str),
+    Inconsistent(&'static str),
     /// The encoded Raft membership is corrupt.
     #[error("the Raft membership is corrupt")]
     Membership(#[source] raft_store::entry::EntryError),

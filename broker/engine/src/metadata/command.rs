@@ -15,10 +15,10 @@ use wire::ids::{
 
 use super::codec::{self, DecodeError};
 use super::error::MetaError;
-use super::fields::Fields;
+use super::fields::TaggedFields;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEnd, StartJob};
-use super::marks::MarksChange;
+use super::marks::TopicAttributesChange;
 use super::secret_text::SecretText;
 use super::topic_config::{TopicConfig, TopicSetting};
 use crate::group::{GroupCommand, GroupReply};
@@ -55,7 +55,7 @@ pub struct ChangeTopic {
     /// Settings to reset, each with its default value.
     pub reset: Vec<TopicSetting>,
     /// Changes to the labels and to deletion protection.
-    pub marks: MarksChange,
+    pub attributes: TopicAttributesChange,
 }
 
 /// Reports that a replica became the leader of its partition.
@@ -113,7 +113,7 @@ impl StoredQueue {
     ///
     /// # Errors
     /// If the settings are not valid JSON queue settings.
-    pub fn read(&self) -> Result<Queue, serde_json::Error> {
+    pub fn to_queue(&self) -> Result<Queue, serde_json::Error> {
         let settings = serde_json::from_str(&self.settings.0)?;
         let Self { name, id, version, created_ms, .. } = self;
         Ok(Queue { id: *id, name: name.clone(), version: *version, created_ms: *created_ms, settings })
@@ -248,7 +248,7 @@ pub enum Command {
         level: u32,
     },
     /// Reports the start history in a broker's data directory and registers the latest start. It is rejected
-    /// if the history lacks the previously registered start; see [`raft_store::Starts`].
+    /// if the history lacks the previously registered start; see [`raft_store::StartHistory`].
     RegisterStart {
         /// The broker.
         broker: BrokerId,
@@ -260,11 +260,11 @@ pub enum Command {
         tokens: Vec<u64>,
     },
     /// Like [`Command::RegisterBroker`], with tagged fields.
-    Register {
+    RegisterBrokerWithFields {
         /// The broker's registration.
         broker: BrokerRegistration,
         /// The registration's tagged fields; see [`super::image::BrokerEntry::tagged_fields`].
-        gained: Fields,
+        tagged_fields: TaggedFields,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
@@ -278,7 +278,7 @@ pub enum Command {
         id: QueueId,
     },
     /// Atomically updates security entries, such as users, ACLs and API keys.
-    Secure(Vec<SecuredText>),
+    UpdateSecurity(Vec<SecurityEntryWrite>),
     /// Restores a deleted topic under its original name, unless another topic has taken that name.
     UndeleteTopic {
         /// The topic.
@@ -297,7 +297,7 @@ pub enum Command {
         known: Vec<ReplicaId>,
     },
     /// Starts adding a replica to a partition.
-    PlaceReplica {
+    AddReplica {
         /// The partition's Raft group.
         group: RaftGroupId,
         /// The broker for the new replica.
@@ -319,7 +319,7 @@ pub enum Command {
         replica: ReplicaId,
     },
     /// Sets the preferred leader of a partition.
-    PreferReplica {
+    SetPreferredLeader {
         /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
@@ -345,16 +345,16 @@ pub enum Command {
     },
     /// Skips Raft group, replica and producer ids that lost brokers may have allocated. Requires feature
     /// level 10.
-    LeaveOutIds {
+    SkipIds {
         /// Number of ids of each type to skip.
         count: u64,
     },
     /// Like [`Command::CreateTopic`], with topic attributes.
-    CreateMarkedTopic {
+    CreateTopicWithAttributes {
         /// The topic.
         topic: CreateTopic,
-        /// The topic attributes as tagged fields; see [`super::marks`].
-        gained: Fields,
+        /// The topic attributes as tagged fields; see [`super::attributes`].
+        tagged_fields: TaggedFields,
     },
     /// Like [`Command::AlterTopic`], but can also change topic attributes.
     ChangeTopic(ChangeTopic),
@@ -369,7 +369,7 @@ pub enum Command {
     },
     /// Cancels adding a replica that is still a learner. It is rejected if the partition has a newer leader,
     /// which might promote the replica to voter.
-    CancelArrival {
+    CancelAddReplica {
         /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
@@ -386,31 +386,31 @@ pub enum Command {
     },
     /// Records that partitions have written the commit or abort markers of the transactions with these
     /// numbers. Requires feature level 11.
-    MarkTransactions(Vec<(u64, TopicIdPartition)>),
+    RecordMarkers(Vec<(u64, TopicIdPartition)>),
 }
 
 /// A conditional write of one security entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SecuredText {
+pub struct SecurityEntryWrite {
     /// The entry's key.
-    pub at: String,
+    pub key: String,
     /// The new value, or `None` to delete the entry.
     pub text: Option<SecretText>,
     /// The condition that the current entry must meet.
-    pub expected: Expected,
+    pub expected: WritePrecondition,
 }
 
 /// The condition that a security entry must meet for a write to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Expected {
+pub enum WritePrecondition {
     /// The write is unconditional.
-    Anything,
+    Any,
     /// The entry must not exist, or must already have the new value.
-    Nothing,
+    Absent,
     /// The entry must exist.
-    Something,
+    Present,
     /// The entry must have exactly this value.
-    Is(SecretText),
+    Equals(SecretText),
 }
 
 /// The result of a successfully applied command.
@@ -458,14 +458,14 @@ pub enum CommandReply {
 
 /// The results of all commands in one Raft entry, in order, and the entry's index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
-pub struct Replies {
+pub struct CommandReplies {
     /// Raft index of the entry. An image with at least this version includes its effects.
     pub index: u64,
     /// One result for each command.
     pub results: Vec<Result<CommandReply, MetaError>>,
 }
 
-impl fmt::Display for Replies {
+impl fmt::Display for CommandReplies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failed = self.results.iter().filter(|result| result.is_err()).count();
         write!(f, "entry {}: {} commands, {failed} rejected", self.index, self.results.len())
@@ -490,8 +490,16 @@ pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, DecodeError> {
 
 impl Command {
     /// Adds the records below `log_start` that a consumer group has not committed to its total of lost records.
-    pub(crate) fn record_loss(id: GroupId, at: TopicIdPartition, log_start: Offset, time_ms: i64) -> Self {
-        Self::Group { id, command: GroupCommand::RecordLoss { at, log_start, time_ms } }
+    pub(crate) fn record_loss(
+        id: GroupId,
+        partition: TopicIdPartition,
+        log_start: Offset,
+        time_ms: i64,
+    ) -> Self {
+        Self::Group {
+            id,
+            command: GroupCommand::RecordLoss { topic_partition: partition, log_start, time_ms },
+        }
     }
 
     /// Returns true if proposing the command again after an attempt with an unknown outcome leads to the same

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use disk::locked;
 use raft_store::codec::CodecError;
-use raft_store::{Era, IdentityError, NodeIdentity, Wal};
+use raft_store::{IdentityError, NodeIdentity, RecoveryEpoch, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -17,27 +17,28 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::classic::table::ClassicGroups;
 use super::command::{BrokerRegistration, Command};
-use super::fields::Fields;
-use super::founding::{Birth, Outbid, Promises};
+use super::fields::TaggedFields;
+use super::founding::{AcceptorState, BallotRejected, BootstrapRecord};
 use super::group_changes::WatchedGroups;
 use super::image::MetadataImage;
-use super::image::REPLICA_LIMIT;
+use super::image::REPLICA_LIMIT_TAG;
 use super::level;
-use super::loads::Loads;
-use super::machine::Shared;
-use super::message::{Whereabouts, gained, registration, whereabouts};
-use super::pending::{Heartbeat, Pending};
-use super::quorum::Quorum;
-use super::sessions::Sessions;
+use super::loads::ClusterLoad;
+use super::machine::StateMachineShared;
+use super::message::{BrokerEndpoints, registration, registration_tagged_fields, to_endpoints};
+use super::pending::{PendingCommand, PendingHeartbeat};
+use super::quorum::QuorumStatus;
+use super::sessions::SessionTable;
 use crate::raft::{
-    Group, GroupStatus, Groups, Hello, LocalIdentity, PeerAddress, PeerHealth, Role, Verdict, Witnesses,
+    GroupStatus, Hello, LocalIdentity, PeerAddress, PeerHealth, PeerLiveness, RaftGroups, RaftHandle,
+    RaftRole, TrustedPeers,
 };
-use crate::runtime::Seams;
+use crate::runtime::Env;
 
 /// The id of the metadata RPC service on peer links.
-pub(crate) const SERVICE: u8 = 1;
+pub(crate) const METADATA_SERVICE: u8 = 1;
 /// A fresh broker (one with no cluster and no log) is forgotten if it has not been seen for this long.
-const FRESH_FOR: Duration = Duration::from_secs(3);
+const FRESH_BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The broker settings that the metadata subsystem uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,66 +64,66 @@ pub struct MetadataConfig {
 }
 
 /// State shared by all metadata tasks. Each broker has one instance.
-pub(crate) struct Core {
-    pub(crate) seams: Seams,
+pub(crate) struct MetadataCore {
+    pub(crate) env: Env,
     pub(crate) wal: Wal,
-    pub(crate) groups: Groups,
-    pub(crate) group: Group,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) groups: RaftGroups,
+    pub(crate) group: RaftHandle,
+    pub(crate) shared: Arc<StateMachineShared>,
     pub(crate) image: watch::Receiver<Arc<MetadataImage>>,
     pub(crate) config: MetadataConfig,
-    pub(crate) queue: mpsc::Sender<Pending>,
-    pub(crate) commits: mpsc::Sender<Pending>,
+    pub(crate) queue: mpsc::Sender<PendingCommand>,
+    pub(crate) commits: mpsc::Sender<PendingCommand>,
     /// Limits the total size of pending offset commits. One permit is one byte.
-    pub(crate) commit_room: Arc<Semaphore>,
-    pub(crate) heartbeats: mpsc::Sender<Heartbeat>,
+    pub(crate) commit_budget: Arc<Semaphore>,
+    pub(crate) heartbeats: mpsc::Sender<PendingHeartbeat>,
     pub(crate) watched_groups: Arc<WatchedGroups>,
-    pub(crate) sessions: Mutex<Sessions>,
+    pub(crate) sessions: Mutex<SessionTable>,
     /// The classic protocol groups, while this broker is their coordinator.
     pub(crate) classic: ClassicGroups,
     pub(crate) root: PathBuf,
     pub(crate) identity: watch::Sender<Arc<LocalIdentity>>,
     pub(crate) node: tokio::sync::Mutex<NodeIdentity>,
     /// This broker's Paxos acceptor state for cluster bootstrap.
-    pub(crate) promises: tokio::sync::Mutex<Promises>,
-    pub(crate) met: Mutex<Met>,
+    pub(crate) acceptor: tokio::sync::Mutex<AcceptorState>,
+    pub(crate) discovered: Mutex<DiscoveredBrokers>,
     /// True once the broker has registered since it started and the local image includes the registration.
-    pub(crate) arrived: watch::Sender<bool>,
+    pub(crate) joined: watch::Sender<bool>,
     /// What this broker is waiting for before it can join the cluster. Empty if unknown.
-    pub(crate) waits_for: Mutex<String>,
+    pub(crate) wait_reason: Mutex<String>,
     /// The latest broker and partition loads reported to this broker.
-    pub(crate) loads: watch::Sender<Arc<Loads>>,
+    pub(crate) loads: watch::Sender<Arc<ClusterLoad>>,
 }
 
 /// The brokers found through discovery.
 #[derive(Default)]
-pub(crate) struct Met {
+pub(crate) struct DiscoveredBrokers {
     fresh: BTreeMap<BrokerId, (BrokerRegistration, Instant)>,
-    addresses: BTreeMap<BrokerId, Located>,
+    addresses: BTreeMap<BrokerId, DiscoveredAddress>,
 }
 
 /// The source of a broker address, ordered from least to most trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Word {
+pub(crate) enum AddressSource {
     /// Reported by another broker.
-    Hearsay,
+    Indirect,
     /// Reported by the broker itself, in an accepted discovery message.
-    Own,
+    Direct,
 }
 
 /// A broker address learned through discovery.
 #[derive(PartialEq)]
-struct Located {
+struct DiscoveredAddress {
     address: PeerAddress,
-    word: Word,
+    source: AddressSource,
     /// The broker's address in the image at the time of discovery. Once the image has a different address,
     /// the image is more recent.
-    image_said: Option<String>,
+    image_address: Option<String>,
 }
 
-impl Core {
+impl MetadataCore {
     /// Returns this broker's id.
-    pub(crate) fn me(&self) -> BrokerId {
+    pub(crate) fn broker_id(&self) -> BrokerId {
         self.identity.borrow().broker_id
     }
 
@@ -133,7 +134,7 @@ impl Core {
 
     /// Returns the time to use for age-based deletion, as Unix time in milliseconds, or `None` while the
     /// cluster time is uncertain.
-    pub(crate) fn removal_ms(&self) -> Option<i64> {
+    pub(crate) fn retention_time_ms(&self) -> Option<i64> {
         self.groups.peers().time().for_removal().ok()
     }
 
@@ -143,21 +144,25 @@ impl Core {
     }
 
     /// Builds the command that registers this broker in a cluster at the given feature level.
-    pub(crate) fn register(&self, level: u32) -> Result<Command, CodecError> {
+    pub(crate) fn register_command(&self, level: u32) -> Result<Command, CodecError> {
         let (broker, time_ms) = (self.registration(), self.now_ms());
-        if level < level::SECOND {
+        if level < level::SECOND_RELEASE {
             return Ok(Command::RegisterBroker { broker, time_ms });
         }
-        Ok(Command::Register { broker, gained: self.registration_fields(level)?, time_ms })
+        Ok(Command::RegisterBrokerWithFields {
+            broker,
+            tagged_fields: self.registration_fields(level)?,
+            time_ms,
+        })
     }
 
     /// Returns the tagged fields of this broker's registration at the given feature level.
-    pub(crate) fn registration_fields(&self, level: u32) -> Result<Fields, CodecError> {
-        let fields = gained(&self.identity.borrow())?;
+    pub(crate) fn registration_fields(&self, level: u32) -> Result<TaggedFields, CodecError> {
+        let fields = registration_tagged_fields(&self.identity.borrow())?;
         if level < level::REPLICA_LIMITS {
             return Ok(fields);
         }
-        fields.with(REPLICA_LIMIT, &self.config.replica_limit)
+        fields.with(REPLICA_LIMIT_TAG, &self.config.replica_limit)
     }
 
     /// Returns the current metadata image.
@@ -176,43 +181,49 @@ impl Core {
     }
 
     /// True if this broker leads the metadata group.
-    pub(crate) fn leads(&self) -> bool {
-        self.status().is_some_and(|status| status.role == Role::Leader)
+    pub(crate) fn is_leader(&self) -> bool {
+        self.status().is_some_and(|status| status.role == RaftRole::Leader)
     }
 
     /// Records that a fresh broker was discovered.
-    pub(crate) fn saw_fresh(&self, broker: BrokerRegistration) {
-        locked(&self.met).fresh.insert(broker.id, (broker, Instant::now()));
+    pub(crate) fn record_fresh_broker(&self, broker: BrokerRegistration) {
+        locked(&self.discovered).fresh.insert(broker.id, (broker, Instant::now()));
     }
 
     /// Records that a broker is no longer fresh.
-    pub(crate) fn saw_member(&self, broker: BrokerId) {
-        locked(&self.met).fresh.remove(&broker);
+    pub(crate) fn forget_fresh_broker(&self, broker: BrokerId) {
+        locked(&self.discovered).fresh.remove(&broker);
     }
 
     /// Returns the recently seen fresh brokers, ordered by id.
-    pub(crate) fn fresh_seen(&self) -> Vec<BrokerRegistration> {
-        let mut met = locked(&self.met);
-        met.fresh.retain(|_, (_, seen)| seen.elapsed() < FRESH_FOR);
-        met.fresh.values().map(|(broker, _)| broker.clone()).collect()
+    pub(crate) fn fresh_brokers(&self) -> Vec<BrokerRegistration> {
+        let mut discovered = locked(&self.discovered);
+        discovered.fresh.retain(|_, (_, last_seen)| last_seen.elapsed() < FRESH_BROKER_TIMEOUT);
+        discovered.fresh.values().map(|(broker, _)| broker.clone()).collect()
     }
 
     /// Records broker addresses. A recorded address takes precedence over the image, and an indirect report
     /// never replaces a direct one.
-    pub(crate) fn located(&self, word: Word, found: impl IntoIterator<Item = Whereabouts>) {
-        let (me, image) = (self.me(), self.image());
+    pub(crate) fn record_addresses(
+        &self,
+        source: AddressSource,
+        endpoints: impl IntoIterator<Item = BrokerEndpoints>,
+    ) {
+        let (me, image) = (self.broker_id(), self.image());
         let mut changed = false;
         {
-            let mut met = locked(&self.met);
-            for place in found.into_iter().filter(|place| place.broker != me && !place.peer.is_empty()) {
-                let image_said = image.broker(place.broker).map(|known| known.peer.clone());
-                let address = PeerAddress { addr: place.peer, incarnation: place.incarnation };
-                let located = Located { address, word, image_said };
-                let known = met.addresses.get(&place.broker);
-                if known.is_some_and(|known| known.word > word || *known == located) {
+            let mut discovered = locked(&self.discovered);
+            for endpoint in
+                endpoints.into_iter().filter(|endpoint| endpoint.broker != me && !endpoint.peer.is_empty())
+            {
+                let image_address = image.broker(endpoint.broker).map(|known| known.peer.clone());
+                let address = PeerAddress { addr: endpoint.peer, directory_id: endpoint.incarnation };
+                let entry = DiscoveredAddress { address, source, image_address };
+                let known = discovered.addresses.get(&endpoint.broker);
+                if known.is_some_and(|known| known.source > source || *known == entry) {
                     continue;
                 }
-                met.addresses.insert(place.broker, located);
+                discovered.addresses.insert(endpoint.broker, entry);
                 changed = true;
             }
         }
@@ -227,76 +238,79 @@ impl Core {
         let image = self.image();
         let mut directory = BTreeMap::new();
         {
-            let mut met = locked(&self.met);
-            met.addresses.retain(|id, located| {
-                image.broker(*id).map(|known| &known.peer) == located.image_said.as_ref()
+            let mut discovered = locked(&self.discovered);
+            discovered.addresses.retain(|id, entry| {
+                image.broker(*id).map(|known| &known.peer) == entry.image_address.as_ref()
             });
-            directory.extend(met.addresses.iter().map(|(id, located)| (*id, located.address.clone())));
+            directory.extend(discovered.addresses.iter().map(|(id, entry)| (*id, entry.address.clone())));
         }
         for broker in image.brokers.values() {
-            let address = PeerAddress { addr: broker.peer.clone(), incarnation: broker.incarnation };
+            let address = PeerAddress { addr: broker.peer.clone(), directory_id: broker.incarnation };
             directory.entry(broker.id).or_insert(address);
         }
-        directory.remove(&self.me());
-        self.groups.peers().proofs().trust(self.witnesses(&image));
-        self.groups.peers().proofs().know_removed(image.removed.keys().copied());
-        self.groups.peers().set_directory(directory);
-        self.groups.peers().set_level(image.feature_level);
+        directory.remove(&self.broker_id());
+        self.groups.peers().incarnations().set_trusted_peers(self.witnesses(&image));
+        self.groups.peers().incarnations().add_removed(image.removed_brokers.keys().copied());
+        self.groups.peers().set_brokers(directory);
+        self.groups.peers().set_feature_level(image.feature_level);
     }
 
     /// Returns the addresses of the peers that are trusted to judge whether this broker's data directory is
     /// current.
-    fn witnesses(&self, image: &MetadataImage) -> Witnesses {
-        let own = self.identity.borrow().peer.clone();
-        let is_at_home = image.broker(self.me()).is_some_and(|known| known.peer == own);
-        let members = image.brokers.values().filter(|_| is_at_home).map(|broker| broker.peer.clone());
+    fn witnesses(&self, image: &MetadataImage) -> TrustedPeers {
+        let own_address = self.identity.borrow().peer_addr.clone();
+        let is_at_registered_address =
+            image.broker(self.broker_id()).is_some_and(|known| known.peer == own_address);
+        let members =
+            image.brokers.values().filter(|_| is_at_registered_address).map(|broker| broker.peer.clone());
         let mut witnesses =
-            Witnesses { seeds: self.config.seeds.iter().cloned().collect(), members: members.collect() };
-        witnesses.seeds.remove(&own);
-        witnesses.members.remove(&own);
+            TrustedPeers { seeds: self.config.seeds.iter().cloned().collect(), members: members.collect() };
+        witnesses.seeds.remove(&own_address);
+        witnesses.members.remove(&own_address);
         witnesses
     }
 
     /// Returns the peer endpoints of all brokers in the image.
-    pub(crate) fn whereabouts(&self) -> Vec<Whereabouts> {
-        self.image().brokers.values().map(|broker| whereabouts(broker)).collect()
+    pub(crate) fn broker_endpoints(&self) -> Vec<BrokerEndpoints> {
+        self.image().brokers.values().map(|broker| to_endpoints(broker)).collect()
     }
 
     /// Returns the highest feature level that each live broker reports, including this one.
-    pub(crate) fn levels(&self) -> BTreeMap<BrokerId, u32> {
-        let peers = words(self.groups.peers().health()).map(|(broker, hello)| (broker, hello.level));
-        peers.chain([(self.me(), self.identity.borrow().level)]).collect()
+    pub(crate) fn supported_levels(&self) -> BTreeMap<BrokerId, u32> {
+        let peers = live_handshakes(self.groups.peers().health())
+            .map(|(broker, hello)| (broker, hello.feature_level));
+        peers.chain([(self.broker_id(), self.identity.borrow().feature_level)]).collect()
     }
 
     /// Returns the state of the metadata quorum as seen by this broker.
-    pub(crate) fn quorum(&self) -> Quorum {
+    pub(crate) fn quorum(&self) -> QuorumStatus {
         let members = self.status().map(|status| status.members).unwrap_or_default();
-        Quorum::heard(self.me(), &members, &self.groups.peers().health())
+        QuorumStatus::from_peer_health(self.broker_id(), &members, &self.groups.peers().health())
     }
 
     /// Returns the live brokers, including this one, whose self-reported status satisfies `predicate`.
-    pub(crate) fn saying(&self, says: impl Fn(&LocalIdentity) -> bool) -> BTreeSet<BrokerId> {
-        let own = self.identity.borrow().clone();
-        let peers = words(self.groups.peers().health()).filter(|(_, hello)| says(hello));
-        peers.map(|(broker, _)| broker).chain(says(&own).then_some(own.broker_id)).collect()
+    pub(crate) fn brokers_reporting(&self, predicate: impl Fn(&LocalIdentity) -> bool) -> BTreeSet<BrokerId> {
+        let identity = self.identity.borrow().clone();
+        let peers = live_handshakes(self.groups.peers().health()).filter(|(_, hello)| predicate(hello));
+        peers.map(|(broker, _)| broker).chain(predicate(&identity).then_some(identity.broker_id)).collect()
     }
 
     /// Returns the live brokers that must not receive replicas because they are low on disk space or reject
     /// writes for another reason.
-    pub(crate) fn full(&self) -> BTreeSet<BrokerId> {
-        self.saying(|broker| broker.refuses_records || broker.short_of_room)
+    pub(crate) fn full_brokers(&self) -> BTreeSet<BrokerId> {
+        self.brokers_reporting(|broker| broker.rejects_writes || broker.low_on_disk)
     }
 
     /// Updates this broker's self-reported status, and notifies its peers if it changed.
-    pub(crate) fn say(&self, change: impl FnOnce(&mut LocalIdentity)) {
+    pub(crate) fn update_identity(&self, change: impl FnOnce(&mut LocalIdentity)) {
         self.identity.send_if_modified(|identity| {
             let mut changed = LocalIdentity::clone(identity);
             change(&mut changed);
-            let is_news = changed != **identity;
-            if is_news {
+            let is_modified = changed != **identity;
+            if is_modified {
                 *identity = Arc::new(changed);
             }
-            is_news
+            is_modified
         });
     }
 
@@ -306,80 +320,80 @@ impl Core {
     }
 
     /// Returns the number of brokers required to bootstrap a cluster.
-    pub(crate) fn founders_wanted(&self) -> usize {
+    pub(crate) fn bootstrap_expect(&self) -> usize {
         usize::try_from(self.config.bootstrap_expect.max(1)).unwrap_or(usize::MAX)
     }
 
     /// Updates the Paxos acceptor state. The change is durable before this returns.
-    pub(crate) async fn promise<T>(
+    pub(crate) async fn update_acceptor<T>(
         &self,
-        change: impl FnOnce(&mut Promises) -> Result<T, Outbid>,
-    ) -> Result<Result<T, Outbid>, String> {
-        let mut held = self.promises.lock().await;
-        let mut next = held.clone();
-        let done = match change(&mut next) {
-            Ok(done) => done,
-            Err(outbid) => return Ok(Err(outbid)),
+        change: impl FnOnce(&mut AcceptorState) -> Result<T, BallotRejected>,
+    ) -> Result<Result<T, BallotRejected>, String> {
+        let mut current = self.acceptor.lock().await;
+        let mut next = current.clone();
+        let result = match change(&mut next) {
+            Ok(result) => result,
+            Err(rejected) => return Ok(Err(rejected)),
         };
-        if next != *held {
-            let (disk, root, saved) = (self.seams.disk.clone(), self.root.clone(), next.clone());
-            let written = self.seams.io.run(move || saved.save(disk.as_ref(), &root)).await;
+        if next != *current {
+            let (disk, root, saved) = (self.env.disk.clone(), self.root.clone(), next.clone());
+            let written = self.env.io.run(move || saved.save(disk.as_ref(), &root)).await;
             written.map_err(|error| format!("failed to persist the bootstrap state: {error}"))?;
-            *held = next;
+            *current = next;
         }
-        Ok(Ok(done))
+        Ok(Ok(result))
     }
 
     /// Returns the bootstrap record that this broker last accepted, if any.
-    pub(crate) async fn birth(&self) -> Option<Birth> {
-        self.promises.lock().await.accepted().map(|(_, birth)| birth.clone())
+    pub(crate) async fn bootstrap_record(&self) -> Option<BootstrapRecord> {
+        self.acceptor.lock().await.accepted().map(|(_, record)| record.clone())
     }
 
     /// Durably binds the data directory to a formed cluster, notifies the peer links and deletes the
     /// bootstrap state. Returns false if the directory already belongs to a different cluster, because that
     /// binding never changes.
-    pub(crate) async fn adopt(&self, cluster_id: Uuid) -> Result<bool, String> {
+    pub(crate) async fn bind_to_cluster(&self, cluster_id: Uuid) -> Result<bool, String> {
         if let Some(known) = self.cluster_id().await {
             return Ok(known == cluster_id);
         }
-        let era = self.era_of(cluster_id);
-        let changed = self.change_node(|node| {
+        let recovery_epoch = self.reported_recovery_epoch(cluster_id);
+        let changed = self.update_node_identity(|node| {
             node.cluster_id = node.cluster_id.or(Some(cluster_id));
-            node.era = node.era.max(era);
+            node.recovery_epoch = node.recovery_epoch.max(recovery_epoch);
         });
-        if changed.await.map_err(|error| unwritten(&error))?.cluster_id != Some(cluster_id) {
+        if changed.await.map_err(|error| identity_write_error(&error))?.cluster_id != Some(cluster_id) {
             return Ok(false);
         }
-        let (disk, root) = (self.seams.disk.clone(), self.root.clone());
-        if let Err(error) = self.seams.io.run(move || Promises::remove(disk.as_ref(), &root)).await {
+        let (disk, root) = (self.env.disk.clone(), self.root.clone());
+        if let Err(error) = self.env.io.run(move || AcceptorState::remove(disk.as_ref(), &root)).await {
             tracing::debug!(error = %error, "failed to delete the bootstrap state, will retry at the next start");
         }
         self.identity.send_modify(|identity| {
             let mut changed = LocalIdentity::clone(identity);
             changed.cluster_id = Some(cluster_id);
-            changed.era = changed.era.max(era);
+            changed.recovery_epoch = changed.recovery_epoch.max(recovery_epoch);
             *identity = Arc::new(changed);
         });
         Ok(true)
     }
 
     /// Returns the highest recovery epoch that the brokers of a cluster report.
-    fn era_of(&self, cluster_id: Uuid) -> Era {
-        let greetings = self.groups.peers().health().into_values().filter_map(|seen| seen.hello);
-        let members = greetings.filter(|hello| hello.cluster_id == Some(cluster_id));
-        members.map(|hello| hello.era).max().unwrap_or_default()
+    fn reported_recovery_epoch(&self, cluster_id: Uuid) -> RecoveryEpoch {
+        let handshakes = self.groups.peers().health().into_values().filter_map(|peer| peer.hello);
+        let members = handshakes.filter(|hello| hello.cluster_id == Some(cluster_id));
+        members.map(|hello| hello.recovery_epoch).max().unwrap_or_default()
     }
 
     /// Durably updates `meta.properties` and returns its new contents.
-    pub(crate) async fn change_node(
+    pub(crate) async fn update_node_identity(
         &self,
         change: impl FnOnce(&mut NodeIdentity),
     ) -> Result<NodeIdentity, IdentityError> {
         let mut node = self.node.lock().await;
         let mut changed = node.clone();
         change(&mut changed);
-        let (disk, root, saved) = (self.seams.disk.clone(), self.root.clone(), changed.clone());
-        self.seams.io.run(move || saved.save(disk.as_ref(), &root)).await?;
+        let (disk, root, saved) = (self.env.disk.clone(), self.root.clone(), changed.clone());
+        self.env.io.run(move || saved.save(disk.as_ref(), &root)).await?;
         *node = changed.clone();
         Ok(changed)
     }
@@ -402,13 +416,13 @@ impl Core {
 
 /// Returns the latest handshake of each live peer. Dead peers are excluded because they may return with a
 /// different state.
-fn words(health: BTreeMap<BrokerId, PeerHealth>) -> impl Iterator<Item = (BrokerId, Arc<Hello>)> {
-    let alive = health.into_iter().filter(|(_, seen)| seen.verdict == Verdict::Alive);
-    alive.filter_map(|(broker, seen)| Some((broker, seen.hello?)))
+fn live_handshakes(health: BTreeMap<BrokerId, PeerHealth>) -> impl Iterator<Item = (BrokerId, Arc<Hello>)> {
+    let alive = health.into_iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Alive);
+    alive.filter_map(|(broker, peer)| Some((broker, peer.hello?)))
 }
 
 /// Formats the fatal error message for a failed write of `meta.properties`.
-pub(crate) fn unwritten(error: &IdentityError) -> String {
+pub(crate) fn identity_write_error(error: &IdentityError) -> String {
     let cause = error.source().map_or_else(|| error.to_string(), ToString::to_string);
     format!("failed to write meta.properties: {cause}")
 }
@@ -418,18 +432,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_living_have_a_say() {
+    fn only_handshakes_of_live_peers_are_used() {
         let hello = Arc::new(crate::raft::hello());
-        let seen = |verdict| PeerHealth {
-            verdict,
+        let peer_health = |verdict| PeerHealth {
+            liveness: verdict,
             hello: Some(hello.clone()),
             connected: false,
-            silent: Duration::ZERO,
-            starts: 1,
-            links: 1,
+            silence: Duration::ZERO,
+            process_count: 1,
+            link_count: 1,
         };
-        let health = [(1, Verdict::Alive), (2, Verdict::Suspect), (3, Verdict::Dead)];
-        let heard = words(health.into_iter().map(|(id, verdict)| (BrokerId(id), seen(verdict))).collect());
-        assert_eq!(heard.map(|(broker, _)| broker).collect::<Vec<_>>(), [BrokerId(1)]);
+        let health = [(1, PeerLiveness::Alive), (2, PeerLiveness::Suspect), (3, PeerLiveness::Dead)];
+        let live = live_handshakes(
+            health.into_iter().map(|(id, verdict)| (BrokerId(id), peer_health(verdict))).collect(),
+        );
+        assert_eq!(live.map(|(broker, _)| broker).collect::<Vec<_>>(), [BrokerId(1)]);
     }
 }

@@ -16,7 +16,7 @@ use crate::transaction::TransactionError;
 
 /// A broker that is not eligible for new replicas, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ineligible {
+pub struct IneligibleBroker {
     /// The broker.
     pub broker: BrokerId,
     /// True if the broker is draining, false if it is fenced.
@@ -25,7 +25,7 @@ pub struct Ineligible {
     pub since_ms: i64,
 }
 
-impl Ineligible {
+impl IneligibleBroker {
     /// Describes a broker that is fenced or draining.
     pub(crate) fn new(broker: &BrokerEntry) -> Self {
         let draining = broker.draining && !broker.fenced;
@@ -35,13 +35,14 @@ impl Ineligible {
 
 impl MetaError {
     /// Builds the error for a replication factor that exceeds the number of eligible brokers.
-    pub fn not_enough(topic: &str, wanted: u32, image: &MetadataImage) -> Self {
-        let (eligible, others): (Vec<_>, Vec<_>) = image.brokers.values().partition(|one| one.is_eligible());
+    pub fn not_enough_brokers(topic: &str, requested: u32, image: &MetadataImage) -> Self {
+        let (eligible, others): (Vec<_>, Vec<_>) =
+            image.brokers.values().partition(|broker| broker.is_eligible());
         Self::NotEnoughBrokers {
             topic: topic.to_owned(),
-            wanted,
+            requested,
             eligible: u32::try_from(eligible.len()).unwrap_or(u32::MAX),
-            ineligible: others.into_iter().map(|broker| Ineligible::new(broker)).collect(),
+            ineligible: others.into_iter().map(|broker| IneligibleBroker::new(broker)).collect(),
         }
     }
 }
@@ -85,16 +86,16 @@ pub enum MetaError {
         factor: u32,
     },
     /// The replication factor exceeds the number of eligible brokers.
-    #[error("topic {topic:?} needs {wanted} replicas, but only {} can host one", format_broker_count(*.eligible))]
+    #[error("topic {topic:?} needs {requested} replicas, but only {} can host one", format_broker_count(*.eligible))]
     NotEnoughBrokers {
         /// The topic.
         topic: String,
         /// The requested replication factor.
-        wanted: u32,
+        requested: u32,
         /// Number of brokers that are eligible for new replicas.
         eligible: u32,
         /// The registered brokers that are not eligible.
-        ineligible: Vec<Ineligible>,
+        ineligible: Vec<IneligibleBroker>,
     },
     /// A setting has a value that is invalid for this topic.
     #[error("invalid setting {key} = {value}: {rule}")]
@@ -168,25 +169,27 @@ pub enum MetaError {
         rule: String,
     },
     /// A count is out of range.
-    #[error("{what} must be between 1 and {most}, but is {given}")]
+    #[error("{what} must be between 1 and {max}, but is {given}")]
     OutOfBounds {
         /// The name of the count.
         what: String,
         /// The requested value.
         given: u32,
         /// The maximum allowed value.
-        most: u32,
+        max: u32,
     },
     /// A consumer group command was rejected.
     #[error(transparent)]
     Group(GroupError),
     /// A broker does not support the requested feature level.
-    #[error("broker {broker} does not support feature level {level}: its highest supported level is {known}")]
-    LevelUnknown {
+    #[error(
+        "broker {broker} does not support feature level {level}: its highest supported level is {supported}"
+    )]
+    UnsupportedLevel {
         /// The broker.
         broker: BrokerId,
         /// The highest feature level in the broker's registration.
-        known: u32,
+        supported: u32,
         /// The requested feature level.
         level: u32,
     },
@@ -212,17 +215,17 @@ pub enum MetaError {
     },
     /// The precondition on a user, ACL or API key failed: the entry exists but must not, or vice versa.
     #[error("{} {}", key.replacen('/', " ", 1), if *exists { "already exists" } else { "does not exist" })]
-    Secured {
+    SecurityPrecondition {
         /// The key of the security entry.
-        at: String,
+        key: String,
         /// Whether the entry exists.
         exists: bool,
     },
     /// The limit on running jobs has been reached.
-    #[error("too many running jobs: the limit is {most}")]
+    #[error("too many running jobs: the limit is {max}")]
     TooManyJobs {
         /// Maximum number of running jobs.
-        most: usize,
+        max: usize,
     },
     /// The job does not exist.
     #[error("job {number} does not exist")]
@@ -245,7 +248,7 @@ pub enum MetaError {
         /// The topic.
         name: String,
         /// True if the command would reduce the topic's retention, false if it would delete the topic.
-        keeps_less: bool,
+        reduces_retention: bool,
     },
     /// A transaction command was rejected.
     #[error(transparent)]
@@ -269,51 +272,51 @@ pub enum MetaError {
 impl From<MetaError> for ApiError {
     fn from(error: MetaError) -> Self {
         let message = error.to_string();
-        let plain = |code| Self::new(code, message.clone());
+        let with_code = |code| Self::new(code, message.clone());
         match error {
-            MetaError::TopicExists { .. } => plain(ErrorCode::TopicExists),
-            MetaError::UnknownTopic { .. } => plain(ErrorCode::UnknownTopic),
-            MetaError::InvalidTopicName { rule, .. } => plain(ErrorCode::InvalidTopicName)
+            MetaError::TopicExists { .. } => with_code(ErrorCode::TopicExists),
+            MetaError::UnknownTopic { .. } => with_code(ErrorCode::UnknownTopic),
+            MetaError::InvalidTopicName { rule, .. } => with_code(ErrorCode::InvalidTopicName)
                 .reason(rule)
                 .hint("use 1 to 249 characters from a-z A-Z 0-9 . _ -"),
-            MetaError::InvalidPartitionCount { .. } => plain(ErrorCode::InvalidPartitionCount),
-            MetaError::ReplicaLimit { .. } => plain(ErrorCode::InvalidPartitionCount)
+            MetaError::InvalidPartitionCount { .. } => with_code(ErrorCode::InvalidPartitionCount),
+            MetaError::ReplicaLimit { .. } => with_code(ErrorCode::InvalidPartitionCount)
                 .reason("the default limit depends on the broker's memory and open file limit; replicas of \
                      deleted topics count until they are purged")
                 .hint("use fewer partitions or replicas, delete unused topics, add brokers, or raise limits.replicas together with the brokers' memory"),
             MetaError::InvalidReplicationFactor { .. } => {
-                plain(ErrorCode::InvalidReplicationFactor).hint("use a replication factor of 1, 3 or 5")
+                with_code(ErrorCode::InvalidReplicationFactor).hint("use a replication factor of 1, 3 or 5")
             }
-            MetaError::NotEnoughBrokers { eligible, wanted, ineligible, .. } => {
-                plain(ErrorCode::NotEnoughBrokers)
-                    .reason(why_ineligible(&ineligible, eligible))
-                    .hint(next_for_brokers(&ineligible, eligible, wanted))
+            MetaError::NotEnoughBrokers { eligible, requested, ineligible, .. } => {
+                with_code(ErrorCode::NotEnoughBrokers)
+                    .reason(describe_ineligible(&ineligible, eligible))
+                    .hint(not_enough_brokers_hint(&ineligible, eligible, requested))
             }
             MetaError::InvalidConfig { key, .. } if key == "min_insync_replicas" => {
-                plain(ErrorCode::InvalidConfig).hint("lower min_insync_replicas, or increase the replication factor")
+                with_code(ErrorCode::InvalidConfig).hint("lower min_insync_replicas, or increase the replication factor")
             }
-            MetaError::InvalidConfig { .. } => plain(ErrorCode::InvalidConfig),
-            MetaError::UnknownBroker { .. } => plain(ErrorCode::UnknownBroker),
-            MetaError::DuplicateBroker { broker, .. } => plain(ErrorCode::Conflict)
+            MetaError::InvalidConfig { .. } => with_code(ErrorCode::InvalidConfig),
+            MetaError::UnknownBroker { .. } => with_code(ErrorCode::UnknownBroker),
+            MetaError::DuplicateBroker { broker, .. } => with_code(ErrorCode::Conflict)
                 .hint(format!("give this broker a different node.id, or stop the other broker {broker}")),
-            MetaError::WrongCluster { .. } => plain(ErrorCode::WrongCluster),
-            MetaError::NotFormed => plain(ErrorCode::NotReady),
-            MetaError::UnknownGroup { .. } => plain(ErrorCode::UnknownPartition),
-            MetaError::UnknownReplica { .. } => plain(ErrorCode::NotReplica),
+            MetaError::WrongCluster { .. } => with_code(ErrorCode::WrongCluster),
+            MetaError::NotFormed => with_code(ErrorCode::NotReady),
+            MetaError::UnknownGroup { .. } => with_code(ErrorCode::UnknownPartition),
+            MetaError::UnknownReplica { .. } => with_code(ErrorCode::NotReplica),
             MetaError::StaleIncarnation { .. }
             | MetaError::ReplaceConflict { .. }
-            | MetaError::LevelUnknown { .. }
+            | MetaError::UnsupportedLevel { .. }
             | MetaError::QueueChanged { .. }
             | MetaError::Removed { .. }
             | MetaError::TooManyJobs { .. }
-            | MetaError::TopicState { .. } => plain(ErrorCode::Conflict),
-            MetaError::UnknownJob { .. } => plain(ErrorCode::UnknownJob),
-            MetaError::Secured { exists: true, .. } => plain(ErrorCode::UserExists),
-            MetaError::Secured { exists: false, .. } => plain(ErrorCode::UnknownUser),
-            MetaError::GroupExists { .. } => plain(ErrorCode::GroupModeDiffers),
-            MetaError::UnknownQueue { .. } => plain(ErrorCode::UnknownGroup),
-            MetaError::TopicProtected { .. } => plain(ErrorCode::TopicProtected),
-            MetaError::OutOfBounds { .. } => plain(ErrorCode::InvalidRequest),
+            | MetaError::TopicState { .. } => with_code(ErrorCode::Conflict),
+            MetaError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
+            MetaError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
+            MetaError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),
+            MetaError::GroupExists { .. } => with_code(ErrorCode::GroupModeDiffers),
+            MetaError::UnknownQueue { .. } => with_code(ErrorCode::UnknownGroup),
+            MetaError::TopicProtected { .. } => with_code(ErrorCode::TopicProtected),
+            MetaError::OutOfBounds { .. } => with_code(ErrorCode::InvalidRequest),
             MetaError::Group(error) => error.into(),
             MetaError::Transaction(error) => error.into(),
         }
@@ -327,35 +330,38 @@ impl From<SettingError> for ApiError {
 }
 
 /// Lists the brokers that are not eligible for new replicas, and since when.
-fn why_ineligible(ineligible: &[Ineligible], eligible: u32) -> String {
+fn describe_ineligible(ineligible: &[IneligibleBroker], eligible: u32) -> String {
     if ineligible.is_empty() {
-        return format!("the cluster has {}", brokers(eligible));
+        return format!("the cluster has {}", format_broker_count(eligible));
     }
-    let one = |broker: &Ineligible| {
+    let describe = |broker: &IneligibleBroker| {
         let state = if broker.draining { "has been draining" } else { "has been down" };
-        format!("broker {} {state} since {}", broker.broker, utc(broker.since_ms))
+        format!("broker {} {state} since {}", broker.broker, format_utc(broker.since_ms))
     };
-    ineligible.iter().take(SHOWN_BROKERS).map(one).collect::<Vec<_>>().join(", ")
+    ineligible.iter().take(MAX_LISTED_BROKERS).map(describe).collect::<Vec<_>>().join(", ")
 }
 
-fn next_for_brokers(ineligible: &[Ineligible], eligible: u32, wanted: u32) -> String {
+fn not_enough_brokers_hint(ineligible: &[IneligibleBroker], eligible: u32, requested: u32) -> String {
     // Suggest an odd factor, because an even one tolerates no more failures than the odd one below it.
-    let fits = (1..=eligible.min(wanted)).rev().find(|factor| factor % 2 == 1);
+    let feasible_factor = (1..=eligible.min(requested)).rev().find(|factor| factor % 2 == 1);
     let down = ineligible.iter().find(|broker| !broker.draining);
-    let start = down
+    let start_hint = down
         .map_or_else(|| "start more brokers".to_owned(), |down| format!("restart broker {}", down.broker));
-    fits.map_or_else(|| start.clone(), |factor| format!("use a replication factor of {factor}, or {start}"))
+    feasible_factor.map_or_else(
+        || start_hint.clone(),
+        |factor| format!("use a replication factor of {factor}, or {start_hint}"),
+    )
 }
 
-fn brokers(count: u32) -> String {
+fn format_broker_count(count: u32) -> String {
     if count == 1 { "1 broker".to_owned() } else { format!("{count} brokers") }
 }
 
 /// Maximum number of brokers to list in one error message, to keep it readable.
-const SHOWN_BROKERS: usize = 5;
+const MAX_LISTED_BROKERS: usize = 5;
 
 /// Formats Unix time in milliseconds as a UTC date and time, to the minute.
-fn utc(ms: i64) -> String {
+fn format_utc(ms: i64) -> String {
     let since_epoch = Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     let text = SystemTime::UNIX_EPOCH.checked_add(since_epoch).map(humantime::format_rfc3339_seconds);
     let text = text.map(|text| text.to_string()).unwrap_or_default();
@@ -370,38 +376,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_few_brokers_reads_as_a_person_would_say_it() {
-        let shown = |eligible, ineligible: Vec<(u32, bool)>| {
-            let one =
-                |(id, draining)| Ineligible { broker: BrokerId(id), draining, since_ms: 1_795_255_320_000 };
-            let ineligible = ineligible.into_iter().map(one).collect();
+    fn not_enough_brokers_error_has_a_reason_and_a_hint() {
+        let render = |eligible, ineligible: Vec<(u32, bool)>| {
+            let to_ineligible = |(id, draining)| IneligibleBroker {
+                broker: BrokerId(id),
+                draining,
+                since_ms: 1_795_255_320_000,
+            };
+            let ineligible = ineligible.into_iter().map(to_ineligible).collect();
             let topic = "orders".to_owned();
-            ApiError::from(MetaError::NotEnoughBrokers { topic, wanted: 3, eligible, ineligible }).to_string()
+            ApiError::from(MetaError::NotEnoughBrokers { topic, requested: 3, eligible, ineligible })
+                .to_string()
         };
         assert_eq!(
-            shown(2, vec![(3, false)]),
+            render(2, vec![(3, false)]),
             "error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 2 brokers can host \
                  one\n  broker 3 has been down since 2026-11-21 10:02 UTC\n  try: use a replication factor \
                  of 1, or restart broker 3"
         );
         assert_eq!(
-            shown(1, vec![]),
+            render(1, vec![]),
             "error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 1 broker can host one\n  the \
                  cluster has 1 broker\n  try: use a replication factor of 1, or start more brokers"
         );
         // Broker 3 is already running, so the hint must not suggest restarting it.
-        assert!(shown(0, vec![(3, true)]).ends_with("try: start more brokers"));
+        assert!(render(0, vec![(3, true)]).ends_with("try: start more brokers"));
     }
 
     #[test]
-    fn every_refusal_is_definite_and_has_a_next_step() {
+    fn every_error_is_definite_and_has_a_hint() {
         let group = RaftGroupId(4);
         let all = [
             MetaError::TopicExists { name: "a".into() },
             MetaError::UnknownTopic { id: TopicId(Uuid::nil()) },
             MetaError::InvalidPartitionCount { count: 0, rule: "r".into() },
             MetaError::InvalidReplicationFactor { factor: 9 },
-            MetaError::NotEnoughBrokers { topic: "t".into(), wanted: 3, eligible: 0, ineligible: vec![] },
+            MetaError::NotEnoughBrokers { topic: "t".into(), requested: 3, eligible: 0, ineligible: vec![] },
             MetaError::UnknownBroker { broker: BrokerId(1) },
             MetaError::DuplicateBroker { broker: BrokerId(1), peer: "a:1".into() },
             MetaError::StaleIncarnation { broker: BrokerId(1) },
@@ -410,13 +420,13 @@ mod tests {
             MetaError::UnknownReplica { group, replica: ReplicaId(3) },
             MetaError::ReplaceConflict { group, rule: "r".into() },
             MetaError::TopicState { name: "t".into(), rule: "r".into() },
-            MetaError::OutOfBounds { what: "n".into(), given: 0, most: 1 },
-            MetaError::LevelUnknown { broker: BrokerId(1), known: 1, level: 2 },
-            MetaError::TopicProtected { name: "t".into(), keeps_less: true },
+            MetaError::OutOfBounds { what: "n".into(), given: 0, max: 1 },
+            MetaError::UnsupportedLevel { broker: BrokerId(1), supported: 1, level: 2 },
+            MetaError::TopicProtected { name: "t".into(), reduces_retention: true },
         ];
-        for refusal in all {
-            let text = refusal.to_string();
-            let error = ApiError::from(refusal);
+        for rejection in all {
+            let text = rejection.to_string();
+            let error = ApiError::from(rejection);
             assert!(error.definite(), "{text}");
             assert!(!error.next_step().is_empty(), "{text}");
         }

@@ -11,32 +11,32 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codec;
-use crate::raft::{GRPC, HTTP, Listeners};
+use crate::raft::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 
 /// Encoded field values, keyed by tag number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fields(BTreeMap<u32, Vec<u8>>);
+pub struct TaggedFields(BTreeMap<u32, Vec<u8>>);
 
-impl Fields {
+impl TaggedFields {
     /// Adds a field, replacing any existing value for the tag.
     ///
     /// # Errors
     /// If the encoded value exceeds 16 MiB.
-    pub(crate) fn with<T: Serialize>(mut self, number: u32, value: &T) -> Result<Self, CodecError> {
-        self.0.insert(number, codec::encode(codec::FIELD, value)?);
+    pub(crate) fn with<T: Serialize>(mut self, tag: u32, value: &T) -> Result<Self, CodecError> {
+        self.0.insert(tag, codec::encode(codec::FIELD, value)?);
         Ok(self)
     }
 
-    /// Decodes a field. Returns `None` if it is absent or is not a valid `T`.
-    pub fn get<T: DeserializeOwned>(&self, number: u32) -> Option<T> {
-        self.0.get(&number).and_then(|value| codec::decode(codec::FIELD, value).ok())
+    /// Decodes a field. Returns `None` if it is absent or is not a valid `BASE_MS`.
+    pub fn get<T: DeserializeOwned>(&self, tag: u32) -> Option<T> {
+        self.0.get(&tag).and_then(|value| codec::decode(codec::FIELD, value).ok())
     }
 
-    /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `T`.
-    pub(crate) fn take<T: DeserializeOwned>(&mut self, number: u32) -> Option<T> {
-        let found = self.get(number);
-        self.0.remove(&number);
-        found
+    /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `BASE_MS`.
+    pub(crate) fn take<T: DeserializeOwned>(&mut self, tag: u32) -> Option<T> {
+        let value = self.get(tag);
+        self.0.remove(&tag);
+        value
     }
 
     /// Returns true if there are no fields.
@@ -50,13 +50,20 @@ impl Fields {
 pub(crate) mod two_addresses {
     use super::*;
 
-    pub(crate) fn serialize<S: Serializer>(listeners: &Listeners, to: S) -> Result<S::Ok, S::Error> {
-        [GRPC, HTTP].map(|name| listeners.address(name).unwrap_or_default()).serialize(to)
+    pub(crate) fn serialize<S: Serializer>(
+        listeners: &AdvertisedListeners,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        [GRPC_LISTENER, HTTP_LISTENER]
+            .map(|name| listeners.address(name).unwrap_or_default())
+            .serialize(serializer)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Listeners, D::Error> {
-        let addresses = <[String; 2]>::deserialize(from)?;
-        Ok([GRPC, HTTP].into_iter().zip(addresses).collect())
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<AdvertisedListeners, D::Error> {
+        let addresses = <[String; 2]>::deserialize(deserializer)?;
+        Ok([GRPC_LISTENER, HTTP_LISTENER].into_iter().zip(addresses).collect())
     }
 }
 
@@ -65,17 +72,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_have_these_bytes_and_one_that_is_not_known_stays_as_it_came() {
-        let fields = Fields::default().with(2, &4_u32).unwrap();
-        let bytes = codec::encode(codec::GAINED, &fields).unwrap();
+    fn encoding_is_stable_and_preserves_unknown_fields() {
+        let fields = TaggedFields::default().with(2, &4_u32).unwrap();
+        let bytes = codec::encode(codec::TAGGED_FIELDS, &fields).unwrap();
         // The field count (1), the tag (2) and the envelope length (13). The value is at the end of the
         // envelope.
         assert_eq!((&bytes[12..15], bytes.last()), (&[1, 2, 13][..], Some(&4)));
 
         let newer = fields.with(900, &"a later version's").unwrap();
-        let bytes = codec::encode(codec::GAINED, &newer).unwrap();
-        let read: Fields = codec::decode(codec::GAINED, &bytes).unwrap();
-        assert_eq!((read.get(2), read.get::<u32>(900), read.get::<u32>(7)), (Some(4_u32), None, None));
-        assert_eq!(codec::encode(codec::GAINED, &read).unwrap(), bytes);
+        let bytes = codec::encode(codec::TAGGED_FIELDS, &newer).unwrap();
+        let decoded: TaggedFields = codec::decode(codec::TAGGED_FIELDS, &bytes).unwrap();
+        assert_eq!(
+            (decoded.get(2), decoded.get::<u32>(900), decoded.get::<u32>(7)),
+            (Some(4_u32), None, None)
+        );
+        assert_eq!(codec::encode(codec::TAGGED_FIELDS, &decoded).unwrap(), bytes);
     }
 }

@@ -13,23 +13,23 @@ use crate::group::Group;
 
 /// The consumer groups that have at least one watcher.
 #[derive(Default)]
-pub(crate) struct WatchedGroups(Mutex<BTreeMap<GroupId, Watched>>);
+pub(crate) struct WatchedGroups(Mutex<BTreeMap<GroupId, WatchedGroup>>);
 
-struct Watched {
-    waiting: usize,
+struct WatchedGroup {
+    watcher_count: usize,
     /// The group state that the watchers were last notified of.
-    seen: Option<Arc<Group>>,
+    last_seen: Option<Arc<Group>>,
     changed: watch::Sender<()>,
 }
 
 /// Watches one consumer group for changes.
-pub struct GroupChanges {
+pub struct GroupWatcher {
     watched: Arc<WatchedGroups>,
     group: GroupId,
     changed: watch::Receiver<()>,
 }
 
-impl GroupChanges {
+impl GroupWatcher {
     pub(crate) fn new(
         watched: Arc<WatchedGroups>,
         images: &watch::Receiver<Arc<MetadataImage>>,
@@ -38,10 +38,10 @@ impl GroupChanges {
         let changed = {
             let mut groups = locked(&watched.0);
             // Read the image while holding the lock, so that every later image is compared against this one.
-            let seen = group_in(&images.borrow(), &group);
-            let begin = || Watched { waiting: 0, seen, changed: watch::Sender::new(()) };
-            let watched = groups.entry(group.clone()).or_insert_with(begin);
-            watched.waiting += 1;
+            let last_seen = find_group(&images.borrow(), &group);
+            let new_entry = || WatchedGroup { watcher_count: 0, last_seen, changed: watch::Sender::new(()) };
+            let watched = groups.entry(group.clone()).or_insert_with(new_entry);
+            watched.watcher_count += 1;
             watched.changed.subscribe()
         };
         Self { watched, group, changed }
@@ -61,42 +61,42 @@ impl GroupChanges {
     }
 }
 
-impl Drop for GroupChanges {
+impl Drop for GroupWatcher {
     fn drop(&mut self) {
         let mut groups = locked(&self.watched.0);
         if let Some(watched) = groups.get_mut(&self.group) {
-            watched.waiting -= 1;
-            if watched.waiting == 0 {
+            watched.watcher_count -= 1;
+            if watched.watcher_count == 0 {
                 groups.remove(&self.group);
             }
         }
     }
 }
 
-impl std::fmt::Debug for GroupChanges {
+impl std::fmt::Debug for GroupWatcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "GroupWatcher({})", self.group)
     }
 }
 
 impl WatchedGroups {
-    fn compare(&self, image: &MetadataImage) {
+    fn notify_changed(&self, image: &MetadataImage) {
         for (id, watched) in locked(&self.0).iter_mut() {
-            let now = group_in(image, id);
-            let same = match (&now, &watched.seen) {
-                (Some(now), Some(seen)) => Arc::ptr_eq(now, seen),
+            let current = find_group(image, id);
+            let is_unchanged = match (&current, &watched.last_seen) {
+                (Some(current), Some(last_seen)) => Arc::ptr_eq(current, last_seen),
                 (None, None) => true,
                 _ => false,
             };
-            if !same {
-                watched.seen = now;
+            if !is_unchanged {
+                watched.last_seen = current;
                 watched.changed.send_replace(());
             }
         }
     }
 }
 
-fn group_in(image: &MetadataImage, id: &GroupId) -> Option<Arc<Group>> {
+fn find_group(image: &MetadataImage, id: &GroupId) -> Option<Arc<Group>> {
     image.consumer_groups.get(id).map(|entry| entry.group.clone())
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn run(
 ) {
     loop {
         let image = images.borrow_and_update().clone();
-        watched.compare(&image);
+        watched.notify_changed(&image);
         tokio::select! {
             biased;
             () = token.cancelled() => return,

@@ -18,43 +18,46 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::classic::{self, table::ClassicGroups};
 use super::command::{Command, CommandReply};
-use super::core::{Core, MetadataConfig, SERVICE};
-use super::era::EraError;
-use super::founding::{FoundingError, Promises};
+use super::core::{METADATA_SERVICE, MetadataConfig, MetadataCore};
+use super::era::RecoveryEpochError;
+use super::founding::{AcceptorState, AcceptorStateError};
 use super::group_changes::{self, WatchedGroups};
 use super::heartbeats;
 use super::image::MetadataImage;
-use super::loads::Loads;
-use super::machine::{MetadataMachine, MetadataSnapshots};
-use super::pending::{Done, Heartbeat, Pending, no_quorum};
-use super::proposer::{self, Lane};
-use super::quorum::Quorum;
+use super::loads::ClusterLoad;
+use super::machine::{MetadataMachine, MetadataSnapshotTransfer};
+use super::pending::{AppliedCommand, PendingCommand, PendingHeartbeat, no_quorum};
+use super::proposer::{self, ProposalLimits};
+use super::quorum::QuorumStatus;
 use super::recovery::{self, ClusterRecovery};
-use super::service::Service;
-use super::snapshot::{SnapshotError, SnapshotFiles};
+use super::service::MetadataRpcService;
+use super::snapshot::{SnapshotError, SnapshotStore};
 use super::{bootstrap, controller, coordinator, era, flush, starts};
-use crate::raft::{Barred, GroupError, GroupStatus, Groups, LocalIdentity, Machine, OpenGroup, Profile};
-use crate::runtime::Seams;
+use crate::raft::{
+    BoxedStateMachine, FencedReplicas, GroupError, GroupProfile, GroupStatus, LocalIdentity, OpenGroupSpec,
+    RaftGroups,
+};
+use crate::runtime::Env;
 
 mod classic_calls;
 mod groups;
 
 /// After this long without a metadata quorum, a new leader is not expected soon. This plus
 /// [`QUORUM_CHECK_INTERVAL`] is shorter than the time that a producer waits for one broker.
-const LOST_AFTER: Duration = Duration::from_millis(1_500);
+const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between two checks for a metadata quorum.
-const LOST_LOOK: Duration = Duration::from_millis(100);
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum total size of pending offset commits: half of the maximum size of one RPC to the metadata leader.
-const COMMIT_ROOM: usize = 8 << 20;
+const MAX_PENDING_COMMIT_BYTES: usize = 8 << 20;
 
 /// The dependencies and configuration needed to start [`Metadata`].
-pub struct MetadataParts {
+pub struct MetadataDeps {
     /// Injected dependencies, such as the disk, the random number generator and the task spawner.
-    pub seams: Seams,
+    pub env: Env,
     /// The broker's WAL, for checkpoints.
     pub wal: Wal,
     /// The Raft groups and peer links.
-    pub groups: Groups,
+    pub groups: RaftGroups,
     /// The metadata settings.
     pub config: MetadataConfig,
     /// The data directory.
@@ -87,16 +90,16 @@ pub enum MetadataError {
     Group(#[from] GroupError),
     /// The acceptor state for cluster bootstrap could not be read.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    AcceptorState(#[from] AcceptorStateError),
     /// The broker could not enter its cluster's recovery epoch.
     #[error(transparent)]
-    Era(#[from] EraError),
+    RecoveryEpoch(#[from] RecoveryEpochError),
 }
 
 /// A handle to the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
-    pub(super) core: Arc<Core>,
+    pub(super) core: Arc<MetadataCore>,
 }
 
 impl Metadata {
@@ -106,46 +109,47 @@ impl Metadata {
     /// # Errors
     /// [`MetadataError`] if the data directory cannot be used. Problems that are only detected later, such as
     /// a wrong cluster or a duplicate broker id, stop the broker through its [`crate::runtime::Fatal`].
-    pub fn start(parts: MetadataParts) -> BoxFuture<'static, Result<Self, MetadataError>> {
+    pub fn start(deps: MetadataDeps) -> BoxFuture<'static, Result<Self, MetadataError>> {
         // Boxed, like all engine futures that the binary calls, so that it is compiled in this crate and not
         // again whenever the binary changes.
-        Self::open(parts).boxed()
+        Self::open(deps).boxed()
     }
 
-    async fn open(parts: MetadataParts) -> Result<Self, MetadataError> {
-        let MetadataParts { seams, wal, groups, config, root, mut node, identity } = parts;
-        era::forget_earlier(&seams, &wal, (&root, &node)).await?;
-        let files = SnapshotFiles::new(seams.disk.clone(), seams.io.clone(), &root);
-        remove_keyed(&seams, &root).await;
-        let probe = seams.probe.of_replica(RaftGroupId::METADATA.0, node.metadata_replica);
-        let (machine, shared) = MetadataMachine::open(files, seams.fatal.clone(), probe)?;
+    async fn open(deps: MetadataDeps) -> Result<Self, MetadataError> {
+        let MetadataDeps { env, wal, groups, config, root, mut node, identity } = deps;
+        era::quarantine_old_metadata(&env, &wal, (&root, &node)).await?;
+        let files = SnapshotStore::new(env.disk.clone(), env.io.clone(), &root);
+        remove_legacy_state(&env, &root).await;
+        let probe = env.probe.for_replica(RaftGroupId::METADATA.0, node.metadata_replica);
+        let (machine, shared) = MetadataMachine::open(files, env.fatal.clone(), probe)?;
         let image = shared.image.subscribe();
         let state = image.borrow().cluster_id;
         if let Some(directory) = node.cluster_id.filter(|id| !state.is_nil() && *id != state) {
             return Err(MetadataError::WrongCluster { directory, state });
         }
-        let known = LogPosition { term: shared.applied_term(), index: image.borrow().version };
-        era::settle(&seams, &wal, (&root, &mut node), known).await?;
-        let promises = open_promises(&seams, &root, node.cluster_id.is_some()).await?;
-        let open = OpenGroup {
+        let applied = LogPosition { term: shared.applied_term(), index: image.borrow().version };
+        era::complete_recovery(&env, &wal, (&root, &mut node), applied).await?;
+        let acceptor = open_acceptor_state(&env, &root, node.cluster_id.is_some()).await?;
+        let open = OpenGroupSpec {
             group: RaftGroupId::METADATA,
             replica: ReplicaId(node.metadata_replica),
-            profile: Profile::Metadata,
+            profile: GroupProfile::Metadata,
             topic: Uuid::nil(),
             partition: 0,
-            barred: Barred::default(),
+            fenced: FencedReplicas::default(),
         };
         // Load the registered starts before the group can vote, because a peer may return with an old copy of
         // its data directory.
-        groups.peers().proofs().know(starts::registered(&image.borrow()));
-        groups.peers().proofs().know(starts::in_log(&wal, open.replica).await);
-        let group =
-            groups.open(open, Machine::new(machine), Arc::new(MetadataSnapshots(shared.clone()))).await?;
-        let (queue, commands) = mpsc::channel(proposer::QUEUE);
-        let (commits, committed) = mpsc::channel(proposer::QUEUE);
-        let (heartbeats, heard) = mpsc::channel(heartbeats::QUEUE);
-        let core = Arc::new(Core {
-            seams,
+        groups.peers().incarnations().add_registered(starts::registered_starts(&image.borrow()));
+        groups.peers().incarnations().add_registered(starts::starts_in_log(&wal, open.replica).await);
+        let group = groups
+            .open(open, BoxedStateMachine::new(machine), Arc::new(MetadataSnapshotTransfer(shared.clone())))
+            .await?;
+        let (queue, commands) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
+        let (commits, commit_rx) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
+        let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeats::QUEUE_CAPACITY);
+        let core = Arc::new(MetadataCore {
+            env,
             wal,
             groups,
             group,
@@ -154,7 +158,7 @@ impl Metadata {
             config,
             queue,
             commits,
-            commit_room: Arc::new(Semaphore::new(COMMIT_ROOM)),
+            commit_budget: Arc::new(Semaphore::new(MAX_PENDING_COMMIT_BYTES)),
             heartbeats,
             watched_groups: Arc::new(WatchedGroups::default()),
             sessions: std::sync::Mutex::default(),
@@ -162,15 +166,15 @@ impl Metadata {
             root,
             identity,
             node: tokio::sync::Mutex::new(node),
-            promises: tokio::sync::Mutex::new(promises),
-            met: std::sync::Mutex::default(),
-            arrived: watch::Sender::new(false),
-            waits_for: std::sync::Mutex::default(),
+            acceptor: tokio::sync::Mutex::new(acceptor),
+            discovered: std::sync::Mutex::default(),
+            joined: watch::Sender::new(false),
+            wait_reason: std::sync::Mutex::default(),
             loads: watch::Sender::default(),
         });
         core.publish_directory();
-        core.groups.peers().serve(SERVICE, Arc::new(Service(core.clone())));
-        spawn(&core, Queues { commands, commits: committed, heartbeats: heard });
+        core.groups.peers().register_service(METADATA_SERVICE, Arc::new(MetadataRpcService(core.clone())));
+        spawn_tasks(&core, TaskReceivers { commands, commits: commit_rx, heartbeats: heartbeat_rx });
         Ok(Self { core })
     }
 
@@ -208,34 +212,34 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// Dropping the future does not withdraw the command.
-    pub async fn propose(&self, command: Command, deadline: Duration) -> Result<CommandReply, ApiError> {
-        let until = Instant::now() + deadline;
-        Ok(self.send(&self.core.queue, command, until, None).await?.reply)
+    pub async fn propose(&self, command: Command, timeout: Duration) -> Result<CommandReply, ApiError> {
+        let deadline = Instant::now() + timeout;
+        Ok(self.send(&self.core.queue, command, deadline, None).await?.reply)
     }
 
     /// Queues a command for proposal and waits until the local image includes its effect.
     async fn send(
         &self,
-        queue: &mpsc::Sender<Pending>,
+        queue: &mpsc::Sender<PendingCommand>,
         command: Command,
-        until: Instant,
-        room: Option<OwnedSemaphorePermit>,
-    ) -> Result<Done, ApiError> {
-        let (mut pending, reply) = Pending::new(command, until);
-        if let Some(room) = room {
-            pending = pending.holding(room);
+        deadline: Instant,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<AppliedCommand, ApiError> {
+        let (mut pending, reply) = PendingCommand::new(command, deadline);
+        if let Some(permit) = permit {
+            pending = pending.with_permit(permit);
         }
-        match tokio::time::timeout_at(until, queue.send(pending)).await {
+        match tokio::time::timeout_at(deadline, queue.send(pending)).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(stopping(ErrorCode::ShuttingDown)),
+            Ok(Err(_)) => return Err(shutdown_error(ErrorCode::ShuttingDown)),
             Err(_) => return Err(no_quorum()),
         }
         // No timeout is needed here: the proposer responds at the deadline with whatever it knows about the
         // outcome.
-        let done = reply.await.map_err(|_| stopping(ErrorCode::OutcomeUnknown))??;
+        let applied = reply.await.map_err(|_| shutdown_error(ErrorCode::OutcomeUnknown))??;
         // A timeout here is not an error. The command was applied, and only the local image is lagging.
-        let _ = self.shows(done.index, until).await;
-        Ok(done)
+        let _ = self.wait_for_version(applied.index, deadline).await;
+        Ok(applied)
     }
 
     /// Returns the local Raft status of the metadata group.
@@ -250,18 +254,18 @@ impl Metadata {
 
     /// Updates the broker and partition loads, which the balancer uses while this broker is the metadata
     /// leader.
-    pub fn set_loads(&self, loads: Loads) {
+    pub fn set_loads(&self, loads: ClusterLoad) {
         self.core.loads.send_replace(Arc::new(loads));
     }
 
     /// True if this broker leads the metadata group.
-    pub fn leads(&self) -> bool {
-        self.core.leads()
+    pub fn is_leader(&self) -> bool {
+        self.core.is_leader()
     }
 
     /// Returns the brokers that report low disk space.
-    pub fn short_of_room(&self) -> BTreeSet<BrokerId> {
-        self.core.saying(|broker| broker.short_of_room)
+    pub fn low_disk_brokers(&self) -> BTreeSet<BrokerId> {
+        self.core.brokers_reporting(|broker| broker.low_on_disk)
     }
 
     /// The maximum number of replicas on this broker, as determined at startup.
@@ -271,25 +275,25 @@ impl Metadata {
 
     /// Returns the brokers that must not receive replicas because they are low on disk space or reject writes
     /// for another reason.
-    pub fn full(&self) -> BTreeSet<BrokerId> {
-        self.core.full()
+    pub fn full_brokers(&self) -> BTreeSet<BrokerId> {
+        self.core.full_brokers()
     }
 
     /// Reports to the other brokers whether this one is low on disk space. If so, deleted topics with
     /// replicas on it are purged immediately.
-    pub fn say_short_of_room(&self, short: bool) {
-        self.core.say(|identity| identity.short_of_room = short);
+    pub fn report_low_disk(&self, is_low: bool) {
+        self.core.update_identity(|identity| identity.low_on_disk = is_low);
     }
 
     /// Reports to the other brokers whether this one rejects writes because it is out of disk space or file
     /// descriptors. If so, they do not transfer leaderships to it.
-    pub fn say_refuses_records(&self, refuses: bool) {
-        self.core.say(|identity| identity.refuses_records = refuses);
+    pub fn report_rejecting_writes(&self, is_rejecting: bool) {
+        self.core.update_identity(|identity| identity.rejects_writes = is_rejecting);
     }
 
     /// Returns the state of the metadata quorum as seen by this broker. Without a quorum, the local image may
     /// be stale.
-    pub fn quorum(&self) -> Quorum {
+    pub fn quorum(&self) -> QuorumStatus {
         self.core.quorum()
     }
 
@@ -299,59 +303,59 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn lost_quorum(&self) -> ApiError {
-        while self.quorum().lost_for.is_none_or(|silence| silence < LOST_AFTER) {
-            tokio::time::sleep(LOST_LOOK).await;
+    pub async fn wait_for_quorum_loss(&self) -> ApiError {
+        while self.quorum().lost_for.is_none_or(|outage| outage < QUORUM_LOSS_TIMEOUT) {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         }
         no_quorum()
     }
 
     /// Returns the brokers that are known but not registered yet: initial voters of the cluster, and recently
     /// discovered fresh brokers.
-    pub fn joining(&self) -> BTreeSet<BrokerId> {
-        let (image, greeted) = (self.image(), self.core.fresh_seen());
+    pub fn joining_brokers(&self) -> BTreeSet<BrokerId> {
+        let (image, discovered) = (self.image(), self.core.fresh_brokers());
         let founders = image.metadata_voters.iter().map(|member| member.broker);
-        let here = greeted.into_iter().map(|broker| broker.id).chain(founders);
-        here.filter(|broker| image.broker(*broker).is_none()).collect()
+        let candidates = discovered.into_iter().map(|broker| broker.id).chain(founders);
+        candidates.filter(|broker| image.broker(*broker).is_none()).collect()
     }
 
     /// Returns what this broker is waiting for before it can join the cluster. Empty if unknown.
-    pub fn waits_for(&self) -> String {
-        locked(&self.core.waits_for).clone()
+    pub fn wait_reason(&self) -> String {
+        locked(&self.core.wait_reason).clone()
     }
 
     /// Returns this broker's id.
-    pub fn me(&self) -> BrokerId {
-        self.core.me()
+    pub fn broker_id(&self) -> BrokerId {
+        self.core.broker_id()
     }
 
     /// Returns the highest feature level that each live broker reports.
-    pub fn levels(&self) -> std::collections::BTreeMap<BrokerId, u32> {
-        self.core.levels()
+    pub fn supported_levels(&self) -> std::collections::BTreeMap<BrokerId, u32> {
+        self.core.supported_levels()
     }
 
     /// Returns true if `image` has this broker's current incarnation (data directory) registered. An older
     /// image may assign this broker replicas that were on an earlier disk. A broker that starts with an empty
     /// disk replays the whole log and passes through such images.
-    pub fn knows_own_disk(&self, image: &MetadataImage) -> bool {
+    pub fn has_own_incarnation(&self, image: &MetadataImage) -> bool {
         let identity = self.core.identity.borrow();
-        image.broker(identity.broker_id).is_some_and(|known| known.incarnation == identity.incarnation)
+        image.broker(identity.broker_id).is_some_and(|entry| entry.incarnation == identity.directory_id)
     }
 
     /// Returns true once the broker has joined its cluster since it started: the metadata leader has
     /// registered it, and the local image includes that registration. An image that was only loaded from disk
     /// does not count.
     pub fn is_joined(&self) -> bool {
-        *self.core.arrived.borrow()
+        *self.core.joined.borrow()
     }
 
     /// Waits until [`Metadata::is_joined`] is true.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn joined(&self) {
-        let mut arrived = self.core.arrived.subscribe();
-        if arrived.wait_for(|arrived| *arrived).await.is_err() {
+    pub async fn wait_until_joined(&self) {
+        let mut joined = self.core.joined.subscribe();
+        if joined.wait_for(|joined| *joined).await.is_err() {
             // Unreachable while this handle holds the sender.
             std::future::pending::<()>().await;
         }
@@ -371,14 +375,14 @@ impl Metadata {
     /// # Errors
     /// The errors of [`Metadata::plan_recovery`]. It also fails if the missing brokers differ from
     /// `lost_brokers`.
-    pub async fn recover(&self, gone: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
-        recovery::recover(&self.core, gone).await
+    pub async fn recover(&self, lost_brokers: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
+        recovery::recover(&self.core, lost_brokers).await
     }
 
     /// If this broker leads the metadata group, transfers leadership to another voter that is alive and
     /// caught up.
-    pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
-        controller::hand_over(&self.core, deadline).boxed()
+    pub fn transfer_leadership(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        controller::transfer_leadership(&self.core, timeout).boxed()
     }
 }
 
@@ -388,47 +392,59 @@ impl std::fmt::Debug for Metadata {
     }
 }
 
-fn stopping(code: ErrorCode) -> ApiError {
+fn shutdown_error(code: ErrorCode) -> ApiError {
     ApiError::new(code, "the broker is shutting down").reason("it no longer accepts metadata changes")
 }
 
 /// Loads the acceptor state for cluster bootstrap. A broker that belongs to a cluster does not need it, and
 /// deletes any file that a crash left behind.
-async fn open_promises(seams: &Seams, root: &Path, has_cluster: bool) -> Result<Promises, FoundingError> {
-    let (disk, root) = (seams.disk.clone(), root.to_path_buf());
-    let opened = seams.io.run(move || {
+async fn open_acceptor_state(
+    env: &Env,
+    root: &Path,
+    has_cluster: bool,
+) -> Result<AcceptorState, AcceptorStateError> {
+    let (disk, root) = (env.disk.clone(), root.to_path_buf());
+    let opened = env.io.run(move || {
         if has_cluster {
-            Promises::remove(disk.as_ref(), &root)?;
-            return Ok(Promises::default());
+            AcceptorState::remove(disk.as_ref(), &root)?;
+            return Ok(AcceptorState::default());
         }
-        Promises::load(disk.as_ref(), &root)
+        AcceptorState::load(disk.as_ref(), &root)
     });
     opened.await
 }
 
 /// Deletes the second copy of the metadata that earlier versions kept for faster startup. Those versions also
 /// work without it.
-async fn remove_keyed(seams: &Seams, root: &Path) {
-    let (disk, dir) = (seams.disk.clone(), layout::keyed_dir(root));
-    if let Err(error) = seams.io.run(move || disk.remove_dir_all(&dir)).await {
+async fn remove_legacy_state(env: &Env, root: &Path) {
+    let (disk, dir) = (env.disk.clone(), layout::legacy_metadata_dir(root));
+    if let Err(error) = env.io.run(move || disk.remove_dir_all(&dir)).await {
         tracing::debug!(%error, "failed to delete legacy metadata files, will retry at the next start");
     }
 }
 
 /// The receiving ends of the background tasks' queues.
-struct Queues {
-    commands: mpsc::Receiver<Pending>,
-    commits: mpsc::Receiver<Pending>,
-    heartbeats: mpsc::Receiver<Heartbeat>,
+struct TaskReceivers {
+    commands: mpsc::Receiver<PendingCommand>,
+    commits: mpsc::Receiver<PendingCommand>,
+    heartbeats: mpsc::Receiver<PendingHeartbeat>,
 }
 
 /// Spawns the metadata background tasks.
-fn spawn(core: &Arc<Core>, queues: Queues) {
-    let tasks = core.seams.tasks.child("metadata");
+fn spawn_tasks(core: &Arc<MetadataCore>, receivers: TaskReceivers) {
+    let tasks = core.env.tasks.child("metadata");
     let token = tasks.token();
-    let Queues { commands, commits, heartbeats } = queues;
-    tasks.spawn("metadata-proposer", 0, proposer::run(core.clone(), Lane::CHANGES, commands, token.clone()));
-    tasks.spawn("metadata-commits", 0, proposer::run(core.clone(), Lane::COMMITS, commits, token.clone()));
+    let TaskReceivers { commands, commits, heartbeats } = receivers;
+    tasks.spawn(
+        "metadata-proposer",
+        0,
+        proposer::run(core.clone(), ProposalLimits::CHANGES, commands, token.clone()),
+    );
+    tasks.spawn(
+        "metadata-commits",
+        0,
+        proposer::run(core.clone(), ProposalLimits::OFFSET_COMMITS, commits, token.clone()),
+    );
     tasks.spawn("metadata-heartbeats", 0, heartbeats::run(core.clone(), heartbeats, token.clone()));
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
@@ -438,7 +454,7 @@ fn spawn(core: &Arc<Core>, queues: Queues) {
     tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
     tasks.spawn("metadata-flush", 0, flush::run(core.clone(), token.clone()));
     tasks.spawn("metadata-starts", 0, starts::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-later-era", 0, era::fall_in(core.clone(), token.clone()));
+    tasks.spawn("metadata-later-era", 0, era::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();
     tasks.spawn("metadata-directory", 0, async move {
         let mut image = core.shared.topology.subscribe();

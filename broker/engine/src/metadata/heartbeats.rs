@@ -13,25 +13,29 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
-use super::core::{Core, SERVICE};
-use super::leases::{self, Heard};
-use super::message::{Answer, Request};
-use super::pending::{Heartbeat, MemberLease};
+use super::core::{METADATA_SERVICE, MetadataCore};
+use super::leases::{self, GrantedLeases};
+use super::message::{MetaRequest, MetaResponse};
+use super::pending::{MemberLease, PendingHeartbeat};
 
 /// Capacity of the heartbeat queue. Senders wait while it is full. Entries are small, since a group name has
 /// at most 249 bytes.
-pub(crate) const QUEUE: usize = 1024;
+pub(crate) const QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of heartbeats in one request.
-const BATCH: usize = 512;
+const MAX_BATCH_SIZE: usize = 512;
 /// Maximum number of requests in flight. At the limit, heartbeats accumulate for the next batch.
-const IN_FLIGHT: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 /// Timeout for one request to a remote coordinator.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff between two attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// Collects queued heartbeats into batches and sends them, until `token` is cancelled.
-pub(crate) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Heartbeat>, token: CancellationToken) {
+pub(crate) async fn run(
+    core: Arc<MetadataCore>,
+    mut queue: mpsc::Receiver<PendingHeartbeat>,
+    token: CancellationToken,
+) {
     let mut in_flight = FuturesUnordered::new();
     loop {
         let mut batch = Vec::new();
@@ -39,11 +43,11 @@ pub(crate) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Heartbeat>, t
             biased;
             () = token.cancelled() => return,
             Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-            taken = queue.recv_many(&mut batch, BATCH), if in_flight.len() < IN_FLIGHT => {
-                if taken == 0 {
+            received = queue.recv_many(&mut batch, MAX_BATCH_SIZE), if in_flight.len() < MAX_IN_FLIGHT => {
+                if received == 0 {
                     return;
                 }
-                in_flight.push(settle(&core, batch));
+                in_flight.push(send_batch(&core, batch));
             }
         }
     }
@@ -51,45 +55,50 @@ pub(crate) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Heartbeat>, t
 
 /// Retries a batch until every heartbeat has a response or has timed out. Sending a heartbeat twice is
 /// harmless.
-async fn settle(core: &Core, mut batch: Vec<Heartbeat>) {
-    let mut pause = PAUSE.0;
+async fn send_batch(core: &MetadataCore, mut batch: Vec<PendingHeartbeat>) {
+    let mut backoff = RETRY_BACKOFF.0;
     loop {
         let now = Instant::now();
-        let (live, late): (Vec<_>, Vec<_>) =
+        let (live, expired): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|heartbeat| heartbeat.deadline > now);
-        for heartbeat in late {
+        for heartbeat in expired {
             let _ = heartbeat.reply.send(Err(no_coordinator()));
         }
         batch = live;
-        let Some(last) = batch.iter().map(|heartbeat| heartbeat.deadline).max() else { return };
+        let Some(last_deadline) = batch.iter().map(|heartbeat| heartbeat.deadline).max() else { return };
         let members: Vec<_> =
             batch.iter().map(|heartbeat| (heartbeat.group.clone(), heartbeat.member)).collect();
-        let heard = attempt(core, members, last.saturating_duration_since(now).min(ATTEMPT)).await;
-        if let Some(heard) = heard.filter(|heard| heard.leases.len() == batch.len()) {
-            for (heartbeat, lease) in batch.into_iter().zip(heard.leases) {
+        let granted =
+            try_send(core, members, last_deadline.saturating_duration_since(now).min(RPC_TIMEOUT)).await;
+        if let Some(granted) = granted.filter(|granted| granted.leases.len() == batch.len()) {
+            for (heartbeat, lease) in batch.into_iter().zip(granted.leases) {
                 // The send fails only if the caller no longer waits for the response.
-                let _ = heartbeat.reply.send(Ok(MemberLease { index: heard.index, lease }));
+                let _ = heartbeat.reply.send(Ok(MemberLease { index: granted.index, lease }));
             }
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(RETRY_BACKOFF.1);
     }
 }
 
 /// Makes one attempt: handles the heartbeats locally if this broker is the leader, and otherwise sends them
 /// to the leader.
-async fn attempt(core: &Core, members: Vec<(GroupId, MemberId)>, limit: Duration) -> Option<Heard> {
+async fn try_send(
+    core: &MetadataCore,
+    members: Vec<(GroupId, MemberId)>,
+    timeout: Duration,
+) -> Option<GrantedLeases> {
     let leader = core.leader()?;
-    if leader == core.me() {
-        return leases::hear(core, &members);
+    if leader == core.broker_id() {
+        return leases::renew(core, &members);
     }
-    let body = Request::Sessions(members).encode().ok()?;
-    let answer = core.groups.peers().call(leader, SERVICE, body, limit).await.ok()?;
-    match Answer::decode(&answer) {
-        Ok(Answer::Sessions { index, leases_ms }) => {
+    let body = MetaRequest::Heartbeats(members).encode().ok()?;
+    let response = core.groups.peers().call(leader, METADATA_SERVICE, body, timeout).await.ok()?;
+    match MetaResponse::decode(&response) {
+        Ok(MetaResponse::Heartbeats { index, leases_ms }) => {
             let leases = leases_ms.into_iter().map(|ms| ms.map(|ms| Duration::from_millis(u64::from(ms))));
-            Some(Heard { index, leases: leases.collect() })
+            Some(GrantedLeases { index, leases: leases.collect() })
         }
         _ => None,
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use disk::mutant::{self, Mutant};
-use raft_store::Start;
+use raft_store::BrokerStart;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::api_error::LeaderHint;
@@ -14,19 +14,19 @@ use wire::ids::{
     TopicIdPartition,
 };
 
-use super::cleanup::{self, CLEANUP_POLICY, Cleanup};
-use super::fields::{Fields, two_addresses};
-use super::job::{Job, Order};
-use super::marks::Marks;
+use super::cleanup::{self, CLEANUP_POLICY, CleanupPolicy};
+use super::fields::{TaggedFields, two_addresses};
+use super::job::{Job, JobSpec};
+use super::marks::TopicAttributes;
 use super::secret_text::SecretText;
 use super::topic_config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
-use crate::group::{Groups, Subscription, TopicCatalog, TopicShape};
+use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::Queue;
-use crate::raft::{Barred, Listeners};
-use crate::transaction::Transactions;
+use crate::raft::{AdvertisedListeners, FencedReplicas};
+use crate::transaction::TransactionRegistry;
 
 /// The information with which a broker registers when it joins or restarts. Field order is part of the
-/// storage format, so later additions are stored separately in [`Fields`].
+/// storage format, so later additions are stored separately in [`TaggedFields`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRegistration {
     /// `node.id`.
@@ -38,7 +38,7 @@ pub struct BrokerRegistration {
     pub metadata_replica: ReplicaId,
     /// The addresses for clients. Only the gRPC and HTTP addresses are serialized here.
     #[serde(with = "two_addresses")]
-    pub listeners: Listeners,
+    pub listeners: AdvertisedListeners,
     /// Address for other brokers.
     pub peer: String,
     /// The broker's failure domain. Empty if none is configured.
@@ -65,7 +65,7 @@ pub struct BrokerEntry {
     /// The registration's tagged fields, unchanged and stored separately. The tags are `LISTENERS_TAG`,
     /// `LEVEL_TAG` and `REPLICA_LIMIT_TAG`.
     #[serde(skip)]
-    pub gained: Fields,
+    pub tagged_fields: TaggedFields,
 }
 
 impl std::ops::Deref for BrokerEntry {
@@ -75,21 +75,21 @@ impl std::ops::Deref for BrokerEntry {
     }
 }
 
-/// Tag of the registration field with all of the broker's [`Listeners`].
-pub(crate) const LISTENERS: u32 = 1;
+/// Tag of the registration field with all of the broker's [`AdvertisedListeners`].
+pub(crate) const LISTENERS_TAG: u32 = 1;
 /// Tag of the registration field with the highest feature level that the broker supports, a `u32`.
-pub const LEVEL: u32 = 2;
+pub const LEVEL_TAG: u32 = 2;
 /// Tag of the registration field with the maximum number of replicas that the broker hosts, a `u32`.
-pub(crate) const REPLICA_LIMIT: u32 = 3;
+pub(crate) const REPLICA_LIMIT_TAG: u32 = 3;
 
 /// Tag of the consumer group field with the first [`RaftGroupId`] that was still unallocated when the group
 /// was created.
-pub(crate) const GROUP_BEGAN: u32 = 1;
+pub(crate) const GROUP_CREATION_TAG: u32 = 1;
 
 /// The last registered start of a broker process on its data directory. Field order is part of the storage
 /// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartEntry {
+pub struct BrokerStartEntry {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's incarnation (data directory id).
@@ -100,10 +100,10 @@ pub struct StartEntry {
     pub token: u64,
 }
 
-impl StartEntry {
+impl BrokerStartEntry {
     /// Returns the start's number and token, without the broker's identity.
-    pub fn start(&self) -> Start {
-        Start { number: self.number, token: self.token }
+    pub fn start(&self) -> BrokerStart {
+        BrokerStart { number: self.number, token: self.token }
     }
 }
 
@@ -140,17 +140,17 @@ impl BrokerEntry {
     }
 
     /// Returns the entry with the given tagged fields, and applies the listeners that they contain.
-    pub(crate) fn with_gained(mut self, gained: Fields) -> Self {
-        if let Some(listeners) = gained.get(LISTENERS) {
+    pub(crate) fn with_tagged_fields(mut self, tagged_fields: TaggedFields) -> Self {
+        if let Some(listeners) = tagged_fields.get(LISTENERS_TAG) {
             self.registration.listeners = listeners;
         }
-        self.gained = gained;
+        self.tagged_fields = tagged_fields;
         self
     }
 
     /// Builds a hint that redirects clients of `listener` to this broker's listener of the same name. This
     /// broker leads the partition as of `epoch`.
-    pub fn hint(&self, listener: &str, epoch: LeaderEpoch) -> LeaderHint {
+    pub fn leader_hint(&self, listener: &str, epoch: LeaderEpoch) -> LeaderHint {
         let address = self.listeners.address(listener).unwrap_or_default().to_owned();
         LeaderHint { broker: self.id, address, epoch }
     }
@@ -221,8 +221,8 @@ impl Partition {
     pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
         let is_replaced =
             |old: &&Replica| self.adding.is_some_and(|new| new.broker == old.broker && new.id != old.id);
-        let stay = self.replicas.iter().filter(move |old| !is_replaced(old));
-        stay.chain(&self.adding).map(|replica| replica.broker)
+        let remaining = self.replicas.iter().filter(move |old| !is_replaced(old));
+        remaining.chain(&self.adding).map(|replica| replica.broker)
     }
 
     /// The broker of the reported leader.
@@ -265,7 +265,7 @@ pub struct Topic {
     pub deleted_ms: Option<i64>,
     /// The topic's labels and deletion protection. Stored separately.
     #[serde(skip)]
-    pub marks: Arc<Marks>,
+    pub attributes: Arc<TopicAttributes>,
 }
 
 impl Topic {
@@ -285,21 +285,22 @@ impl Topic {
     }
 
     /// Returns the topic's cleanup policy.
-    pub fn cleanup(&self) -> Cleanup {
-        Cleanup::of(&self.overridden)
+    pub fn cleanup_policy(&self) -> CleanupPolicy {
+        CleanupPolicy::from_overrides(&self.overridden)
     }
 
     /// Returns true if the topic is compacted. This is called for every write.
     pub fn is_compacted(&self) -> bool {
-        cleanup::value(&self.overridden, CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
+        cleanup::override_value(&self.overridden, CLEANUP_POLICY)
+            .is_some_and(|policy| policy.contains("compact"))
     }
 
-    fn changed_since(&self, old: &Self, changed: &mut BTreeSet<RaftGroupId>) {
+    fn collect_changed_groups(&self, old: &Self, changed: &mut BTreeSet<RaftGroupId>) {
         let is_same_state = self.deleted_ms == old.deleted_ms && self.overridden == old.overridden;
-        let as_before = is_same_state && self.config == old.config;
-        for (at, partition) in self.partitions.iter().enumerate() {
-            let same = old.partitions.get(at).is_some_and(|old| Arc::ptr_eq(old, partition));
-            if !as_before || !same {
+        let is_unchanged = is_same_state && self.config == old.config;
+        for (index, partition) in self.partitions.iter().enumerate() {
+            let same = old.partitions.get(index).is_some_and(|old| Arc::ptr_eq(old, partition));
+            if !is_unchanged || !same {
                 changed.insert(partition.group);
             }
         }
@@ -325,7 +326,7 @@ pub struct LocalReplica {
     /// The replica.
     pub replica: Replica,
     /// The partition's replicas that were fenced by an unclean recovery.
-    pub barred: Barred,
+    pub fenced_replicas: FencedReplicas,
 }
 
 /// The complete cluster metadata as of one log index. Cheap to share, and immutable once published.
@@ -358,42 +359,42 @@ pub struct MetadataImage {
     /// The next producer id to allocate. As of this image, no id at or above it has been allocated.
     pub next_producer: ProducerId,
     /// Consumer groups with their offsets. (`groups` are Raft groups.)
-    pub consumer_groups: Groups,
+    pub consumer_groups: ConsumerGroupRegistry,
     /// The tagged fields of consumer groups, unchanged. The only known tag is `GROUP_CREATION_TAG`.
-    pub group_fields: Arc<BTreeMap<GroupId, Fields>>,
+    pub group_fields: Arc<BTreeMap<GroupId, TaggedFields>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old
     /// copy.
-    pub starts: Arc<BTreeMap<BrokerId, StartEntry>>,
+    pub starts: Arc<BTreeMap<BrokerId, BrokerStartEntry>>,
     /// Queues, which are groups that distribute individual records instead of partitions.
     pub queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
     /// Users, ACLs and API keys, in the text form that [`crate::security`] parses.
-    pub secured: Arc<BTreeMap<String, SecretText>>,
+    pub security_entries: Arc<BTreeMap<String, SecretText>>,
     /// The replicas that were fenced when their partition was recovered without its quorum.
-    pub barred: Arc<BTreeMap<RaftGroupId, Barred>>,
+    pub fenced_replicas: Arc<BTreeMap<RaftGroupId, FencedReplicas>>,
     /// Operator jobs by number, including recently ended ones.
     pub jobs: Arc<BTreeMap<u64, Arc<Job>>>,
     /// Maps the incarnations (data directories) of removed brokers to their broker ids.
-    pub removed: Arc<BTreeMap<Uuid, BrokerId>>,
+    pub removed_brokers: Arc<BTreeMap<Uuid, BrokerId>>,
     /// Producer transactions.
-    pub transactions: Transactions,
+    pub transactions: TransactionRegistry,
 }
 
 impl TopicCatalog for MetadataImage {
-    fn by_name(&self, name: &str) -> Option<TopicShape> {
+    fn by_name(&self, name: &str) -> Option<CatalogTopic> {
         self.topic(name).map(|topic| shape(topic))
     }
 
-    fn by_id(&self, id: TopicId) -> Option<TopicShape> {
+    fn by_id(&self, id: TopicId) -> Option<CatalogTopic> {
         self.topic_by_id(id).filter(|topic| topic.deleted_ms.is_none()).map(|topic| shape(topic))
     }
 
-    fn each(&self, visit: &mut dyn FnMut(&str, TopicShape)) {
+    fn for_each_topic(&self, visit: &mut dyn FnMut(&str, CatalogTopic)) {
         self.live_topics().for_each(|topic| visit(&topic.name, shape(topic)));
     }
 }
 
-fn shape(topic: &Topic) -> TopicShape {
-    TopicShape { id: topic.id, partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX) }
+fn shape(topic: &Topic) -> CatalogTopic {
+    CatalogTopic { id: topic.id, partitions: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX) }
 }
 
 impl MetadataImage {
@@ -429,13 +430,14 @@ impl MetadataImage {
     }
 
     /// Returns true if the partition was created after the consumer group. Returns false if that is unknown.
-    pub fn is_later(&self, group: &GroupId, at: TopicIdPartition) -> bool {
-        if mutant::on(Mutant::LaterFromLatest) {
+    pub fn is_newer_than_group(&self, group: &GroupId, target: TopicIdPartition) -> bool {
+        if mutant::is_active(Mutant::NewPartitionsFromLatest) {
             return false;
         }
-        let began = || self.group_fields.get(group)?.get::<RaftGroupId>(GROUP_BEGAN);
-        self.partition(at.topic, at.partition)
-            .is_some_and(|partition| began().is_some_and(|began| partition.group >= began))
+        let creation_point = || self.group_fields.get(group)?.get::<RaftGroupId>(GROUP_CREATION_TAG);
+        self.partition(target.topic, target.partition).is_some_and(|partition| {
+            creation_point().is_some_and(|creation_point| partition.group >= creation_point)
+        })
     }
 
     /// Looks up a broker by id.
@@ -460,7 +462,7 @@ impl MetadataImage {
         let mut found = Vec::new();
         for topic in self.topics.values() {
             for partition in &topic.partitions {
-                found.extend(self.local_to(broker, topic, partition));
+                found.extend(self.partition_replicas_on(broker, topic, partition));
             }
         }
         found
@@ -469,29 +471,29 @@ impl MetadataImage {
     /// Like [`Self::local_replicas`], for a single Raft group.
     pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<LocalReplica> {
         let found = self.group(group).into_iter();
-        found.flat_map(|(topic, partition)| self.local_to(broker, topic, partition)).collect()
+        found.flat_map(|(topic, partition)| self.partition_replicas_on(broker, topic, partition)).collect()
     }
 
-    fn local_to<'a>(
+    fn partition_replicas_on<'a>(
         &'a self,
         broker: BrokerId,
         topic: &'a Arc<Topic>,
         partition: &'a Arc<Partition>,
     ) -> impl Iterator<Item = LocalReplica> + 'a {
-        let here = move |replica: &Replica| replica.broker == broker && !self.is_lost(*replica);
-        let barred = self.barred(partition.group);
-        let local = move |replica| LocalReplica {
+        let is_local = move |replica: &Replica| replica.broker == broker && !self.is_lost(*replica);
+        let fenced_replicas = self.fenced_replicas(partition.group);
+        let to_local_replica = move |replica| LocalReplica {
             topic: topic.clone(),
             partition: partition.clone(),
             replica,
-            barred,
+            fenced_replicas,
         };
-        partition.all_replicas().filter(here).map(local)
+        partition.all_replicas().filter(is_local).map(to_local_replica)
     }
 
     /// Returns the replicas of a partition that were fenced by an unclean recovery.
-    pub fn barred(&self, group: RaftGroupId) -> Barred {
-        self.barred.get(&group).copied().unwrap_or_default()
+    pub fn fenced_replicas(&self, group: RaftGroupId) -> FencedReplicas {
+        self.fenced_replicas.get(&group).copied().unwrap_or_default()
     }
 
     /// Returns the Raft groups of the partitions that differ from the image `before`, or whose topic was
@@ -504,18 +506,19 @@ impl MetadataImage {
         if Arc::ptr_eq(&self.topics, &before.topics) {
             return changed;
         }
-        let mut known = before.topics.iter().peekable();
+        let mut old_topics = before.topics.iter().peekable();
         for (id, topic) in &*self.topics {
-            while let Some((_, gone)) = known.next_if(|(known, _)| *known < id) {
-                changed.extend(gone.partitions.iter().map(|partition| partition.group));
+            while let Some((_, removed)) = old_topics.next_if(|(old_id, _)| *old_id < id) {
+                changed.extend(removed.partitions.iter().map(|partition| partition.group));
             }
-            match known.next_if(|(known, _)| *known == id) {
+            match old_topics.next_if(|(old_id, _)| *old_id == id) {
                 Some((_, same)) if Arc::ptr_eq(same, topic) => {}
-                Some((_, old)) => topic.changed_since(old, &mut changed),
+                Some((_, old)) => topic.collect_changed_groups(old, &mut changed),
                 None => changed.extend(topic.partitions.iter().map(|partition| partition.group)),
             }
         }
-        changed.extend(known.flat_map(|(_, gone)| &gone.partitions).map(|partition| partition.group));
+        changed
+            .extend(old_topics.flat_map(|(_, removed)| &removed.partitions).map(|partition| partition.group));
         changed
     }
 
@@ -537,7 +540,7 @@ impl MetadataImage {
             Some((id, partition)) => {
                 *id == topic && replica < self.next_replica && partition.replica(replica).is_none()
             }
-            None => mutant::on(Mutant::OrphanDeleted),
+            None => mutant::is_active(Mutant::OrphanDeleted),
         }
     }
 
@@ -554,7 +557,7 @@ impl MetadataImage {
 
     /// Returns true if a job to remove `broker` from the cluster is running.
     pub fn is_leaving(&self, broker: BrokerId) -> bool {
-        self.running_jobs().any(|job| job.start.order == Order::Remove { broker })
+        self.running_jobs().any(|job| job.start.spec == JobSpec::Remove { broker })
     }
 
     /// True once the cluster's first command was applied.

@@ -7,9 +7,9 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 /// The goal of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum JobSpec {
     /// Moves a partition's replicas to exactly these brokers, and makes the first one the preferred leader.
-    Move {
+    Reassign {
         /// The partition's Raft group.
         group: RaftGroupId,
         /// The target brokers.
@@ -26,7 +26,7 @@ pub enum Order {
         broker: BrokerId,
     },
     /// Changes the replication factor of a topic.
-    Replicas {
+    SetReplication {
         /// The topic.
         topic: TopicId,
         /// The new replication factor.
@@ -36,10 +36,10 @@ pub enum Order {
     Rebalance,
 }
 
-impl Order {
+impl JobSpec {
     /// Returns the broker that this job drains, if any.
     #[must_use]
-    pub fn empties(&self) -> Option<BrokerId> {
+    pub fn drained_broker(&self) -> Option<BrokerId> {
         match self {
             Self::Drain { broker } | Self::Remove { broker } => Some(*broker),
             _ => None,
@@ -54,9 +54,9 @@ pub struct StartJob {
     /// started.
     pub id: Uuid,
     /// The goal of the job.
-    pub order: Order,
+    pub spec: JobSpec,
     /// The user who started the job. Empty if no authentication was required.
-    pub by: String,
+    pub started_by: String,
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
@@ -78,12 +78,12 @@ pub struct JobEnd {
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The job's outcome.
-    pub outcome: Outcome,
+    pub outcome: JobOutcome,
 }
 
 /// The outcome of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum JobOutcome {
     /// The job reached its goal.
     Done,
     /// The job was cancelled.

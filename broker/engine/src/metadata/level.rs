@@ -24,7 +24,7 @@
 //! | 11 | ACL operations that only Kafka tools use |
 //! | 11 | producer transactions |
 //! | 12 | producers continue after a transaction timeout; producer ids are tagged with their user |
-//! | 11 | connection options for webhook endpoints: [`crate::queue::PushTerms`] |
+//! | 11 | connection options for webhook endpoints: [`crate::queue::PushConnectionOptions`] |
 //! | 11 | read filters that partition leaders apply |
 //! | 11 | routes (queues that write to a topic) |
 //! | 12 | commit markers identify their transaction, which stores its decision time and uses it for its offset commits |
@@ -49,7 +49,7 @@ use super::image::MetadataImage;
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
 /// The level of the second release.
-pub const SECOND: u32 = 10;
+pub const SECOND_RELEASE: u32 = 10;
 /// The highest level that this build supports.
 pub const NEWEST: u32 = 12;
 
@@ -60,45 +60,45 @@ pub const LEASE_OFFSETS: u32 = 12;
 /// From this level on, queue settings that would create a cycle are rejected when they are applied.
 pub const CYCLE_CHECK: u32 = 12;
 /// The level that introduces queues.
-pub const QUEUES: u32 = SECOND;
+pub const QUEUES: u32 = SECOND_RELEASE;
 /// The level that introduces users, ACLs and API keys.
-pub const SECURED: u32 = SECOND;
+pub const SECURITY: u32 = SECOND_RELEASE;
 /// From this level on, deleted topics can be restored.
-pub const UNDELETED: u32 = SECOND;
+pub const TOPIC_UNDELETE: u32 = SECOND_RELEASE;
 /// From this level on, replicas can be added, removed and moved, and brokers can be decommissioned.
-pub const MOVES: u32 = SECOND;
+pub const REPLICA_MOVES: u32 = SECOND_RELEASE;
 /// The level that introduces consumer groups for Kafka clients.
-pub const KAFKA_GROUPS: u32 = SECOND;
+pub const KAFKA_GROUPS: u32 = SECOND_RELEASE;
 /// From this level on, topics can use the broker's append time as the record timestamp.
-pub const APPEND_TIME: u32 = SECOND;
-/// From this level on a partition's leader may propose `partition::Command::Adopt`.
-pub const ADOPTED: u32 = SECOND;
+pub const APPEND_TIME: u32 = SECOND_RELEASE;
+/// From this level on a partition's leader may propose `partition::Command::AdoptProducer`.
+pub const PRODUCER_ADOPTION: u32 = SECOND_RELEASE;
 /// From this level on, user topic names may start with `__`.
-pub const UNDERSCORES: u32 = 11;
+pub const UNDERSCORE_TOPICS: u32 = 11;
 /// From this level on, idempotency keys are scoped to their user. This needs a level because all brokers must
 /// map a key to the same batch.
-pub const KEYS_OF_USERS: u32 = 11;
+pub const PER_USER_IDEMPOTENCY: u32 = 11;
 /// From this level on, leases are bound to their topic id. An older broker, which could become the next
 /// leader, expects the topic name.
-pub const LEASES_OF_TOPICS: u32 = 11;
+pub const LEASE_TOPIC_IDS: u32 = 11;
 /// From this level on, delayed records include their topic id. Older brokers would not strip it from the
 /// record.
-pub const SCHEDULED_TOPICS: u32 = 11;
-/// From this level on, ACLs may use the operations in `security::Right::OF_KAFKA`. Older brokers cannot parse
-/// them.
-pub const RIGHTS_OF_KAFKA: u32 = 11;
+pub const DELAYED_TOPIC_IDS: u32 = 11;
+/// From this level on, ACLs may use the operations in `security::Right::KAFKA_SPECIFIC`. Older brokers cannot
+/// parse them.
+pub const KAFKA_ACL_OPERATIONS: u32 = 11;
 /// From this level on, consumer groups track which partitions were created after them.
-pub(crate) const GROUP_BEGINNINGS: u32 = 11;
+pub(crate) const GROUP_CREATION_POINT: u32 = 11;
 /// From this level on topics may be compacted.
-pub const COMPACTED: u32 = 11;
+pub const COMPACTION: u32 = 11;
 /// The level that introduces producer transactions.
 pub const TRANSACTIONS: u32 = 11;
 /// From this level on, a producer can continue after its transaction has timed out.
 pub const TRANSACTION_EXPIRY: u32 = 12;
 /// From this level on, producer ids are tagged with their user, and transactional ids are evicted by user.
 pub const PRODUCER_OWNERS: u32 = 12;
-/// From this level on, webhook subscriptions may have [`crate::queue::PushTerms`].
-pub const PUSH_TERMS: u32 = 11;
+/// From this level on, webhook subscriptions may have [`crate::queue::PushConnectionOptions`].
+pub const PUSH_CONNECTION_OPTIONS: u32 = 11;
 /// From this level on, the partition leader applies a consumer's filter. Older brokers would return all
 /// records.
 pub const FILTERED_READS: u32 = 11;
@@ -120,19 +120,19 @@ pub const GROUP_LOSSES: u32 = 12;
 pub(crate) const INSTALL_JOURNAL: u32 = 12;
 
 /// User-facing descriptions of the features that each level enables.
-const BRINGS: &[(u32, &str)] = &[
-    (SECOND, "detection of old copies of a data directory and of wrong clocks"),
-    (SECOND, "idempotent producers write no duplicates even after being idle for a long time"),
-    (SECOND, "clients discover all listeners of a broker"),
-    (SECOND, "partitions of new topics are distributed evenly across the brokers"),
-    (SECOND, "queues, subscriptions, dead letters and delayed records"),
-    (SECOND, "users, ACLs, API tokens and quotas"),
-    (SECOND, "deleted topics can be restored"),
-    (SECOND, "replicas can be reassigned between brokers"),
-    (SECOND, "brokers can be decommissioned"),
-    (SECOND, "consumer groups for Kafka clients"),
-    (SECOND, "topics that use the broker's append time as the record timestamp"),
-    (SECOND, "Kafka producers continue after a topic is deleted and recreated"),
+const FEATURES: &[(u32, &str)] = &[
+    (SECOND_RELEASE, "detection of old copies of a data directory and of wrong clocks"),
+    (SECOND_RELEASE, "idempotent producers write no duplicates even after being idle for a long time"),
+    (SECOND_RELEASE, "clients discover all listeners of a broker"),
+    (SECOND_RELEASE, "partitions of new topics are distributed evenly across the brokers"),
+    (SECOND_RELEASE, "queues, subscriptions, dead letters and delayed records"),
+    (SECOND_RELEASE, "users, ACLs, API tokens and quotas"),
+    (SECOND_RELEASE, "deleted topics can be restored"),
+    (SECOND_RELEASE, "replicas can be reassigned between brokers"),
+    (SECOND_RELEASE, "brokers can be decommissioned"),
+    (SECOND_RELEASE, "consumer groups for Kafka clients"),
+    (SECOND_RELEASE, "topics that use the broker's append time as the record timestamp"),
+    (SECOND_RELEASE, "Kafka producers continue after a topic is deleted and recreated"),
     (11, "topic names that start with two underscores, as used by Kafka ecosystem tools"),
     (11, "idempotency keys are scoped to each user"),
     (11, "delayed records are delivered to a topic that was restored under a different name"),
@@ -162,23 +162,23 @@ const BRINGS: &[(u32, &str)] = &[
 const RELEASED: [(&str, u32); 1] = [("0.1.0", 1)];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.
-pub fn gains(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
-    BRINGS.iter().copied().filter(move |(level, _)| (from + 1..=to).contains(level))
+pub fn features_between(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
+    FEATURES.iter().copied().filter(move |(level, _)| (from + 1..=to).contains(level))
 }
 
 /// Returns the oldest released version that can join a cluster at `level`, or `None` if no such version has
 /// been released.
-pub fn oldest_let_in(level: u32) -> Option<&'static str> {
-    RELEASED.into_iter().find(|(_, known)| *known >= level).map(|(version, _)| version)
+pub fn oldest_compatible_release(level: u32) -> Option<&'static str> {
+    RELEASED.into_iter().find(|(_, supported)| *supported >= level).map(|(version, _)| version)
 }
 
 /// The environment variable that lowers the level that a broker announces. It is used to test mixed-version
 /// clusters.
-const LOWERED: &str = "ALTAIR_FEATURE_LEVEL";
+const LEVEL_OVERRIDE_ENV: &str = "ALTAIR_FEATURE_LEVEL";
 
 /// Returns the highest level that this broker supports.
-pub fn known() -> u32 {
-    let lowered = std::env::var(LOWERED).ok().and_then(|level| level.parse().ok());
+pub fn supported() -> u32 {
+    let lowered = std::env::var(LEVEL_OVERRIDE_ENV).ok().and_then(|level| level.parse().ok());
     lowered.map_or(NEWEST, |level: u32| level.clamp(FIRST, NEWEST))
 }
 
@@ -186,23 +186,23 @@ pub fn known() -> u32 {
 ///
 /// # Errors
 /// The brokers whose level is unknown. A broker that is down might return with an older build.
-pub fn common(
+pub fn common_level(
     image: &MetadataImage,
     level_of: impl Fn(BrokerId) -> Option<u32>,
 ) -> Result<u32, Vec<BrokerId>> {
-    let (mut common, mut away) = (NEWEST, Vec::new());
-    for broker in brokers(image) {
+    let (mut common, mut unreachable) = (NEWEST, Vec::new());
+    for broker in all_brokers(image) {
         match level_of(broker) {
             Some(level) => common = common.min(level),
-            None => away.push(broker),
+            None => unreachable.push(broker),
         }
     }
-    if away.is_empty() { Ok(common) } else { Err(away) }
+    if unreachable.is_empty() { Ok(common) } else { Err(unreachable) }
 }
 
 /// Returns the brokers that support a lower level than this build.
-pub fn behind(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>) -> Vec<BrokerId> {
-    brokers(image)
+pub fn outdated_brokers(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>) -> Vec<BrokerId> {
+    all_brokers(image)
         .into_iter()
         .filter(|broker| level_of(*broker).is_some_and(|level| level < NEWEST))
         .collect()
@@ -210,7 +210,7 @@ pub fn behind(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>)
 
 /// Returns all brokers that replicate the metadata: registered brokers, and initial voters that have not
 /// registered yet.
-pub fn brokers(image: &MetadataImage) -> BTreeSet<BrokerId> {
+pub fn all_brokers(image: &MetadataImage) -> BTreeSet<BrokerId> {
     let members = image.metadata_voters.iter().chain(&image.metadata_learners);
     members.map(|member| member.broker).chain(image.brokers.keys().copied()).collect()
 }
@@ -223,7 +223,7 @@ pub fn is_unused(image: &MetadataImage) -> bool {
 }
 
 /// Returns the command that raises an unused cluster to the highest level that all of its brokers support.
-pub(crate) fn raise_unused(
+pub(crate) fn raise_if_unused(
     image: &MetadataImage,
     level_of: impl Fn(BrokerId) -> Option<u32>,
 ) -> Option<Command> {
@@ -231,10 +231,10 @@ pub(crate) fn raise_unused(
         return None;
     }
     // An image that predates the initial membership lists no brokers whose level could be checked.
-    if brokers(image).is_empty() {
+    if all_brokers(image).is_empty() {
         return None;
     }
-    let level = common(image, level_of).ok()?;
+    let level = common_level(image, level_of).ok()?;
     // A build that only supports level 1 cannot decode this command.
     (level > image.feature_level.max(FIRST)).then_some(Command::RaiseLevel { level })
 }
@@ -243,81 +243,85 @@ pub(crate) fn raise_unused(
 mod tests {
     use super::*;
     use crate::metadata::error::MetaError;
-    use crate::metadata::fields::Fields;
-    use crate::metadata::image::LEVEL;
-    use crate::metadata::state::tests::{Cluster, create, registration};
+    use crate::metadata::fields::TaggedFields;
+    use crate::metadata::image::LEVEL_TAG;
+    use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
 
     #[test]
-    fn cluster_without_anything_rises_by_itself_and_a_used_one_does_not() {
-        let mut cluster = Cluster::of(3);
-        let all_know = |_| Some(NEWEST);
+    fn level_is_raised_automatically_only_for_an_unused_cluster() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        let all_newest = |_| Some(NEWEST);
         assert_eq!(
-            raise_unused(&MetadataImage::default(), all_know),
+            raise_if_unused(&MetadataImage::default(), all_newest),
             None,
             "the initial voters are not known yet"
         );
-        let raise = raise_unused(cluster.state.image(), all_know);
+        let raise = raise_if_unused(cluster.state.image(), all_newest);
         assert_eq!(raise, Some(Command::RaiseLevel { level: NEWEST }));
         let one_is_old = |broker: BrokerId| Some(if broker.0 == 2 { FIRST } else { NEWEST });
-        assert_eq!(raise_unused(cluster.state.image(), one_is_old), None);
-        let one_is_away = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
-        assert_eq!(raise_unused(cluster.state.image(), one_is_away), None);
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
+        assert_eq!(raise_if_unused(cluster.state.image(), one_is_old), None);
+        let one_is_down = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
+        assert_eq!(raise_if_unused(cluster.state.image(), one_is_down), None);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
         assert_eq!(
-            raise_unused(cluster.state.image(), all_know),
+            raise_if_unused(cluster.state.image(), all_newest),
             None,
             "the operator may want to downgrade a used cluster"
         );
     }
 
     #[test]
-    fn level_is_that_of_the_oldest_broker_and_names_it() {
-        let cluster = Cluster::of(3);
+    fn common_level_is_limited_by_the_oldest_broker() {
+        let cluster = MetadataFixture::with_brokers(3);
         let one_is_old = |broker: BrokerId| Some(if broker.0 == 2 { FIRST } else { NEWEST + 1 });
-        assert_eq!(common(cluster.state.image(), one_is_old), Ok(FIRST));
-        assert_eq!(behind(cluster.state.image(), one_is_old), [BrokerId(2)]);
-        let one_is_away = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
-        assert_eq!(common(cluster.state.image(), one_is_away), Err(vec![BrokerId(3)]));
+        assert_eq!(common_level(cluster.state.image(), one_is_old), Ok(FIRST));
+        assert_eq!(outdated_brokers(cluster.state.image(), one_is_old), [BrokerId(2)]);
+        let one_is_down = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
+        assert_eq!(common_level(cluster.state.image(), one_is_down), Err(vec![BrokerId(3)]));
     }
 
     #[test]
-    fn every_level_says_what_it_brings() {
-        let told: BTreeSet<u32> = gains(FIRST, NEWEST).map(|(level, _)| level).collect();
-        assert_eq!(told, (SECOND..=NEWEST).collect::<BTreeSet<_>>());
+    fn every_level_has_a_feature_description() {
+        let described: BTreeSet<u32> = features_between(FIRST, NEWEST).map(|(level, _)| level).collect();
+        assert_eq!(described, (SECOND_RELEASE..=NEWEST).collect::<BTreeSet<_>>());
         assert!(
-            gains(FIRST, SECOND).all(|(level, _)| level == SECOND) && gains(NEWEST, NEWEST).next().is_none()
+            features_between(FIRST, SECOND_RELEASE).all(|(level, _)| level == SECOND_RELEASE)
+                && features_between(NEWEST, NEWEST).next().is_none()
         );
-        assert_eq!((oldest_let_in(FIRST), oldest_let_in(NEWEST + 1)), (Some("0.1.0"), None));
+        assert_eq!(
+            (oldest_compatible_release(FIRST), oldest_compatible_release(NEWEST + 1)),
+            (Some("0.1.0"), None)
+        );
     }
 
     #[test]
-    fn level_never_goes_back() {
-        let mut cluster = Cluster::of(1);
+    fn level_never_decreases() {
+        let mut cluster = MetadataFixture::with_brokers(1);
         assert_eq!(
             cluster.state.image().feature_level,
             FIRST,
             "older builds derive this level from the same entry"
         );
-        cluster.fine(Command::RaiseLevel { level: SECOND });
-        cluster.fine(Command::RaiseLevel { level: FIRST });
-        assert_eq!(cluster.state.image().feature_level, SECOND);
+        cluster.apply_ok(Command::RaiseLevel { level: SECOND_RELEASE });
+        cluster.apply_ok(Command::RaiseLevel { level: FIRST });
+        assert_eq!(cluster.state.image().feature_level, SECOND_RELEASE);
     }
 
     #[test]
-    fn level_does_not_rise_above_what_a_broker_has_registered() {
-        let mut cluster = Cluster::of(2);
-        cluster.fine(Command::RaiseLevel { level: SECOND });
-        let register = |known: u32| {
-            let gained = Fields::default().with(LEVEL, &known).unwrap();
-            Command::Register { broker: registration(2, 2), gained, time_ms: 1 }
+    fn level_cannot_exceed_a_brokers_registered_level() {
+        let mut cluster = MetadataFixture::with_brokers(2);
+        cluster.apply_ok(Command::RaiseLevel { level: SECOND_RELEASE });
+        let register = |supported: u32| {
+            let tagged_fields = TaggedFields::default().with(LEVEL_TAG, &supported).unwrap();
+            Command::RegisterBrokerWithFields { broker: registration(2, 2), tagged_fields, time_ms: 1 }
         };
-        cluster.fine(register(SECOND));
+        cluster.apply_ok(register(SECOND_RELEASE));
         let raise = Command::RaiseLevel { level: NEWEST };
-        let refused = cluster.apply(raise.clone()).unwrap_err();
-        assert!(matches!(refused, MetaError::LevelUnknown { broker: BrokerId(2), .. }), "{refused}");
-        assert_eq!(cluster.state.image().feature_level, SECOND);
-        cluster.fine(register(NEWEST));
-        cluster.fine(raise);
+        let error = cluster.apply(raise.clone()).unwrap_err();
+        assert!(matches!(error, MetaError::UnsupportedLevel { broker: BrokerId(2), .. }), "{error}");
+        assert_eq!(cluster.state.image().feature_level, SECOND_RELEASE);
+        cluster.apply_ok(register(NEWEST));
+        cluster.apply_ok(raise);
         assert_eq!(cluster.state.image().feature_level, NEWEST);
     }
 }

@@ -8,12 +8,12 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 /// The reported load of brokers and partitions. A broker without a reported disk size is treated as average.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Loads {
+pub struct ClusterLoad {
     /// The disk size of each broker, in bytes.
-    pub disks: BTreeMap<BrokerId, u64>,
+    pub disk_sizes: BTreeMap<BrokerId, u64>,
     /// The free space of each broker in bytes, after reserving space for replica copies that have already
     /// started.
-    pub room: BTreeMap<BrokerId, u64>,
+    pub free_bytes: BTreeMap<BrokerId, u64>,
     /// The load of each partition.
     pub partitions: BTreeMap<RaftGroupId, PartitionLoad>,
 }
@@ -27,23 +27,23 @@ pub struct PartitionLoad {
     pub rate: u64,
 }
 
-impl Loads {
+impl ClusterLoad {
     /// Returns true once any broker has reported its load.
-    pub(crate) fn are_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         *self != Self::default()
     }
 
     /// Reserves disk space on `broker` for a replica that is being moved there.
-    pub(crate) fn take_room(&mut self, group: RaftGroupId, on: BrokerId) {
-        let bytes = self.of(group).bytes;
-        if let Some(room) = self.room.get_mut(&on) {
-            *room = room.saturating_sub(bytes);
+    pub(crate) fn reserve_space(&mut self, group: RaftGroupId, broker: BrokerId) {
+        let bytes = self.partition_load(group).bytes;
+        if let Some(free_bytes) = self.free_bytes.get_mut(&broker) {
+            *free_bytes = free_bytes.saturating_sub(bytes);
         }
     }
 
     /// Returns the load of a partition, or zero if it has not been reported.
     #[must_use]
-    pub fn of(&self, group: RaftGroupId) -> PartitionLoad {
+    pub fn partition_load(&self, group: RaftGroupId) -> PartitionLoad {
         self.partitions.get(&group).copied().unwrap_or_default()
     }
 }

@@ -15,27 +15,27 @@ use raft_store::{BrokerRef, CommittedLeaderId, Entry, LogId, LogPosition, Payloa
 use tokio::sync::watch;
 use wire::ids::BrokerId;
 
-use super::command::{Command, Replies, decode_commands};
+use super::command::{Command, CommandReplies, decode_commands};
 use super::image::MetadataImage;
-use super::snapshot::{Loaded, MetadataSnapshot, SnapshotError, SnapshotFiles};
-use super::stored::Applied;
-use crate::group::{GROUPS_BYTES_MAX, GroupCommand};
-use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, Types, Untyped};
+use super::snapshot::{LoadedSnapshot, MetadataSnapshot, SnapshotError, SnapshotStore};
+use super::stored::AppliedState;
+use crate::group::{GroupCommand, TOTAL_GROUP_BYTES_MAX};
+use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, TypeConfig, TypeErased};
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
 
 type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, MetadataSnapshot>;
-type Responder = openraft::storage::ApplyResponder<Types>;
+type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
 /// Maximum number of entries to apply before publishing the image and responding to their proposers.
-const CHUNK: usize = 64;
+const MAX_UNPUBLISHED_ENTRIES: usize = 64;
 
 /// Maximum size of a snapshot range that is transferred in one request.
-const RANGE: usize = 1 << 20;
+const MAX_RANGE_BYTES: usize = 1 << 20;
 
 /// State that the state machine shares with snapshot transfer and with readers of the image.
-pub(crate) struct Shared {
-    files: SnapshotFiles,
-    current: Mutex<Option<Current>>,
+pub(crate) struct StateMachineShared {
+    files: SnapshotStore,
+    current: Mutex<Option<LatestSnapshot>>,
     pub(crate) image: watch::Sender<Arc<MetadataImage>>,
     /// The image as of the last change to anything other than consumer groups. Offset commits do not wake its
     /// subscribers.
@@ -50,18 +50,18 @@ pub(crate) struct Shared {
 
 /// Which watch channels must receive the next image.
 #[derive(Debug, Clone, Copy, Default)]
-struct News {
+struct ChangedScopes {
     topology: bool,
     groups: bool,
 }
 
-impl News {
+impl ChangedScopes {
     const ALL: Self = Self { topology: true, groups: true };
 
-    fn note(&mut self, command: &Command) {
+    fn record(&mut self, command: &Command) {
         match command {
             Command::Group { command, .. } if command.is_commit() => {}
-            Command::Transaction { .. } | Command::MarkTransactions(_) => {}
+            Command::Transaction { .. } | Command::RecordMarkers(_) => {}
             Command::Group { .. } => self.groups = true,
             _ => *self = Self::ALL,
         }
@@ -70,13 +70,13 @@ impl News {
 
 /// The latest snapshot and its Raft metadata.
 #[derive(Clone)]
-struct Current {
+struct LatestSnapshot {
     meta: SnapshotMeta,
     snapshot: MetadataSnapshot,
 }
 
-impl Shared {
-    fn keep(&self, current: Current) {
+impl StateMachineShared {
+    fn update_snapshot(&self, current: LatestSnapshot) {
         let mut slot = locked(&self.current);
         if slot.as_ref().is_none_or(|old| old.meta.last_log_id < current.meta.last_log_id) {
             *slot = Some(current);
@@ -98,7 +98,7 @@ impl Shared {
     pub(crate) fn snapshot_position(&self) -> Option<LogPosition> {
         locked(&self.current)
             .as_ref()
-            .and_then(|current| current.meta.last_log_id.as_ref().map(LogPosition::of))
+            .and_then(|current| current.meta.last_log_id.as_ref().map(LogPosition::from_log_id))
     }
 
     /// Returns the index up to which the log can be purged, because neither retained snapshot needs those
@@ -110,9 +110,9 @@ impl Shared {
 
 /// Applies committed entries of the metadata log and publishes the resulting images.
 pub(crate) struct MetadataMachine {
-    applied: Applied,
-    shared: Arc<Shared>,
-    news: News,
+    applied: AppliedState,
+    shared: Arc<StateMachineShared>,
+    changed: ChangedScopes,
     probe: ReplicaProbe,
 }
 
@@ -122,43 +122,43 @@ impl MetadataMachine {
     /// # Errors
     /// [`SnapshotError`] if snapshots exist but none of them is valid.
     pub(crate) fn open(
-        files: SnapshotFiles,
+        files: SnapshotStore,
         fatal: Fatal,
         probe: ReplicaProbe,
-    ) -> Result<(Self, Arc<Shared>), SnapshotError> {
-        let loaded = files.load()?.map(|Loaded { applied, snapshot }| {
-            let current = Current { meta: meta_of(&applied), snapshot };
+    ) -> Result<(Self, Arc<StateMachineShared>), SnapshotError> {
+        let loaded = files.load()?.map(|LoadedSnapshot { applied, snapshot }| {
+            let current = LatestSnapshot { meta: snapshot_meta(&applied), snapshot };
             (applied, current)
         });
         let (applied, current) = loaded.unzip();
         let applied = applied.unwrap_or_default();
         if let Some(upto) = applied.last {
-            probe.note(|of| ProbeEvent::SnapshotFound { of, upto });
+            probe.emit(|of| ProbeEvent::SnapshotFound { replica: of, last_included: upto });
         }
-        let first = Arc::new(applied.state.image().clone());
-        let shared = Arc::new(Shared {
+        let initial_image = Arc::new(applied.state.image().clone());
+        let shared = Arc::new(StateMachineShared {
             files,
             current: Mutex::new(current),
-            image: watch::Sender::new(first.clone()),
-            topology: watch::Sender::new(first.clone()),
-            groups: watch::Sender::new(first),
+            image: watch::Sender::new(initial_image.clone()),
+            topology: watch::Sender::new(initial_image.clone()),
+            groups: watch::Sender::new(initial_image),
             applied_term: AtomicU64::new(applied.last.map_or(0, |last| last.term)),
             fatal,
         });
-        Ok((Self { applied, shared: shared.clone(), news: News::default(), probe }, shared))
+        Ok((Self { applied, shared: shared.clone(), changed: ChangedScopes::default(), probe }, shared))
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Replies> {
-        let position = LogPosition::of(&entry.log_id);
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<CommandReplies> {
+        let position = LogPosition::from_log_id(&entry.log_id);
         let index = position.index;
         let next = self.applied.last.map_or(0, |last| last.index + 1);
         assert_eq!(index, next, "entries must be applied in order without gaps");
-        self.applied.state.advance(index);
+        self.applied.state.advance_version(index);
         self.applied.last = Some(position);
-        self.probe.note(|of| ProbeEvent::Applied { of, position, end: 0 });
-        let mut replies = Replies { index, results: Vec::new() };
+        self.probe.emit(|of| ProbeEvent::Applied { replica: of, position, end: 0 });
+        let mut replies = CommandReplies { index, results: Vec::new() };
         match entry.payload {
-            Payload::Blank => self.news.topology = true,
+            Payload::Blank => self.changed.topology = true,
             Payload::Normal(data) => {
                 let commands = decode_commands(&data.body).map_err(|error| {
                     // Skipping the entry would make this replica diverge from the others.
@@ -167,16 +167,16 @@ impl MetadataMachine {
                     io::Error::new(io::ErrorKind::InvalidData, reason)
                 })?;
                 for command in &commands {
-                    self.news.note(command);
+                    self.changed.record(command);
                     if let Command::Group { command: GroupCommand::Expire { member, .. }, .. } = command {
-                        self.probe.note(|_| ProbeEvent::Expelled { member: *member, index });
+                        self.probe.emit(|_| ProbeEvent::MemberEvicted { member: *member, index });
                     }
                 }
                 replies.results = self.applied.state.apply_all(index, &commands);
                 assert_eq!(replies.results.len(), commands.len(), "each command must have exactly one reply");
             }
             Payload::Membership(membership) => {
-                self.news.topology = true;
+                self.changed.topology = true;
                 self.applied.set_membership(StoredMembership::new(Some(entry.log_id), membership));
             }
         }
@@ -185,21 +185,21 @@ impl MetadataMachine {
 
     /// Publishes the image and then responds, so that a proposer that has its reply can see the effect in the
     /// image.
-    fn publish(&mut self, waiting: &mut Vec<(Responder, Replies)>) {
-        let news = std::mem::take(&mut self.news);
+    fn publish(&mut self, responses: &mut Vec<(Responder, CommandReplies)>) {
+        let changed = std::mem::take(&mut self.changed);
         let image = Arc::new(self.applied.state.image().clone());
         // Update the main image first, so that it is current when the subscribers of the other channels wake
         // up.
         self.shared.image.send_replace(image.clone());
-        if news.topology {
+        if changed.topology {
             self.shared.topology.send_replace(image.clone());
         }
-        if news.groups {
+        if changed.groups {
             self.shared.groups.send_replace(image);
         }
         self.shared.applied_term.store(self.applied.last.map_or(0, |last| last.term), Ordering::Release);
-        for (responder, replies) in waiting.drain(..) {
-            responder.send(Untyped::new(replies));
+        for (responder, replies) in responses.drain(..) {
+            responder.send(TypeErased::new(replies));
         }
     }
 }
@@ -210,14 +210,14 @@ impl std::fmt::Debug for MetadataMachine {
     }
 }
 
-fn meta_of(applied: &Applied) -> SnapshotMeta {
+fn snapshot_meta(applied: &AppliedState) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: applied.last.map(LogPosition::log_id),
         last_membership: applied.membership.clone(),
     }
 }
 
-impl RaftStateMachine<Types> for MetadataMachine {
+impl RaftStateMachine<TypeConfig> for MetadataMachine {
     type SnapshotData = MetadataSnapshot;
     type SnapshotBuilder = MetadataSnapshotBuilder;
 
@@ -227,21 +227,21 @@ impl RaftStateMachine<Types> for MetadataMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut waiting = Vec::new();
+        let mut responses = Vec::new();
         let mut unpublished = 0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let replies = self.apply_entry(entry)?;
-            waiting.extend(responder.map(|responder| (responder, replies)));
+            responses.extend(responder.map(|responder| (responder, replies)));
             unpublished += 1;
-            if unpublished == CHUNK {
-                self.publish(&mut waiting);
+            if unpublished == MAX_UNPUBLISHED_ENTRIES {
+                self.publish(&mut responses);
                 unpublished = 0;
             }
         }
-        self.publish(&mut waiting);
+        self.publish(&mut responses);
         Ok(())
     }
 
@@ -254,7 +254,7 @@ impl RaftStateMachine<Types> for MetadataMachine {
         _meta: &SnapshotMeta,
         snapshot: MetadataSnapshot,
     ) -> Result<(), io::Error> {
-        let applied = Applied::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
+        let applied = AppliedState::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
         if applied.last.map(|last| last.index) != Some(snapshot.index) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -262,13 +262,13 @@ impl RaftStateMachine<Types> for MetadataMachine {
             ));
         }
         let upto = applied.last;
-        self.probe.note(|of| ProbeEvent::Installing { of, upto });
+        self.probe.emit(|of| ProbeEvent::Installing { replica: of, last_included: upto });
         self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
-        self.shared.keep(Current { meta: meta_of(&applied), snapshot });
+        self.shared.update_snapshot(LatestSnapshot { meta: snapshot_meta(&applied), snapshot });
         self.applied = applied;
-        self.news = News::ALL;
+        self.changed = ChangedScopes::ALL;
         self.publish(&mut Vec::new());
-        self.probe.note(|of| ProbeEvent::Installed { of, upto, end: 0 });
+        self.probe.emit(|of| ProbeEvent::Installed { replica: of, last_included: upto, end: 0 });
         Ok(())
     }
 
@@ -280,30 +280,34 @@ impl RaftStateMachine<Types> for MetadataMachine {
 
 /// Writes a copy of the state as a snapshot while the state machine continues to apply entries.
 pub(crate) struct MetadataSnapshotBuilder {
-    applied: Applied,
-    shared: Arc<Shared>,
+    applied: AppliedState,
+    shared: Arc<StateMachineShared>,
 }
 
-impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
     type SnapshotData = MetadataSnapshot;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let Some(last) = self.applied.last else {
             return Err(io::Error::other("no entry has been applied yet"));
         };
-        let meta = meta_of(&self.applied);
-        let known = locked(&self.shared.current).clone().filter(|current| current.meta == meta);
-        if let Some(current) = known {
+        let meta = snapshot_meta(&self.applied);
+        let existing = locked(&self.shared.current).clone().filter(|current| current.meta == meta);
+        if let Some(current) = existing {
             return Ok(Snapshot { meta, snapshot: current.snapshot });
         }
         // With many groups a snapshot has tens of megabytes, so encode it off the threads that serve
         // requests.
         let applied = self.applied.clone();
-        let bytes =
-            self.shared.files.run(move || applied.encode_snapshot()).await.map_err(io::Error::other)?;
+        let bytes = self
+            .shared
+            .files
+            .run_blocking(move || applied.encode_snapshot())
+            .await
+            .map_err(io::Error::other)?;
         let snapshot = MetadataSnapshot { index: last.index, bytes: bytes.into() };
         self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
-        self.shared.keep(Current { meta: meta.clone(), snapshot: snapshot.clone() });
+        self.shared.update_snapshot(LatestSnapshot { meta: meta.clone(), snapshot: snapshot.clone() });
         Ok(Snapshot { meta, snapshot })
     }
 }
@@ -316,15 +320,15 @@ impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
 /// | 0..8 | index, u64 little endian | index |
 /// | 8..16 | length, u64 | position, u64 |
 /// | 16..20 | CRC-32C, u32 | length, u32, at most 1 MiB |
-pub(crate) struct MetadataSnapshots(pub(crate) Arc<Shared>);
+pub(crate) struct MetadataSnapshotTransfer(pub(crate) Arc<StateMachineShared>);
 
 /// Maximum size of a snapshot that is pulled: the size limit of the first envelope, plus the size limit of
 /// all consumer groups, plus the same amount again because groups grow when their topics do.
-const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (GROUPS_BYTES_MAX as u64);
+const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (TOTAL_GROUP_BYTES_MAX as u64);
 
-impl SnapshotExchange for MetadataSnapshots {
-    fn offer(&self, data: &Untyped) -> Bytes {
-        let data: &MetadataSnapshot = data.typed();
+impl SnapshotExchange for MetadataSnapshotTransfer {
+    fn offer(&self, data: &TypeErased) -> Bytes {
+        let data: &MetadataSnapshot = data.downcast_ref();
         let mut offer = BytesMut::with_capacity(20);
         offer.put_u64_le(data.index);
         offer.put_u64_le(data.bytes.len() as u64);
@@ -338,7 +342,7 @@ impl SnapshotExchange for MetadataSnapshots {
         _meta: SnapshotMeta,
         mut offer: Bytes,
         pull: RangePuller,
-    ) -> BoxFuture<'static, io::Result<Untyped>> {
+    ) -> BoxFuture<'static, io::Result<TypeErased>> {
         async move {
             if offer.len() != 20 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid metadata snapshot offer"));
@@ -350,13 +354,13 @@ impl SnapshotExchange for MetadataSnapshots {
             let mut bytes = BytesMut::new();
             while (bytes.len() as u64) < length {
                 let position = bytes.len() as u64;
-                let wanted = u32::try_from((length - position).min(RANGE as u64)).unwrap_or(0);
+                let range_len = u32::try_from((length - position).min(MAX_RANGE_BYTES as u64)).unwrap_or(0);
                 let mut request = BytesMut::with_capacity(20);
                 request.put_u64_le(index);
                 request.put_u64_le(position);
-                request.put_u32_le(wanted);
+                request.put_u32_le(range_len);
                 let range = pull.pull(request.freeze()).await?;
-                if range.len() as u64 != u64::from(wanted) {
+                if range.len() as u64 != u64::from(range_len) {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
                         "the snapshot range has the wrong length",
@@ -370,7 +374,7 @@ impl SnapshotExchange for MetadataSnapshots {
                     "the metadata snapshot has an invalid checksum",
                 ));
             }
-            Ok(Untyped::new(MetadataSnapshot { index, bytes: bytes.freeze() }))
+            Ok(TypeErased::new(MetadataSnapshot { index, bytes: bytes.freeze() }))
         }
         .boxed()
     }
@@ -378,7 +382,7 @@ impl SnapshotExchange for MetadataSnapshots {
     fn read_range(&self, mut request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
         let current = locked(&self.0.current).clone();
         async move {
-            let invalid = |what| io::Error::new(io::ErrorKind::InvalidInput, what);
+            let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
             if request.len() != 20 {
                 return Err(invalid("invalid snapshot range request"));
             }
@@ -390,7 +394,7 @@ impl SnapshotExchange for MetadataSnapshots {
             }
             let start =
                 usize::try_from(position).map_err(|_| invalid("the range is outside the snapshot"))?;
-            let length = usize::try_from(length).ok().filter(|length| *length <= RANGE);
+            let length = usize::try_from(length).ok().filter(|length| *length <= MAX_RANGE_BYTES);
             let end = length.and_then(|length| start.checked_add(length));
             let end = end.filter(|end| *end <= current.snapshot.bytes.len());
             let end = end.ok_or_else(|| invalid("the range is outside the snapshot"))?;

@@ -57,14 +57,14 @@ mod stored;
 pub mod topic_config;
 
 pub use self::core::MetadataConfig;
-pub use classic::{ClassicCall, ClassicIdentity};
-pub use era::EraError;
-pub use founding::FoundingError;
-pub use group_changes::GroupChanges;
-pub use handle::{Metadata, MetadataError, MetadataParts};
+pub use classic::{ClassicMemberKey, ClassicRequest};
+pub use era::RecoveryEpochError;
+pub use founding::AcceptorStateError;
+pub use group_changes::GroupWatcher;
+pub use handle::{Metadata, MetadataDeps, MetadataError};
 pub use pending::MemberLease;
-pub use quorum::Quorum;
-pub use recovery::{ClusterRecovery, Loss};
+pub use quorum::QuorumStatus;
+pub use recovery::{ClusterRecovery, RecoveryLoss};
 
 #[cfg(test)]
 mod tests;

@@ -12,51 +12,55 @@ use wire::ids::{GroupId, MemberId};
 use super::command::{Command, CommandReply};
 
 /// A command that is queued or in flight.
-pub(crate) struct Pending {
+pub(crate) struct PendingCommand {
     pub(crate) command: Command,
     pub(crate) deadline: Instant,
-    pub(crate) reply: oneshot::Sender<Result<Done, ApiError>>,
+    pub(crate) reply: oneshot::Sender<Result<AppliedCommand, ApiError>>,
     /// Set once an attempt has ended without a response. A timeout after that is reported as an unknown
     /// outcome.
-    pub(crate) unknown: bool,
+    pub(crate) outcome_unknown: bool,
     /// The command's share of the byte limit for pending commands, released on drop.
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The reply to an applied command, and the index of its log entry.
-pub(crate) struct Done {
+pub(crate) struct AppliedCommand {
     pub(crate) reply: CommandReply,
     pub(crate) index: u64,
 }
 
-impl Pending {
+impl PendingCommand {
     pub(crate) fn new(
         command: Command,
         deadline: Instant,
-    ) -> (Self, oneshot::Receiver<Result<Done, ApiError>>) {
+    ) -> (Self, oneshot::Receiver<Result<AppliedCommand, ApiError>>) {
         let (reply, receiver) = oneshot::channel();
-        (Self { command, deadline, reply, unknown: false, _room: None }, receiver)
+        (Self { command, deadline, reply, outcome_unknown: false, _permit: None }, receiver)
     }
 
     /// Attaches a permit that is held until the command completes.
-    pub(crate) fn holding(self, room: OwnedSemaphorePermit) -> Self {
-        Self { _room: Some(room), ..self }
+    pub(crate) fn with_permit(self, permit: OwnedSemaphorePermit) -> Self {
+        Self { _permit: Some(permit), ..self }
     }
 
-    pub(crate) fn answer(self, result: Result<Done, ApiError>) {
+    pub(crate) fn respond(self, result: Result<AppliedCommand, ApiError>) {
         // The send fails only if the caller no longer waits for the response.
         let _ = self.reply.send(result);
     }
 
     /// Fails the command at its deadline, with an error that says whether it may have been applied.
     pub(crate) fn expire(self) {
-        let error = if self.unknown { unknown("timed out waiting for a response") } else { no_quorum() };
-        self.answer(Err(error));
+        let error = if self.outcome_unknown {
+            outcome_unknown_error("timed out waiting for a response")
+        } else {
+            no_quorum()
+        };
+        self.respond(Err(error));
     }
 }
 
 /// A group member's heartbeat that is waiting to be sent to the coordinator.
-pub(crate) struct Heartbeat {
+pub(crate) struct PendingHeartbeat {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
     pub(crate) deadline: Instant,
@@ -82,6 +86,6 @@ pub(crate) fn no_quorum() -> ApiError {
 }
 
 /// The error for a command that may or may not have been applied.
-pub(crate) fn unknown(reason: &str) -> ApiError {
+pub(crate) fn outcome_unknown_error(reason: &str) -> ApiError {
     ApiError::new(ErrorCode::OutcomeUnknown, "the change may or may not have been applied").reason(reason)
 }

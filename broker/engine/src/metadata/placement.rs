@@ -18,7 +18,7 @@ const LOAD_BOUND_PERCENT: u64 = 110;
 
 /// A broker that is eligible for new replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct PlacementCandidate {
     /// The broker.
     pub id: BrokerId,
     /// The broker's failure domain. If it is empty, the broker counts as its own domain.
@@ -30,7 +30,7 @@ pub struct Candidate {
 }
 
 /// The brokers of one partition's replicas; the first is the preferred leader.
-pub type Places = Vec<BrokerId>;
+pub type ReplicaAssignment = Vec<BrokerId>;
 
 /// Assigns replicas for the topic's partitions in `range`. Returns one list of `factor` distinct brokers per
 /// partition.
@@ -39,74 +39,74 @@ pub type Places = Vec<BrokerId>;
 ///
 /// # Panics
 /// If there are fewer than `factor` candidates. The caller must reject that case with an error first.
-pub fn place(
+pub fn assign_replicas(
     topic: TopicId,
     range: std::ops::Range<u32>,
     factor: usize,
-    candidates: &[Candidate],
-    leaders_here: &BTreeMap<BrokerId, u64>,
-) -> Vec<Places> {
+    candidates: &[PlacementCandidate],
+    topic_leaders: &BTreeMap<BrokerId, u64>,
+) -> Vec<ReplicaAssignment> {
     assert!(candidates.len() >= factor, "placement needs at least as many brokers as replicas");
-    let ring = Ring::new(candidates);
-    let mut load = Load::new(candidates, leaders_here);
+    let ring = HashRing::new(candidates);
+    let mut load = PlacementCounts::new(candidates, topic_leaders);
     let adding = u64::from(range.end.saturating_sub(range.start)).saturating_mul(factor as u64);
     let bound = load.bound(adding);
-    let mut all = Vec::with_capacity(range.len());
+    let mut assignments = Vec::with_capacity(range.len());
     for partition in range {
-        let order = ring.walk(key(topic, partition));
-        let chosen = choose(&order, factor, candidates, &load, bound);
-        let places = load.take(chosen);
-        all.push(places);
+        let order = ring.walk(partition_hash(topic, partition));
+        let chosen = select_brokers(&order, factor, candidates, &load, bound);
+        let assignment = load.record(chosen);
+        assignments.push(assignment);
     }
-    all
+    assignments
 }
 
 /// Selects the first brokers in ring order that are in different racks and below the load bound. If that is
 /// impossible, the load bound is relaxed first and rack diversity second.
-fn choose(
+fn select_brokers(
     order: &[usize],
     factor: usize,
-    candidates: &[Candidate],
-    load: &Load,
+    candidates: &[PlacementCandidate],
+    load: &PlacementCounts,
     bound: u64,
 ) -> Vec<BrokerId> {
     let mut chosen: Vec<usize> = Vec::with_capacity(factor);
     for per_rack in 1..=factor {
         for bounded in [true, false] {
-            for &at in order {
+            for &index in order {
                 if chosen.len() == factor {
                     break;
                 }
-                let Some(candidate) = candidates.get(at) else { continue };
+                let Some(candidate) = candidates.get(index) else { continue };
                 let same_rack =
                     chosen.iter().filter(|&&other| same_rack(candidates.get(other), candidate)).count();
                 let fits = !bounded || load.replicas(candidate.id) < bound;
-                if !chosen.contains(&at) && same_rack < per_rack && fits {
-                    chosen.push(at);
+                if !chosen.contains(&index) && same_rack < per_rack && fits {
+                    chosen.push(index);
                 }
             }
         }
     }
-    chosen.iter().filter_map(|&at| candidates.get(at)).map(|candidate| candidate.id).collect()
+    chosen.iter().filter_map(|&index| candidates.get(index)).map(|candidate| candidate.id).collect()
 }
 
-fn same_rack(a: Option<&Candidate>, b: &Candidate) -> bool {
+fn same_rack(a: Option<&PlacementCandidate>, b: &PlacementCandidate) -> bool {
     a.is_some_and(|a| !b.rack.is_empty() && a.rack == b.rack)
 }
 
 /// The replica and leader counts of each broker, updated as partitions are assigned.
-struct Load {
+struct PlacementCounts {
     replicas: BTreeMap<BrokerId, u64>,
     leaders: BTreeMap<BrokerId, u64>,
-    leaders_here: BTreeMap<BrokerId, u64>,
+    topic_leaders: BTreeMap<BrokerId, u64>,
 }
 
-impl Load {
-    fn new(candidates: &[Candidate], leaders_here: &BTreeMap<BrokerId, u64>) -> Self {
+impl PlacementCounts {
+    fn new(candidates: &[PlacementCandidate], topic_leaders: &BTreeMap<BrokerId, u64>) -> Self {
         Self {
             replicas: candidates.iter().map(|c| (c.id, c.replicas)).collect(),
             leaders: candidates.iter().map(|c| (c.id, c.leaders)).collect(),
-            leaders_here: leaders_here.clone(),
+            topic_leaders: topic_leaders.clone(),
         }
     }
 
@@ -122,38 +122,39 @@ impl Load {
 
     /// Records an assignment, and moves the broker with the fewest preferred leaders (for this topic first,
     /// then overall) to the front.
-    fn take(&mut self, mut places: Places) -> Places {
-        for broker in &places {
+    fn record(&mut self, mut assignment: ReplicaAssignment) -> ReplicaAssignment {
+        for broker in &assignment {
             *self.replicas.entry(*broker).or_default() += 1;
         }
-        let count = |of: &BTreeMap<BrokerId, u64>, broker: &BrokerId| of.get(broker).copied().unwrap_or(0);
-        let first = (0..places.len()).min_by_key(|&at| {
-            let broker = places.get(at).copied().unwrap_or_default();
-            (count(&self.leaders_here, &broker), count(&self.leaders, &broker), broker)
+        let count =
+            |counts: &BTreeMap<BrokerId, u64>, broker: &BrokerId| counts.get(broker).copied().unwrap_or(0);
+        let first = (0..assignment.len()).min_by_key(|&index| {
+            let broker = assignment.get(index).copied().unwrap_or_default();
+            (count(&self.topic_leaders, &broker), count(&self.leaders, &broker), broker)
         });
-        if let Some(at) = first {
-            places.swap(0, at);
+        if let Some(index) = first {
+            assignment.swap(0, index);
         }
-        if let Some(leader) = places.first() {
+        if let Some(leader) = assignment.first() {
             *self.leaders.entry(*leader).or_default() += 1;
-            *self.leaders_here.entry(*leader).or_default() += 1;
+            *self.topic_leaders.entry(*leader).or_default() += 1;
         }
-        places
+        assignment
     }
 }
 
 /// A hash ring over the `u64` range, in which each point belongs to a candidate.
-struct Ring {
+struct HashRing {
     points: Vec<(u64, usize)>,
     brokers: usize,
 }
 
-impl Ring {
-    fn new(candidates: &[Candidate]) -> Self {
+impl HashRing {
+    fn new(candidates: &[PlacementCandidate]) -> Self {
         let mut points = Vec::new();
-        for (at, candidate) in candidates.iter().enumerate() {
+        for (index, candidate) in candidates.iter().enumerate() {
             let seed = mix(u64::from(candidate.id.0));
-            points.extend((0..VIRTUAL_NODES).map(|node| (mix(seed ^ node), at)));
+            points.extend((0..VIRTUAL_NODES).map(|node| (mix(seed ^ node), index)));
         }
         points.sort_unstable();
         Self { points, brokers: candidates.len() }
@@ -163,9 +164,9 @@ impl Ring {
     fn walk(&self, key: u64) -> Vec<usize> {
         let start = self.points.partition_point(|(point, _)| *point < key);
         let mut order = Vec::with_capacity(self.brokers);
-        for (_, at) in self.points.iter().cycle().skip(start).take(self.points.len()) {
-            if !order.contains(at) {
-                order.push(*at);
+        for (_, index) in self.points.iter().cycle().skip(start).take(self.points.len()) {
+            if !order.contains(index) {
+                order.push(*index);
                 if order.len() == self.brokers {
                     break;
                 }
@@ -176,7 +177,7 @@ impl Ring {
 }
 
 /// Hashes a partition to its position on the ring.
-pub(super) fn key(topic: TopicId, partition: u32) -> u64 {
+pub(super) fn partition_hash(topic: TopicId, partition: u32) -> u64 {
     let (high, low) = topic.0.as_u64_pair();
     mix(mix(high) ^ low ^ mix(u64::from(partition).wrapping_add(1)))
 }
@@ -196,24 +197,24 @@ mod tests {
     use std::collections::BTreeSet;
     use uuid::Uuid;
 
-    fn brokers(racks: &[&str]) -> Vec<Candidate> {
-        let one = |(at, rack): (usize, &&str)| Candidate {
-            id: BrokerId(u32::try_from(at).unwrap() + 1),
+    fn brokers(racks: &[&str]) -> Vec<PlacementCandidate> {
+        let candidate = |(index, rack): (usize, &&str)| PlacementCandidate {
+            id: BrokerId(u32::try_from(index).unwrap() + 1),
             rack: (*rack).to_owned(),
             replicas: 0,
             leaders: 0,
         };
-        racks.iter().enumerate().map(one).collect()
+        racks.iter().enumerate().map(candidate).collect()
     }
 
     fn topic(n: u128) -> TopicId {
         TopicId(Uuid::from_u128(n))
     }
 
-    fn spread(places: &[Places]) -> (Vec<usize>, Vec<usize>) {
+    fn counts_per_broker(assignments: &[ReplicaAssignment]) -> (Vec<usize>, Vec<usize>) {
         let mut replicas: BTreeMap<BrokerId, usize> = BTreeMap::new();
         let mut leaders: BTreeMap<BrokerId, usize> = BTreeMap::new();
-        for partition in places {
+        for partition in assignments {
             *leaders.entry(partition[0]).or_default() += 1;
             for broker in partition {
                 *replicas.entry(*broker).or_default() += 1;
@@ -223,14 +224,15 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_has_different_brokers_and_load_is_within_the_bound() {
+    fn replicas_are_on_distinct_brokers_and_within_the_load_bound() {
         for n in 1..=9_usize {
             for factor in 1..=n.min(5) {
-                let places = place(topic(7), 0..60, factor, &brokers(&vec![""; n]), &BTreeMap::new());
-                for partition in &places {
+                let assignments =
+                    assign_replicas(topic(7), 0..60, factor, &brokers(&vec![""; n]), &BTreeMap::new());
+                for partition in &assignments {
                     assert_eq!(partition.iter().collect::<BTreeSet<_>>().len(), factor);
                 }
-                let (replicas, leaders) = spread(&places);
+                let (replicas, leaders) = counts_per_broker(&assignments);
                 let bound = (60 * factor * 110).div_ceil(n * 100);
                 assert_eq!(replicas.len(), n, "{n} brokers, rf {factor}: every broker should have replicas");
                 assert!(
@@ -246,41 +248,41 @@ mod tests {
     }
 
     #[test]
-    fn replicas_of_a_partition_stand_in_different_racks_when_there_are_enough() {
+    fn replicas_are_spread_across_racks() {
         let candidates = brokers(&["a", "a", "a", "b", "b", "c"]);
         let rack: BTreeMap<_, _> = candidates.iter().map(|c| (c.id, c.rack.clone())).collect();
-        for partition in place(topic(1), 0..50, 3, &candidates, &BTreeMap::new()) {
+        for partition in assign_replicas(topic(1), 0..50, 3, &candidates, &BTreeMap::new()) {
             let racks: BTreeSet<_> = partition.iter().map(|broker| &rack[broker]).collect();
             assert_eq!(racks.len(), 3, "{partition:?}");
         }
-        for partition in place(topic(1), 0..50, 5, &candidates, &BTreeMap::new()) {
+        for partition in assign_replicas(topic(1), 0..50, 5, &candidates, &BTreeMap::new()) {
             let in_a = partition.iter().filter(|broker| rack[broker] == "a").count();
             assert!(in_a <= 2, "five replicas over three racks: {partition:?}");
         }
     }
 
     #[test]
-    fn a_loaded_broker_gets_less_and_leaders_even_out_over_topics() {
+    fn overloaded_broker_receives_no_new_replicas() {
         let mut candidates = brokers(&["", "", "", ""]);
         candidates[0].replicas = 1_000;
-        let places = place(topic(3), 0..30, 2, &candidates, &BTreeMap::new());
-        let on_first = places.iter().flatten().filter(|broker| broker.0 == 1).count();
+        let assignments = assign_replicas(topic(3), 0..30, 2, &candidates, &BTreeMap::new());
+        let on_first = assignments.iter().flatten().filter(|broker| broker.0 == 1).count();
         assert_eq!(on_first, 0, "broker 1 is far above the load bound and the other three are below it");
     }
 
     #[test]
-    fn most_places_stay_when_a_broker_is_added() {
-        let before = place(topic(5), 0..200, 1, &brokers(&[""; 5]), &BTreeMap::new());
-        let after = place(topic(5), 0..200, 1, &brokers(&[""; 6]), &BTreeMap::new());
+    fn most_assignments_are_stable_when_a_broker_is_added() {
+        let before = assign_replicas(topic(5), 0..200, 1, &brokers(&[""; 5]), &BTreeMap::new());
+        let after = assign_replicas(topic(5), 0..200, 1, &brokers(&[""; 6]), &BTreeMap::new());
         let kept = before.iter().zip(&after).filter(|(a, b)| a == b).count();
         assert!(kept >= 120, "{kept} of 200 kept");
     }
 
     #[test]
-    fn places_are_the_same_for_ever() {
+    fn assignments_match_golden_values() {
         // These values must never change, because the ring is part of the replicated state machine.
-        let places = place(topic(42), 0..4, 3, &brokers(&[""; 5]), &BTreeMap::new());
-        let numbers: Vec<Vec<u32>> = places.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
+        let assignments = assign_replicas(topic(42), 0..4, 3, &brokers(&[""; 5]), &BTreeMap::new());
+        let numbers: Vec<Vec<u32>> = assignments.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
         assert_eq!(numbers, GOLDEN);
     }
 

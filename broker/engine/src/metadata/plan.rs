@@ -10,62 +10,62 @@ use wire::ids::{BrokerId, ReplicaId};
 use super::command::Command;
 use super::image::{MetadataImage, MetadataMember, Partition, Topic};
 use super::level;
-use crate::raft::Verdict;
-use crate::transaction::{State, TransactionCommand};
+use crate::raft::PeerLiveness;
+use crate::transaction::{TransactionCommand, TxnState};
 
 /// Maximum number of lost replicas that one broker rebuilds concurrently. Each rebuild copies a whole
 /// partition. The limit is per broker, so rebuilds that wait for disk space do not block other brokers.
 /// [`super::balance`] knows the partition sizes and starts further rebuilds that fit.
-const REPLACING_MAX: usize = 16;
+const MAX_REBUILDS_PER_BROKER: usize = 16;
 /// Maximum number of commands per round. The next round handles the rest.
-const COMMANDS_MAX: usize = 200;
+const MAX_COMMANDS_PER_ROUND: usize = 200;
 /// Maximum number of entries by which a learner may lag to be promoted to voter.
-const PROMOTE_LAG: u64 = 100;
+const MAX_PROMOTION_LAG: u64 = 100;
 /// An even voter count is only reduced above this number. Two voters tolerate no more failures than one, but
 /// they store every change on two disks.
-const FEW_VOTERS: usize = 2;
+const MIN_RETAINED_VOTERS: usize = 2;
 
 /// A topic deletion time that is further in the future than this comes from a wrong clock. It is corrected,
 /// so that the topic is not retained until then.
-const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// The cluster state as observed by the metadata leader.
 #[derive(Debug)]
-pub(crate) struct View<'a> {
+pub(crate) struct ControllerView<'a> {
     pub(crate) image: &'a MetadataImage,
     /// This broker, which is always considered alive.
     pub(crate) me: BrokerId,
     /// Each peer's liveness, and the incarnation in its latest handshake.
-    pub(crate) peers: BTreeMap<BrokerId, (Verdict, Option<Uuid>)>,
+    pub(crate) peers: BTreeMap<BrokerId, (PeerLiveness, Option<Uuid>)>,
     /// The feature level that each live broker announced in its handshake, including this broker.
     pub(crate) levels: BTreeMap<BrokerId, u32>,
     /// Brokers that report low disk space.
-    pub(crate) short_of_room: BTreeSet<BrokerId>,
+    pub(crate) low_on_disk: BTreeSet<BrokerId>,
     /// Brokers that report that they currently reject writes.
-    pub(crate) refusing: BTreeSet<BrokerId>,
+    pub(crate) rejecting_writes: BTreeSet<BrokerId>,
     /// Whether this broker has been the leader long enough for its failure detection to be reliable.
-    pub(crate) settled: bool,
+    pub(crate) grace_period_over: bool,
     /// The last index of the metadata log, and the last index that each member is known to have replicated.
     pub(crate) last_index: u64,
     pub(crate) matched: BTreeMap<ReplicaId, u64>,
     /// Whether a membership change is in progress.
-    pub(crate) changing: bool,
+    pub(crate) membership_changing: bool,
     /// The new voter set, if the group is in joint consensus.
-    pub(crate) joint: Option<BTreeSet<u64>>,
+    pub(crate) joint_voters: Option<BTreeSet<u64>>,
     /// Brokers that have been dead long enough to be replaced as voters.
-    pub(crate) long_away: BTreeSet<BrokerId>,
+    pub(crate) long_dead: BTreeSet<BrokerId>,
     /// The target number of voters, if there are enough brokers.
-    pub(crate) voters_wanted: u32,
+    pub(crate) target_voters: u32,
     /// The timestamp for the planned commands, as Unix time in milliseconds.
     pub(crate) now_ms: i64,
     /// The time used to decide when deleted topics are purged, or `None` while the cluster time is uncertain.
-    pub(crate) removal_ms: Option<i64>,
+    pub(crate) retention_time_ms: Option<i64>,
     pub(crate) delete_retention_ms: i64,
 }
 
 /// A change to the membership of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum MemberChange {
+pub(crate) enum MetadataMembershipChange {
     /// Adds a broker as a learner, so that it starts to receive the log.
     AddLearner(MetadataMember),
     /// Replaces the set of voters.
@@ -76,36 +76,36 @@ pub(crate) enum MemberChange {
 
 /// The actions that the controller takes in one round.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct ControllerPlan {
     pub(crate) commands: Vec<Command>,
-    pub(crate) members: Option<MemberChange>,
+    pub(crate) membership_change: Option<MetadataMembershipChange>,
 }
 
 /// Computes the actions that are needed to reconcile the cluster with `view`.
-pub(crate) fn plan(view: &View<'_>) -> Plan {
+pub(crate) fn reconcile(view: &ControllerView<'_>) -> ControllerPlan {
     if !view.image.is_formed() {
-        return Plan::default();
+        return ControllerPlan::default();
     }
     let mut commands = Vec::new();
-    commands.extend(level::raise_unused(view.image, |broker| view.levels.get(&broker).copied()));
-    fence(view, &mut commands);
-    initializers(view, &mut commands);
-    replace_lost(view, &mut commands);
-    purge(view, &mut commands);
-    time_out(view, &mut commands);
-    commands.truncate(COMMANDS_MAX);
-    let members = match &view.joint {
+    commands.extend(level::raise_if_unused(view.image, |broker| view.levels.get(&broker).copied()));
+    update_fencing(view, &mut commands);
+    replace_initializers(view, &mut commands);
+    rebuild_lost_replicas(view, &mut commands);
+    purge_deleted_topics(view, &mut commands);
+    abort_expired_transactions(view, &mut commands);
+    commands.truncate(MAX_COMMANDS_PER_ROUND);
+    let membership_change = match &view.joint_voters {
         // Complete an unfinished joint consensus. Either a previous leader started it, or this leader timed
         // out waiting for it.
-        Some(voters) if view.settled => Some(MemberChange::SetVoters(voters.clone())),
-        _ if view.changing => None,
-        _ => members(view),
+        Some(voters) if view.grace_period_over => Some(MetadataMembershipChange::SetVoters(voters.clone())),
+        _ if view.membership_changing => None,
+        _ => next_membership_change(view),
     };
-    Plan { commands, members }
+    ControllerPlan { commands, membership_change }
 }
 
 /// Fences brokers that have died and unfences those that have returned.
-fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
+fn update_fencing(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
     let time_ms = view.now_ms;
     for broker in view.image.brokers.values() {
         let (id, incarnation) = (broker.id, broker.incarnation);
@@ -114,9 +114,9 @@ fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
         } else {
             match view.peers.get(&id) {
                 // A handshake from a different incarnation does not show that the registered one is alive.
-                Some((Verdict::Alive, Some(greeted))) if *greeted == incarnation => Some(true),
-                Some((Verdict::Dead, _)) | None => Some(false),
-                Some((Verdict::Alive, Some(_))) => Some(false),
+                Some((PeerLiveness::Alive, Some(announced))) if *announced == incarnation => Some(true),
+                Some((PeerLiveness::Dead, _)) | None => Some(false),
+                Some((PeerLiveness::Alive, Some(_))) => Some(false),
                 Some(_) => None,
             }
         };
@@ -124,7 +124,7 @@ fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
             Some(true) if broker.fenced => {
                 commands.push(Command::UnfenceBroker { broker: id, incarnation, time_ms });
             }
-            Some(false) if !broker.fenced && view.settled => {
+            Some(false) if !broker.fenced && view.grace_period_over => {
                 commands.push(Command::FenceBroker { broker: id, incarnation, time_ms });
             }
             _ => {}
@@ -133,7 +133,7 @@ fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
 }
 
 /// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down.
-fn initializers(view: &View<'_>, commands: &mut Vec<Command>) {
+fn replace_initializers(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
     let usable = |partition: &Partition, id: ReplicaId| {
         let member = partition.initial_members.iter().find(|member| member.id == id);
         member.is_some_and(|member| {
@@ -155,26 +155,26 @@ fn initializers(view: &View<'_>, commands: &mut Vec<Command>) {
 
 /// Rebuilds replicas that were lost with a disk, on brokers that have returned and accept writes. On other
 /// brokers, the rebuild would stall and block the rebuilds of other brokers.
-fn replace_lost(view: &View<'_>, commands: &mut Vec<Command>) {
+fn rebuild_lost_replicas(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
     if view.image.brokers.values().all(|broker| broker.lost_below.0 == 0) {
         return;
     }
-    let mut under_way: BTreeMap<BrokerId, usize> = BTreeMap::new();
+    let mut in_flight: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for adding in partitions(view.image).filter_map(|partition| partition.adding) {
-        *under_way.entry(adding.broker).or_default() += usize::from(!view.image.is_lost(adding));
+        *in_flight.entry(adding.broker).or_default() += usize::from(!view.image.is_lost(adding));
     }
     for partition in partitions(view.image) {
         if partition.adding.is_some_and(|adding| !view.image.is_lost(adding)) {
             continue;
         }
         let lost = partition.replicas.iter().find(|replica| {
-            let back = view.image.broker(replica.broker).is_some_and(|broker| broker.is_eligible());
-            back && !view.refusing.contains(&replica.broker) && view.image.is_lost(**replica)
+            let is_eligible = view.image.broker(replica.broker).is_some_and(|broker| broker.is_eligible());
+            is_eligible && !view.rejecting_writes.contains(&replica.broker) && view.image.is_lost(**replica)
         });
         let Some(lost) = lost else { continue };
-        let busy = under_way.entry(lost.broker).or_default();
-        if *busy < REPLACING_MAX {
-            *busy += 1;
+        let rebuilds = in_flight.entry(lost.broker).or_default();
+        if *rebuilds < MAX_REBUILDS_PER_BROKER {
+            *rebuilds += 1;
             let group = partition.group;
             commands.push(Command::ReplaceReplica { group, old: lost.id, to: lost.broker });
         }
@@ -183,31 +183,31 @@ fn replace_lost(view: &View<'_>, commands: &mut Vec<Command>) {
 
 /// Purges deleted topics whose retention has expired or whose disk space is needed, so that writes are never
 /// rejected because deleted topics fill the disk.
-fn purge(view: &View<'_>, commands: &mut Vec<Command>) {
-    let dates_back = view.image.feature_level >= level::SECOND;
+fn purge_deleted_topics(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    let can_correct_time = view.image.feature_level >= level::SECOND_RELEASE;
     for topic in view.image.topics.values() {
-        let Some(deleted) = topic.deleted_ms else { continue };
-        if is_in_the_way(view, topic) {
+        let Some(deleted_ms) = topic.deleted_ms else { continue };
+        if is_on_low_disk_broker(view, topic) {
             commands.push(Command::PurgeTopic { id: topic.id });
             continue;
         }
-        let Some(now_ms) = view.removal_ms else { continue };
-        let age = now_ms.saturating_sub(deleted);
+        let Some(now_ms) = view.retention_time_ms else { continue };
+        let age = now_ms.saturating_sub(deleted_ms);
         if age >= view.delete_retention_ms {
             commands.push(Command::PurgeTopic { id: topic.id });
-        } else if dates_back && age < -AHEAD_MAX_MS {
+        } else if can_correct_time && age < -MAX_CLOCK_SKEW_MS {
             commands.push(Command::DeleteTopic { id: topic.id, time_ms: now_ms });
         }
     }
 }
 
 /// Aborts transactions that have exceeded their timeout, because they block `read_committed` consumers.
-fn time_out(view: &View<'_>, commands: &mut Vec<Command>) {
+fn abort_expired_transactions(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
     // At worst, a wrong clock aborts a transaction too early, and the producer retries it.
     let time_ms = view.now_ms;
-    for (id, one) in view.image.transactions.open() {
-        if let State::Open { number, began_ms, .. } = one.state
-            && time_ms.saturating_sub(began_ms) > i64::from(one.timeout_ms)
+    for (id, transaction) in view.image.transactions.open() {
+        if let TxnState::Open { number, began_ms, .. } = transaction.state
+            && time_ms.saturating_sub(began_ms) > i64::from(transaction.timeout_ms)
         {
             let command = if view.image.feature_level >= level::TRANSACTION_EXPIRY {
                 TransactionCommand::Expire { number, time_ms }
@@ -220,9 +220,9 @@ fn time_out(view: &View<'_>, commands: &mut Vec<Command>) {
 }
 
 /// Returns true if the topic has a replica on a broker that is low on disk space.
-fn is_in_the_way(view: &View<'_>, topic: &Topic) -> bool {
+fn is_on_low_disk_broker(view: &ControllerView<'_>, topic: &Topic) -> bool {
     let mut replicas = topic.partitions.iter().flat_map(|partition| partition.all_replicas());
-    replicas.any(|replica| view.short_of_room.contains(&replica.broker))
+    replicas.any(|replica| view.low_on_disk.contains(&replica.broker))
 }
 
 fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
@@ -233,7 +233,7 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
 
 /// Returns the next membership change. In order: add missing brokers as learners, adjust the voters to an odd
 /// number, and remove obsolete learners.
-fn members(view: &View<'_>) -> Option<MemberChange> {
+fn next_membership_change(view: &ControllerView<'_>) -> Option<MetadataMembershipChange> {
     let present: BTreeSet<ReplicaId> = all_members(view.image).map(|member| member.replica).collect();
     let missing = view
         .image
@@ -242,21 +242,21 @@ fn members(view: &View<'_>) -> Option<MemberChange> {
         .find(|broker| !broker.fenced && !present.contains(&broker.metadata_replica));
     if let Some(broker) = missing {
         let member = MetadataMember { replica: broker.metadata_replica, broker: broker.id };
-        return Some(MemberChange::AddLearner(member));
+        return Some(MetadataMembershipChange::AddLearner(member));
     }
     let current: BTreeSet<u64> = view.image.metadata_voters.iter().map(|member| member.replica.0).collect();
-    let wanted = voters(view, &current);
-    if wanted != current {
-        return Some(MemberChange::SetVoters(wanted));
+    let target = select_voters(view, &current);
+    if target != current {
+        return Some(MetadataMembershipChange::SetVoters(target));
     }
-    let gone: BTreeSet<u64> = view
+    let obsolete: BTreeSet<u64> = view
         .image
         .metadata_learners
         .iter()
         .filter(|member| !is_current(view.image, **member) || has_left(view, **member))
         .map(|member| member.replica.0)
         .collect();
-    (!gone.is_empty()).then_some(MemberChange::RemoveLearners(gone))
+    (!obsolete.is_empty()).then_some(MetadataMembershipChange::RemoveLearners(obsolete))
 }
 
 fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataMember> {
@@ -265,12 +265,12 @@ fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataMember> {
 
 /// Returns true if the member's broker was removed from the cluster, and has either replicated its removal or
 /// is not alive to do so.
-fn has_left(view: &View<'_>, member: MetadataMember) -> bool {
+fn has_left(view: &ControllerView<'_>, member: MetadataMember) -> bool {
     let image = view.image;
-    let removed = image.removed.values().any(|broker| *broker == member.broker);
-    let alive = matches!(view.peers.get(&member.broker), Some((Verdict::Alive, _)));
-    let heard = view.matched.get(&member.replica).is_some_and(|matched| *matched >= view.last_index);
-    removed && image.broker(member.broker).is_none() && (heard || !alive)
+    let removed = image.removed_brokers.values().any(|broker| *broker == member.broker);
+    let alive = matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)));
+    let is_caught_up = view.matched.get(&member.replica).is_some_and(|matched| *matched >= view.last_index);
+    removed && image.broker(member.broker).is_none() && (is_caught_up || !alive)
 }
 
 /// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
@@ -281,402 +281,450 @@ fn is_current(image: &MetadataImage, member: MetadataMember) -> bool {
 
 /// Computes the target voter set. It keeps the current voters, replaces those that lost their disk or have
 /// been dead for long, and adds more up to the target odd count.
-fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn select_voters(view: &ControllerView<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     let image = view.image;
     let caught_up = |member: &&MetadataMember| {
         // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
         // seem to be caught up.
         let matched = view.matched.get(&member.replica);
-        let is_near = matched.is_some_and(|matched| matched.saturating_add(PROMOTE_LAG) >= view.last_index);
+        let is_within_lag =
+            matched.is_some_and(|matched| matched.saturating_add(MAX_PROMOTION_LAG) >= view.last_index);
         let eligible = image.broker(member.broker).is_some_and(|broker| broker.is_eligible());
-        eligible && lives(view, member) && is_current(image, **member) && is_near
+        eligible && is_alive(view, member) && is_current(image, **member) && is_within_lag
     };
     let mut ready: Vec<u64> = image.metadata_learners.iter().filter(caught_up).map(|m| m.replica.0).collect();
-    let mut wanted = current.clone();
+    let mut target = current.clone();
     // A voter is only removed if a learner can replace it, because fewer voters tolerate fewer failures. If
     // it returns, it becomes a learner and can replace the next voter that fails.
     let lost = image.metadata_voters.iter().filter(|member| !is_current(image, **member));
-    let away = image.metadata_voters.iter().filter(|member| {
-        is_current(image, **member) && view.long_away.contains(&member.broker) && member.broker != view.me
+    let dead = image.metadata_voters.iter().filter(|member| {
+        is_current(image, **member) && view.long_dead.contains(&member.broker) && member.broker != view.me
     });
-    for gone in lost.chain(away) {
+    for old in lost.chain(dead) {
         if let Some(new) = ready.pop() {
-            wanted.remove(&gone.replica.0);
-            wanted.insert(new);
+            target.remove(&old.replica.0);
+            target.insert(new);
         }
     }
     // A voter that is being decommissioned is removed even without a replacement, provided that the remaining
     // voters keep a quorum.
-    for leaver in image.metadata_voters.iter().filter(|member| image.is_leaving(member.broker)) {
-        if leaver.broker == view.me {
+    for leaving in image.metadata_voters.iter().filter(|member| image.is_leaving(member.broker)) {
+        if leaving.broker == view.me {
             // The leader does not remove itself. The next leader does, so make sure that there is another
             // voter to become leader.
-            if wanted.len() == 1 {
-                wanted.extend(ready.pop());
+            if target.len() == 1 {
+                target.extend(ready.pop());
             }
             continue;
         }
         let next = ready.pop();
-        if (next.is_some() || bears_leaving(view, &wanted, leaver)) && wanted.remove(&leaver.replica.0) {
-            wanted.extend(next);
+        if (next.is_some() || has_quorum_without(view, &target, leaving)) && target.remove(&leaving.replica.0)
+        {
+            target.extend(next);
         }
     }
-    let most = usize::try_from(view.voters_wanted).unwrap_or(usize::MAX).min(wanted.len() + ready.len());
-    let odd = if most % 2 == 0 { most.saturating_sub(1) } else { most };
-    while wanted.len() < odd {
+    let max_voters =
+        usize::try_from(view.target_voters).unwrap_or(usize::MAX).min(target.len() + ready.len());
+    let odd_count = if max_voters % 2 == 0 { max_voters.saturating_sub(1) } else { max_voters };
+    while target.len() < odd_count {
         let Some(new) = ready.pop() else { break };
-        wanted.insert(new);
+        target.insert(new);
     }
-    if wanted.len() > FEW_VOTERS && wanted.len().is_multiple_of(2) {
+    if target.len() > MIN_RETAINED_VOTERS && target.len().is_multiple_of(2) {
         // An even number of voters tolerates no more failures than one fewer, so remove the least useful
         // voter.
-        let worth = |member: &&MetadataMember| {
+        let usefulness = |member: &&MetadataMember| {
             (
                 member.broker == view.me,
-                lives(view, member),
+                is_alive(view, member),
                 view.matched.get(&member.replica).copied(),
                 Reverse(member.replica),
             )
         };
-        let voters = image.metadata_voters.iter().filter(|member| wanted.contains(&member.replica.0));
-        if let Some(least) = voters.min_by_key(worth) {
-            wanted.remove(&least.replica.0);
+        let voters = image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
+        if let Some(least_useful) = voters.min_by_key(usefulness) {
+            target.remove(&least_useful.replica.0);
         }
     }
-    wanted
+    target
 }
 
 /// Returns true if a majority of the other voters is alive, so that the group keeps its quorum without
 /// `leaving`.
-fn bears_leaving(view: &View<'_>, wanted: &BTreeSet<u64>, leaver: &MetadataMember) -> bool {
-    let others = view.image.metadata_voters.iter().filter(|member| wanted.contains(&member.replica.0));
-    let others: Vec<_> = others.filter(|member| member.replica != leaver.replica).collect();
-    2 * others.iter().filter(|member| lives(view, member)).count() > others.len()
+fn has_quorum_without(view: &ControllerView<'_>, target: &BTreeSet<u64>, leaving: &MetadataMember) -> bool {
+    let others = view.image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
+    let others: Vec<_> = others.filter(|member| member.replica != leaving.replica).collect();
+    2 * others.iter().filter(|member| is_alive(view, member)).count() > others.len()
 }
 
-fn lives(view: &View<'_>, member: &MetadataMember) -> bool {
-    member.broker == view.me || matches!(view.peers.get(&member.broker), Some((Verdict::Alive, _)))
+fn is_alive(view: &ControllerView<'_>, member: &MetadataMember) -> bool {
+    member.broker == view.me || matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::metadata::command::CommandReply;
-    use crate::metadata::job::{Order, StartJob};
+    use crate::metadata::job::{JobSpec, StartJob};
     use crate::metadata::state::MetadataState;
-    use crate::metadata::state::tests::{Cluster, create, registration};
+    use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
     use wire::ids::{LeaderEpoch, RaftGroupId, TopicId};
 
     fn member(id: u32) -> MetadataMember {
         MetadataMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
     }
 
-    fn with_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
+    fn set_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
         let all = |ids: &[u32]| ids.iter().map(|id| member(*id)).collect();
         state.set_membership(all(voters), all(learners));
     }
 
     /// Returns a view in which all brokers are alive and caught up.
-    fn view(image: &MetadataImage) -> View<'_> {
+    fn healthy_view(image: &MetadataImage) -> ControllerView<'_> {
         let alive = |b: &std::sync::Arc<crate::metadata::image::BrokerEntry>| {
-            (b.id, (Verdict::Alive, Some(b.incarnation)))
+            (b.id, (PeerLiveness::Alive, Some(b.incarnation)))
         };
-        View {
+        ControllerView {
             image,
             me: BrokerId(1),
             peers: image.brokers.values().map(alive).collect(),
             levels: BTreeMap::new(),
-            short_of_room: BTreeSet::new(),
-            refusing: BTreeSet::new(),
-            settled: true,
+            low_on_disk: BTreeSet::new(),
+            rejecting_writes: BTreeSet::new(),
+            grace_period_over: true,
             last_index: 500,
             matched: all_members(image).map(|member| (member.replica, 490)).collect(),
-            changing: false,
-            joint: None,
-            long_away: BTreeSet::new(),
-            voters_wanted: 3,
+            membership_changing: false,
+            joint_voters: None,
+            long_dead: BTreeSet::new(),
+            target_voters: 3,
             now_ms: 1_000,
-            removal_ms: Some(1_000),
+            retention_time_ms: Some(1_000),
             delete_retention_ms: 100,
         }
     }
 
     #[test]
-    fn healthy_cluster_needs_nothing() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 6, 3)));
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
-        assert_eq!(plan(&view(cluster.state.image())), Plan::default());
+    fn healthy_cluster_needs_no_changes() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 6, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        assert_eq!(reconcile(&healthy_view(cluster.state.image())), ControllerPlan::default());
     }
 
     #[test]
-    fn dead_broker_is_fenced_once_the_leader_is_settled_and_comes_back_by_its_own_disk() {
-        let mut cluster = Cluster::of(3);
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
+    fn dead_broker_is_fenced_after_the_grace_period_and_unfenced_by_its_own_incarnation() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
         let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
         let fence = Command::FenceBroker { broker, incarnation, time_ms: 1_000 };
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
-        seen.peers.insert(broker, (Verdict::Dead, Some(incarnation)));
-        assert_eq!(plan(&seen).commands, std::slice::from_ref(&fence));
-        seen.peers.insert(broker, (Verdict::Alive, Some(Uuid::from_u128(99))));
+        let mut view = healthy_view(&image);
+        view.peers.insert(broker, (PeerLiveness::Dead, Some(incarnation)));
+        assert_eq!(reconcile(&view).commands, std::slice::from_ref(&fence));
+        view.peers.insert(broker, (PeerLiveness::Alive, Some(Uuid::from_u128(99))));
         assert_eq!(
-            plan(&seen).commands,
+            reconcile(&view).commands,
             std::slice::from_ref(&fence),
             "a different incarnation does not count as alive"
         );
-        seen.peers.insert(broker, (Verdict::Suspect, Some(incarnation)));
-        assert!(plan(&seen).commands.is_empty());
-        seen.peers.insert(broker, (Verdict::Dead, Some(incarnation)));
-        seen.settled = false;
-        assert!(plan(&seen).commands.is_empty());
-        cluster.fine(fence);
+        view.peers.insert(broker, (PeerLiveness::Suspect, Some(incarnation)));
+        assert!(reconcile(&view).commands.is_empty());
+        view.peers.insert(broker, (PeerLiveness::Dead, Some(incarnation)));
+        view.grace_period_over = false;
+        assert!(reconcile(&view).commands.is_empty());
+        cluster.apply_ok(fence);
         let image = cluster.state.image();
         let unfence = Command::UnfenceBroker { broker, incarnation, time_ms: 1_000 };
-        assert_eq!(plan(&view(image)).commands, [unfence]);
+        assert_eq!(reconcile(&healthy_view(image)).commands, [unfence]);
     }
 
     #[test]
-    fn group_that_was_never_led_gets_another_initializer() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
+    fn group_without_a_first_leader_gets_a_new_initializer() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
         let group = RaftGroupId(1);
         let first = cluster.state.image().group(group).unwrap().1.replicas[0];
         let id = first.broker.0;
         let incarnation = Uuid::from_u128(u128::from(id));
-        cluster.fine(Command::FenceBroker { broker: first.broker, incarnation, time_ms: 1 });
-        let mut seen = view(cluster.state.image());
-        seen.peers.insert(first.broker, (Verdict::Dead, None));
+        cluster.apply_ok(Command::FenceBroker { broker: first.broker, incarnation, time_ms: 1 });
+        let mut view = healthy_view(cluster.state.image());
+        view.peers.insert(first.broker, (PeerLiveness::Dead, None));
         let second = cluster.state.image().group(group).unwrap().1.replicas[1];
-        seen.me = second.broker;
-        assert_eq!(plan(&seen).commands, [Command::SetInitializer { group, replica: second.id }]);
+        view.me = second.broker;
+        assert_eq!(reconcile(&view).commands, [Command::SetInitializer { group, replica: second.id }]);
         let report =
             crate::metadata::command::LeaderReport { group, replica: second.id, epoch: LeaderEpoch(1) };
-        cluster.fine(Command::ReportLeaders(vec![report]));
-        let mut seen = view(cluster.state.image());
-        seen.me = second.broker;
-        seen.peers.insert(first.broker, (Verdict::Dead, None));
-        assert!(plan(&seen).commands.is_empty(), "the group has had a leader");
+        cluster.apply_ok(Command::ReportLeaders(vec![report]));
+        let mut view = healthy_view(cluster.state.image());
+        view.me = second.broker;
+        view.peers.insert(first.broker, (PeerLiveness::Dead, None));
+        assert!(reconcile(&view).commands.is_empty(), "the group has had a leader");
     }
 
     #[test]
-    fn replicas_of_a_lost_disk_are_replaced_a_few_at_a_time() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "t", 40, 3)));
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
+    fn lost_replicas_are_rebuilt_with_limited_concurrency() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 40, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
         let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
-        cluster.fine(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
         let mut fresh = registration(2, 222);
         fresh.metadata_replica = ReplicaId(2222);
-        cluster.fine(Command::RegisterBroker { broker: fresh, time_ms: 2 });
-        let full = View { refusing: BTreeSet::from([broker]), ..view(cluster.state.image()) };
+        cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
+        let full = ControllerView {
+            rejecting_writes: BTreeSet::from([broker]),
+            ..healthy_view(cluster.state.image())
+        };
         let is_replacing = |command: &Command| matches!(command, Command::ReplaceReplica { .. });
-        assert!(!plan(&full).commands.iter().any(is_replacing), "the broker rejects writes");
-        let first = plan(&view(cluster.state.image()));
+        assert!(!reconcile(&full).commands.iter().any(is_replacing), "the broker rejects writes");
+        let first = reconcile(&healthy_view(cluster.state.image()));
         let learner = MetadataMember { replica: ReplicaId(2222), broker };
-        assert_eq!(first.members, Some(MemberChange::AddLearner(learner)));
+        assert_eq!(first.membership_change, Some(MetadataMembershipChange::AddLearner(learner)));
         let mut replaced = 0;
         for command in first.commands {
             let replaces = matches!(command, Command::ReplaceReplica { .. });
-            let reply = cluster.fine(command);
+            let reply = cluster.apply_ok(command);
             assert_eq!(matches!(reply, CommandReply::Replacing { new } if new.0 > 120), replaces);
             replaced += usize::from(replaces);
         }
-        assert_eq!(replaced, REPLACING_MAX);
+        assert_eq!(replaced, MAX_REBUILDS_PER_BROKER);
         assert!(
-            plan(&view(cluster.state.image())).commands.is_empty(),
+            reconcile(&healthy_view(cluster.state.image())).commands.is_empty(),
             "the concurrency limit has been reached"
         );
     }
 
     /// Returns a view whose time is long before the deletion time, as if a wrong clock had set that time.
-    fn long_before(image: &MetadataImage) -> View<'_> {
-        View { removal_ms: Some(-AHEAD_MAX_MS), ..view(image) }
+    fn view_before_deletion(image: &MetadataImage) -> ControllerView<'_> {
+        ControllerView { retention_time_ms: Some(-MAX_CLOCK_SKEW_MS), ..healthy_view(image) }
     }
 
     #[test]
-    fn deleted_topic_is_purged_when_its_time_is_up() {
-        let mut cluster = Cluster::of(3);
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
+    fn deleted_topic_is_purged_after_its_retention() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
         let id = TopicId(Uuid::from_u128(1));
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
-        cluster.fine(Command::DeleteTopic { id, time_ms: 950 });
-        assert!(plan(&view(cluster.state.image())).commands.is_empty());
-        let mut later = view(cluster.state.image());
-        (later.now_ms, later.removal_ms) = (1_050, None);
-        assert!(plan(&later).commands.is_empty(), "nothing is purged while the cluster time is uncertain");
-        later.removal_ms = Some(1_050);
-        assert_eq!(plan(&later).commands, [Command::PurgeTopic { id }]);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 950 });
+        assert!(reconcile(&healthy_view(cluster.state.image())).commands.is_empty());
+        let mut later = healthy_view(cluster.state.image());
+        (later.now_ms, later.retention_time_ms) = (1_050, None);
+        assert!(
+            reconcile(&later).commands.is_empty(),
+            "nothing is purged while the cluster time is uncertain"
+        );
+        later.retention_time_ms = Some(1_050);
+        assert_eq!(reconcile(&later).commands, [Command::PurgeTopic { id }]);
         // A wrong clock set the deletion time far in the future. Below feature level 10, that time is not
         // corrected.
-        assert!(plan(&long_before(cluster.state.image())).commands.is_empty());
-        let delete = Command::DeleteTopic { id, time_ms: -AHEAD_MAX_MS };
-        cluster.fine(delete.clone());
+        assert!(reconcile(&view_before_deletion(cluster.state.image())).commands.is_empty());
+        let delete = Command::DeleteTopic { id, time_ms: -MAX_CLOCK_SKEW_MS };
+        cluster.apply_ok(delete.clone());
         assert_eq!(cluster.state.image().topic_by_id(id).unwrap().deleted_ms, Some(950));
-        cluster.fine(Command::RaiseLevel { level: level::SECOND });
-        assert_eq!(plan(&long_before(cluster.state.image())).commands, std::slice::from_ref(&delete));
-        cluster.fine(delete);
-        assert!(plan(&long_before(cluster.state.image())).commands.is_empty());
+        cluster.apply_ok(Command::RaiseLevel { level: level::SECOND_RELEASE });
+        assert_eq!(
+            reconcile(&view_before_deletion(cluster.state.image())).commands,
+            std::slice::from_ref(&delete)
+        );
+        cluster.apply_ok(delete);
+        assert!(reconcile(&view_before_deletion(cluster.state.image())).commands.is_empty());
     }
 
     #[test]
-    fn deleted_topic_goes_at_once_where_its_room_is_needed() {
-        let mut cluster = Cluster::of(3);
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
+    fn deleted_topic_is_purged_immediately_when_disk_space_is_low() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
         let id = TopicId(Uuid::from_u128(1));
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
         let holder = cluster.state.image().topics[&id].partitions[0].replicas[0].broker;
-        fn short(image: &MetadataImage, broker: BrokerId) -> Vec<Command> {
-            plan(&View { short_of_room: BTreeSet::from([broker]), ..view(image) }).commands
+        fn plan_with_low_disk(image: &MetadataImage, broker: BrokerId) -> Vec<Command> {
+            reconcile(&ControllerView { low_on_disk: BTreeSet::from([broker]), ..healthy_view(image) })
+                .commands
         }
-        assert!(short(cluster.state.image(), holder).is_empty(), "the topic is not deleted");
-        cluster.fine(Command::DeleteTopic { id, time_ms: 950 });
+        assert!(plan_with_low_disk(cluster.state.image(), holder).is_empty(), "the topic is not deleted");
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 950 });
         let other = BrokerId(holder.0 % 3 + 1);
-        assert!(short(cluster.state.image(), other).is_empty(), "the broker has no replica of the topic");
-        assert_eq!(short(cluster.state.image(), holder), [Command::PurgeTopic { id }]);
+        assert!(
+            plan_with_low_disk(cluster.state.image(), other).is_empty(),
+            "the broker has no replica of the topic"
+        );
+        assert_eq!(plan_with_low_disk(cluster.state.image(), holder), [Command::PurgeTopic { id }]);
     }
 
     #[test]
     fn cluster_of_one_grows_to_three_voters_in_one_step() {
-        let mut cluster = Cluster::of(3);
-        with_members(&mut cluster.state, &[1], &[]);
-        let next = plan(&view(cluster.state.image())).members;
-        assert_eq!(next, Some(MemberChange::AddLearner(member(2))));
-        with_members(&mut cluster.state, &[1], &[2]);
-        let next = plan(&view(cluster.state.image())).members;
-        assert_eq!(next, Some(MemberChange::AddLearner(member(3))));
-        with_members(&mut cluster.state, &[1], &[2, 3]);
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1], &[]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::AddLearner(member(2))));
+        set_members(&mut cluster.state, &[1], &[2]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::AddLearner(member(3))));
+        set_members(&mut cluster.state, &[1], &[2, 3]);
         let image = cluster.state.image();
-        let mut seen = view(image);
-        assert_eq!(plan(&seen).members, Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000, 3000]))));
-        seen.matched.insert(ReplicaId(3000), 7);
-        assert_eq!(plan(&seen).members, None, "two voters tolerate no more failures than one");
-        seen.matched.insert(ReplicaId(3000), 500);
-        seen.changing = true;
-        assert_eq!(plan(&seen).members, None, "one change at a time");
-        let new = BTreeSet::from([1000, 2000, 4000]);
-        seen.joint = Some(new.clone());
+        let mut view = healthy_view(image);
         assert_eq!(
-            plan(&seen).members,
-            Some(MemberChange::SetVoters(new)),
+            reconcile(&view).membership_change,
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3000])))
+        );
+        view.matched.insert(ReplicaId(3000), 7);
+        assert_eq!(reconcile(&view).membership_change, None, "two voters tolerate no more failures than one");
+        view.matched.insert(ReplicaId(3000), 500);
+        view.membership_changing = true;
+        assert_eq!(reconcile(&view).membership_change, None, "one change at a time");
+        let new = BTreeSet::from([1000, 2000, 4000]);
+        view.joint_voters = Some(new.clone());
+        assert_eq!(
+            reconcile(&view).membership_change,
+            Some(MetadataMembershipChange::SetVoters(new)),
             "an unfinished change is completed"
         );
-        seen.settled = false;
-        assert_eq!(plan(&seen).members, None, "the change may still be in progress");
-        (seen.changing, seen.joint, seen.settled) = (false, None, true);
-        seen.voters_wanted = 1;
-        assert_eq!(plan(&seen).members, None);
+        view.grace_period_over = false;
+        assert_eq!(reconcile(&view).membership_change, None, "the change may still be in progress");
+        (view.membership_changing, view.joint_voters, view.grace_period_over) = (false, None, true);
+        view.target_voters = 1;
+        assert_eq!(reconcile(&view).membership_change, None);
     }
 
     #[test]
-    fn three_voters_become_five_and_three_again_as_brokers_come_and_go() {
-        let mut cluster = Cluster::of(5);
-        with_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
+    fn voter_count_grows_to_five_and_shrinks_to_three_with_the_cluster() {
+        let mut cluster = MetadataFixture::with_brokers(5);
+        set_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
-        seen.voters_wanted = 5;
+        let mut view = healthy_view(&image);
+        view.target_voters = 5;
         let all = BTreeSet::from([1000, 2000, 3000, 4000, 5000]);
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(all)));
+        assert_eq!(next_membership_change(&view), Some(MetadataMembershipChange::SetVoters(all)));
 
         // The fifth broker has left, and four voters tolerate no more failures than three.
-        let mut cluster = Cluster::of(4);
-        with_members(&mut cluster.state, &[1, 2, 3, 4], &[]);
+        let mut cluster = MetadataFixture::with_brokers(4);
+        set_members(&mut cluster.state, &[1, 2, 3, 4], &[]);
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000, 3000]))));
-        seen.peers.insert(BrokerId(2), (Verdict::Dead, None));
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 3000, 4000]))));
-        with_members(&mut cluster.state, &[1, 2, 3], &[4]);
-        assert_eq!(members(&view(cluster.state.image())), None);
+        let mut view = healthy_view(&image);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3000])))
+        );
+        view.peers.insert(BrokerId(2), (PeerLiveness::Dead, None));
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 4000])))
+        );
+        set_members(&mut cluster.state, &[1, 2, 3], &[4]);
+        assert_eq!(next_membership_change(&healthy_view(cluster.state.image())), None);
     }
 
     #[test]
-    fn broker_that_has_just_died_does_not_begin_to_vote() {
-        let mut cluster = Cluster::of(3);
-        with_members(&mut cluster.state, &[1], &[2, 3]);
+    fn dead_learner_is_not_promoted() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1], &[2, 3]);
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
+        let mut view = healthy_view(&image);
         for id in [2, 3] {
-            seen.peers.insert(BrokerId(id), (Verdict::Dead, None));
+            view.peers.insert(BrokerId(id), (PeerLiveness::Dead, None));
         }
-        assert_eq!(members(&seen), None, "the group would lose its quorum");
+        assert_eq!(next_membership_change(&view), None, "the group would lose its quorum");
     }
 
     #[test]
-    fn a_timeout_is_proposed_in_the_form_that_the_feature_level_allows() {
-        let mut cluster = Cluster::of(1);
-        cluster.fine(Command::RaiseLevel { level: level::TRANSACTIONS });
+    fn transaction_timeout_command_depends_on_the_feature_level() {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::RaiseLevel { level: level::TRANSACTIONS });
         let with_id = |command| Command::Transaction { id: "pay".to_owned(), command };
-        let begin = TransactionCommand::Begin { known: None, timeout_ms: 1, time_ms: 0, request: None };
-        cluster.fine(with_id(begin));
-        let by = cluster.state.image().transactions.get("pay").unwrap().producer;
-        cluster.fine(with_id(TransactionCommand::Join { by, after: 0, partitions: Vec::new(), time_ms: 0 }));
+        let begin = TransactionCommand::InitProducer {
+            previous: None,
+            timeout_ms: 1,
+            time_ms: 0,
+            request_checksum: None,
+        };
+        cluster.apply_ok(with_id(begin));
+        let producer = cluster.state.image().transactions.get("pay").unwrap().producer;
+        cluster.apply_ok(with_id(TransactionCommand::AddPartitions {
+            producer,
+            last_ended: 0,
+            partitions: Vec::new(),
+            time_ms: 0,
+        }));
         let number = cluster.state.image().transactions.get("pay").unwrap().state.number().unwrap();
         for (level, expected) in [
             (level::TRANSACTIONS, TransactionCommand::TimeOut { number, time_ms: 1_000 }),
             (level::TRANSACTION_EXPIRY, TransactionCommand::Expire { number, time_ms: 1_000 }),
         ] {
-            cluster.fine(Command::RaiseLevel { level });
+            cluster.apply_ok(Command::RaiseLevel { level });
             let mut commands = Vec::new();
-            time_out(&view(cluster.state.image()), &mut commands);
+            abort_expired_transactions(&healthy_view(cluster.state.image()), &mut commands);
             assert_eq!(commands, [with_id(expected)]);
         }
     }
 
     #[test]
-    fn voter_that_leaves_stays_until_the_others_can_decide_without_it() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::RaiseLevel { level: level::NEWEST });
-        with_members(&mut cluster.state, &[1, 2, 3], &[]);
-        let order = Order::Remove { broker: BrokerId(3) };
-        let start = StartJob { id: Uuid::from_u128(9), order, by: String::new(), time_ms: 1 };
-        cluster.fine(Command::StartJob(start));
+    fn leaving_voter_is_kept_until_the_others_have_a_quorum() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let spec = JobSpec::Remove { broker: BrokerId(3) };
+        let start = StartJob { id: Uuid::from_u128(9), spec, started_by: String::new(), time_ms: 1 };
+        cluster.apply_ok(Command::StartJob(start));
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000]))));
-        seen.peers.insert(BrokerId(2), (Verdict::Dead, None));
-        assert_eq!(members(&seen), None, "one live voter of two is not a quorum");
+        let mut view = healthy_view(&image);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000])))
+        );
+        view.peers.insert(BrokerId(2), (PeerLiveness::Dead, None));
+        assert_eq!(next_membership_change(&view), None, "one live voter of two is not a quorum");
     }
 
     #[test]
-    fn learner_votes_in_the_place_of_a_broker_that_is_long_away_if_it_has_caught_up() {
-        let mut cluster = Cluster::of(5);
-        with_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
+    fn caught_up_learner_replaces_a_long_dead_voter() {
+        let mut cluster = MetadataFixture::with_brokers(5);
+        set_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
         for id in [2, 3] {
             let (broker, incarnation) = (BrokerId(id), Uuid::from_u128(u128::from(id)));
-            cluster.fine(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+            cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
         }
         let image = cluster.state.image().clone();
-        let mut seen = view(&image);
-        assert_eq!(members(&seen), None, "the brokers may only be restarting");
-        seen.long_away.insert(BrokerId(2));
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 3000, 5000]))));
-        seen.matched.insert(ReplicaId(5000), 7);
-        assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 3000, 4000]))));
-        seen.matched.insert(ReplicaId(4000), 7);
-        assert_eq!(members(&seen), None, "fewer voters would tolerate fewer failures");
+        let mut view = healthy_view(&image);
+        assert_eq!(next_membership_change(&view), None, "the brokers may only be restarting");
+        view.long_dead.insert(BrokerId(2));
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 5000])))
+        );
+        view.matched.insert(ReplicaId(5000), 7);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 4000])))
+        );
+        view.matched.insert(ReplicaId(4000), 7);
+        assert_eq!(next_membership_change(&view), None, "fewer voters would tolerate fewer failures");
         cluster.state.set_membership(vec![member(1), member(3), member(5)], vec![member(4)]);
         let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
-        cluster.fine(Command::UnfenceBroker { broker, incarnation, time_ms: 2 });
-        let back = members(&view(cluster.state.image()));
-        assert_eq!(back, Some(MemberChange::AddLearner(member(2))), "the broker returns as a learner");
+        cluster.apply_ok(Command::UnfenceBroker { broker, incarnation, time_ms: 2 });
+        let change = next_membership_change(&healthy_view(cluster.state.image()));
+        assert_eq!(
+            change,
+            Some(MetadataMembershipChange::AddLearner(member(2))),
+            "the broker returns as a learner"
+        );
     }
 
     #[test]
-    fn voter_of_a_lost_disk_is_exchanged_and_then_leaves() {
-        let mut cluster = Cluster::of(3);
+    fn voter_with_a_lost_disk_is_replaced_and_then_removed() {
+        let mut cluster = MetadataFixture::with_brokers(3);
         let (broker, incarnation) = (BrokerId(3), Uuid::from_u128(3));
-        cluster.fine(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
         let mut fresh = registration(3, 333);
         fresh.metadata_replica = ReplicaId(3333);
-        cluster.fine(Command::RegisterBroker { broker: fresh, time_ms: 2 });
+        cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
         let new = MetadataMember { replica: ReplicaId(3333), broker };
         cluster.state.set_membership(vec![member(1), member(2), member(3)], vec![new]);
-        let next = plan(&view(cluster.state.image())).members;
-        assert_eq!(next, Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000, 3333]))));
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3333]))));
         cluster.state.set_membership(vec![member(1), member(2), new], vec![member(3)]);
-        let next = plan(&view(cluster.state.image())).members;
-        assert_eq!(next, Some(MemberChange::RemoveLearners(BTreeSet::from([3000]))));
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::RemoveLearners(BTreeSet::from([3000]))));
     }
 }

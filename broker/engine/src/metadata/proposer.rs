@@ -15,52 +15,52 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use super::command::{Command, Replies, encode_commands};
-use super::core::{Core, SERVICE};
+use super::command::{Command, CommandReplies, encode_commands};
+use super::core::{METADATA_SERVICE, MetadataCore};
 use super::leases;
-use super::message::{Answer, Request};
-use super::pending::{Done, Pending, unknown};
+use super::message::{MetaRequest, MetaResponse};
+use super::pending::{AppliedCommand, PendingCommand, outcome_unknown_error};
 use crate::raft::PeerError;
 
 /// Capacity of the queue of pending commands. When it is full, a caller waits for space until its deadline. A
 /// report on 10,000 partitions counts as one command.
-pub(crate) const QUEUE: usize = 1024;
+pub(crate) const PROPOSAL_QUEUE_CAPACITY: usize = 1024;
 /// Maximum size of one Raft entry, in bytes. A single command may exceed it.
-const ENTRY_BYTES: usize = 1 << 20;
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Timeout of one attempt. If it takes longer, the leader is assumed to be down.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of an attempt that is forwarded to another broker. It is shorter because the connection may be
 /// dead, and a new leader is elected within a second.
-const REMOTE_ATTEMPT: Duration = Duration::from_secs(2);
+const REMOTE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial and maximum backoff between attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// Batching and pipelining limits for one class of commands.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Lane {
+pub(crate) struct ProposalLimits {
     /// Maximum number of commands in one Raft entry.
-    batch: usize,
+    max_batch: usize,
     /// Maximum number of uncommitted entries that this broker has in flight.
-    in_flight: usize,
+    max_in_flight: usize,
 }
 
-impl Lane {
+impl ProposalLimits {
     /// Limits for metadata changes, where latency matters because a caller is waiting.
-    pub(crate) const CHANGES: Self = Self { batch: 256, in_flight: 8 };
+    pub(crate) const CHANGES: Self = Self { max_batch: 256, max_in_flight: 8 };
     /// Limits for offset commits. Commits accumulate into one large entry while the previous one is written,
     /// so a high commit rate costs few entries.
-    pub(crate) const COMMITS: Self = Self { batch: QUEUE, in_flight: 2 };
+    pub(crate) const OFFSET_COMMITS: Self = Self { max_batch: PROPOSAL_QUEUE_CAPACITY, max_in_flight: 2 };
 }
 
 /// The outcome of one attempt to propose a batch.
 #[derive(Debug)]
-pub(crate) enum Attempt {
+pub(crate) enum ProposeOutcome {
     /// The commands were committed and applied.
-    Applied(Replies),
+    Applied(CommandReplies),
     /// Nothing was proposed, because the leader is another broker or there is no leader.
     NotLeader,
     /// Nothing was proposed, and a retry would fail too.
-    Refused(ApiError),
+    Rejected(ApiError),
     /// The commands may or may not have been committed.
     Unknown(String),
 }
@@ -68,9 +68,9 @@ pub(crate) enum Attempt {
 /// Collects queued commands into batches and proposes each batch until it completes. Runs until `token` is
 /// cancelled.
 pub(crate) async fn run(
-    core: Arc<Core>,
-    lane: Lane,
-    mut queue: mpsc::Receiver<Pending>,
+    core: Arc<MetadataCore>,
+    limits: ProposalLimits,
+    mut queue: mpsc::Receiver<PendingCommand>,
     token: CancellationToken,
 ) {
     let mut in_flight = FuturesUnordered::new();
@@ -80,11 +80,11 @@ pub(crate) async fn run(
             biased;
             () = token.cancelled() => break,
             Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-            taken = queue.recv_many(&mut batch, lane.batch), if in_flight.len() < lane.in_flight => {
-                if taken == 0 {
+            received = queue.recv_many(&mut batch, limits.max_batch), if in_flight.len() < limits.max_in_flight => {
+                if received == 0 {
                     break;
                 }
-                in_flight.push(settle(&core, batch));
+                in_flight.push(propose_with_retries(&core, batch));
             }
         }
     }
@@ -93,138 +93,156 @@ pub(crate) async fn run(
 }
 
 /// Proposes a batch, and retries until every command in it has a result.
-async fn settle(core: &Core, mut batch: Vec<Pending>) {
-    let mut pause = PAUSE.0;
+async fn propose_with_retries(core: &MetadataCore, mut batch: Vec<PendingCommand>) {
+    let mut backoff = RETRY_BACKOFF.0;
     loop {
-        batch = expire(batch);
-        let Some(last) = batch.iter().map(|pending| pending.deadline).max() else { return };
+        batch = drop_expired(batch);
+        let Some(last_deadline) = batch.iter().map(|pending| pending.deadline).max() else { return };
         let commands: Vec<Command> = batch.iter().map(|pending| pending.command.clone()).collect();
-        let limit = last.saturating_duration_since(Instant::now()).min(ATTEMPT);
-        match attempt(core, commands, limit).await {
-            Attempt::Applied(replies) => return distribute(batch, replies),
-            Attempt::Refused(error) => {
+        let attempt_timeout = last_deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT);
+        match try_propose(core, commands, attempt_timeout).await {
+            ProposeOutcome::Applied(replies) => return send_replies(batch, replies),
+            ProposeOutcome::Rejected(error) => {
                 for pending in batch {
-                    pending.answer(Err(error.clone()));
+                    pending.respond(Err(error.clone()));
                 }
                 return;
             }
-            Attempt::NotLeader => {}
-            Attempt::Unknown(reason) => batch = keep_retry_safe(batch, &reason),
+            ProposeOutcome::NotLeader => {}
+            ProposeOutcome::Unknown(reason) => batch = keep_retry_safe(batch, &reason),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(RETRY_BACKOFF.1);
     }
 }
 
-fn expire(batch: Vec<Pending>) -> Vec<Pending> {
+fn drop_expired(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
     let now = Instant::now();
-    let (live, late): (Vec<_>, Vec<_>) = batch.into_iter().partition(|pending| pending.deadline > now);
-    late.into_iter().for_each(Pending::expire);
+    let (live, expired): (Vec<_>, Vec<_>) = batch.into_iter().partition(|pending| pending.deadline > now);
+    expired.into_iter().for_each(PendingCommand::expire);
     live
 }
 
 /// Returns the commands that are safe to apply twice, to be retried after an attempt with an unknown outcome.
 /// Fails the others.
-fn keep_retry_safe(batch: Vec<Pending>, reason: &str) -> Vec<Pending> {
+fn keep_retry_safe(batch: Vec<PendingCommand>, reason: &str) -> Vec<PendingCommand> {
     let (mut safe, rest): (Vec<_>, Vec<_>) =
         batch.into_iter().partition(|pending| pending.command.is_retry_safe());
     for pending in rest {
-        pending.answer(Err(unknown(reason)));
+        pending.respond(Err(outcome_unknown_error(reason)));
     }
     for pending in &mut safe {
-        pending.unknown = true;
+        pending.outcome_unknown = true;
     }
     safe
 }
 
-fn distribute(batch: Vec<Pending>, replies: Replies) {
+fn send_replies(batch: Vec<PendingCommand>, replies: CommandReplies) {
     let index = replies.index;
     let mut results = replies.results.into_iter();
     for pending in batch {
         let result = match results.next() {
-            Some(result) => result.map(|reply| Done { reply, index }).map_err(ApiError::from),
+            Some(result) => result.map(|reply| AppliedCommand { reply, index }).map_err(ApiError::from),
             None => Err(ApiError::new(
                 ErrorCode::Internal,
                 "the metadata leader returned fewer results than commands",
             )),
         };
-        pending.answer(result);
+        pending.respond(result);
     }
 }
 
 /// Makes one attempt: locally if this broker is the leader, otherwise by forwarding to the leader.
-async fn attempt(core: &Core, commands: Vec<Command>, limit: Duration) -> Attempt {
+async fn try_propose(
+    core: &MetadataCore,
+    commands: Vec<Command>,
+    attempt_timeout: Duration,
+) -> ProposeOutcome {
     match core.leader() {
-        None => Attempt::NotLeader,
-        Some(leader) if leader == core.me() => propose_here(core, commands, limit).await,
-        Some(leader) => propose_at(core, leader, commands, limit.min(REMOTE_ATTEMPT)).await,
+        None => ProposeOutcome::NotLeader,
+        Some(leader) if leader == core.broker_id() => propose_local(core, commands, attempt_timeout).await,
+        Some(leader) => {
+            forward_to_leader(core, leader, commands, attempt_timeout.min(REMOTE_ATTEMPT_TIMEOUT)).await
+        }
     }
 }
 
 /// Proposes commands on the leader itself. A large batch is split into several entries, and the returned
 /// index is that of the last one.
-pub(crate) async fn propose_here(core: &Core, mut commands: Vec<Command>, limit: Duration) -> Attempt {
-    leases::decide(core, &mut commands);
-    let mut done = Replies::default();
-    let mut parts = vec![commands];
-    while let Some(mut part) = parts.pop() {
-        let body = match encode_commands(&part) {
-            Ok(body) if body.len() <= ENTRY_BYTES || part.len() == 1 => body,
-            Err(error) if part.len() == 1 => {
-                let text = format!("failed to encode the command: {error}");
-                return Attempt::Refused(ApiError::new(ErrorCode::RequestTooLarge, text));
+pub(crate) async fn propose_local(
+    core: &MetadataCore,
+    mut commands: Vec<Command>,
+    attempt_timeout: Duration,
+) -> ProposeOutcome {
+    leases::resolve_takeovers(core, &mut commands);
+    let mut combined = CommandReplies::default();
+    let mut chunks = vec![commands];
+    while let Some(mut chunk) = chunks.pop() {
+        let body = match encode_commands(&chunk) {
+            Ok(body) if body.len() <= MAX_ENTRY_BYTES || chunk.len() == 1 => body,
+            Err(error) if chunk.len() == 1 => {
+                let message = format!("failed to encode the command: {error}");
+                return ProposeOutcome::Rejected(ApiError::new(ErrorCode::RequestTooLarge, message));
             }
             // The batch is too large for one entry, so split it in half.
             _ => {
-                let second = part.split_off(part.len() / 2);
-                parts.push(second);
-                parts.push(part);
+                let second_half = chunk.split_off(chunk.len() / 2);
+                chunks.push(second_half);
+                chunks.push(chunk);
                 continue;
             }
         };
-        let written = tokio::time::timeout(limit, core.group.client_write(EntryData::new(body))).await;
-        let partly = !done.results.is_empty();
+        let written =
+            tokio::time::timeout(attempt_timeout, core.group.client_write(EntryData::new(body))).await;
+        let partly_applied = !combined.results.is_empty();
         match written {
             Ok(Ok(response)) => {
-                let replies: Replies = response.data.into_typed();
-                done.index = replies.index;
-                done.results.extend(replies.results);
+                let replies: CommandReplies = response.data.downcast();
+                combined.index = replies.index;
+                combined.results.extend(replies.results);
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) if !partly => {
-                return Attempt::NotLeader;
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) if !partly_applied => {
+                return ProposeOutcome::NotLeader;
             }
-            Ok(Err(error)) => return Attempt::Unknown(error.to_string()),
+            Ok(Err(error)) => return ProposeOutcome::Unknown(error.to_string()),
             Err(_) => {
-                return Attempt::Unknown("timed out waiting for the metadata group to commit".to_owned());
+                return ProposeOutcome::Unknown(
+                    "timed out waiting for the metadata group to commit".to_owned(),
+                );
             }
         }
     }
-    Attempt::Applied(done)
+    ProposeOutcome::Applied(combined)
 }
 
-async fn propose_at(core: &Core, leader: BrokerId, commands: Vec<Command>, limit: Duration) -> Attempt {
-    let body = match Request::Propose(commands).encode() {
+async fn forward_to_leader(
+    core: &MetadataCore,
+    leader: BrokerId,
+    commands: Vec<Command>,
+    attempt_timeout: Duration,
+) -> ProposeOutcome {
+    let body = match MetaRequest::Propose(commands).encode() {
         Ok(body) => body,
         Err(error) => {
-            let text = format!("failed to encode the command: {error}");
-            return Attempt::Refused(ApiError::new(ErrorCode::RequestTooLarge, text));
+            let message = format!("failed to encode the command: {error}");
+            return ProposeOutcome::Rejected(ApiError::new(ErrorCode::RequestTooLarge, message));
         }
     };
-    match core.groups.peers().call(leader, SERVICE, body, limit).await {
-        Ok(answer) => match Answer::decode(&answer) {
-            Ok(Answer::Proposed(replies)) => Attempt::Applied(replies),
-            Ok(Answer::NotLeader { .. }) => Attempt::NotLeader,
-            Ok(Answer::Refused { retriable: true, .. }) => Attempt::NotLeader,
-            Ok(Answer::Refused { reason, .. }) => {
-                Attempt::Refused(ApiError::new(ErrorCode::InvalidRequest, reason))
+    match core.groups.peers().call(leader, METADATA_SERVICE, body, attempt_timeout).await {
+        Ok(response) => match MetaResponse::decode(&response) {
+            Ok(MetaResponse::Proposed(replies)) => ProposeOutcome::Applied(replies),
+            Ok(MetaResponse::NotLeader { .. }) => ProposeOutcome::NotLeader,
+            Ok(MetaResponse::Rejected { retriable: true, .. }) => ProposeOutcome::NotLeader,
+            Ok(MetaResponse::Rejected { reason, .. }) => {
+                ProposeOutcome::Rejected(ApiError::new(ErrorCode::InvalidRequest, reason))
             }
-            Ok(Answer::Unknown(reason)) => Attempt::Unknown(reason),
-            Ok(_) => Attempt::Unknown("unexpected response from the metadata leader".to_owned()),
+            Ok(MetaResponse::Unknown(reason)) => ProposeOutcome::Unknown(reason),
+            Ok(_) => ProposeOutcome::Unknown("unexpected response from the metadata leader".to_owned()),
             Err(error) => {
-                Attempt::Unknown(format!("failed to decode the metadata leader's response: {error}"))
+                ProposeOutcome::Unknown(format!("failed to decode the metadata leader's response: {error}"))
             }
         },
-        Err(PeerError::Unreachable(_) | PeerError::Refused(_)) => Attempt::NotLeader,
-        Err(PeerError::Timeout(reason)) => Attempt::Unknown(reason),
+        Err(PeerError::Unreachable(_) | PeerError::Rejected(_)) => ProposeOutcome::NotLeader,
+        Err(PeerError::Timeout(reason)) => ProposeOutcome::Unknown(reason),
     }
 }

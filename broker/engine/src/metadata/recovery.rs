@@ -2,16 +2,17 @@
 //!
 //! Without a majority the group cannot commit anything, so an operator has to confirm that the lost voters
 //! will not return. The broker with the most up-to-date metadata log (the survivor) then becomes the only
-//! voter, and the cluster starts a new recovery epoch ([`raft_store::Era`]):
+//! voter, and the cluster starts a new recovery epoch ([`raft_store::RecoveryEpoch`]):
 //!
 //! 1. The broker that receives the operator's request queries the status of the others and chooses the
 //!    survivor ([`choose_survivor`]).
 //! 2. The survivor repeats the query itself, records the new recovery epoch in `meta.properties`, and
 //!    restarts.
-//! 3. Before it opens its metadata group, the survivor makes itself the only member ([`super::era::settle`]).
+//! 3. Before it opens its metadata group, the survivor makes itself the only member
+//!    ([`super::recovery_epoch::settle`]).
 //! 4. Its handshake carries the recovery epoch. A broker with an earlier epoch, whether it kept running or
 //!    returns later, quarantines its metadata, keeps its records, and joins like a new broker
-//!    ([`super::era::fall_in`]).
+//!    ([`super::recovery_epoch::follow_later_epoch`]).
 //!
 //! If the old majority returns together, it therefore dissolves as soon as it contacts the recovered cluster.
 //! While it is partitioned from that cluster, it cannot detect the recovery.
@@ -26,19 +27,19 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, RaftGroupId};
 
-use super::core::{Core, SERVICE};
-use super::era::begin_era;
-use super::message::{Answer, Request, Standing};
-use crate::raft::{PeerError, Role, Verdict};
+use super::core::{METADATA_SERVICE, MetadataCore};
+use super::era::start_recovery_epoch;
+use super::message::{MetaRequest, MetaResponse, VoterStatus};
+use crate::raft::{PeerError, PeerLiveness, RaftRole};
 
 /// Timeout for a live broker to report its voter status.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the recovery request to the survivor, which has to query the other brokers itself.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How much acknowledged data an unclean recovery may lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum RecoveryLoss {
     /// No acknowledged data is lost.
     Nothing,
     /// The survivor was in sync, so at most the data acknowledged shortly before the last leader failed is
@@ -56,7 +57,7 @@ pub enum Loss {
     Unknown,
 }
 
-impl Loss {
+impl RecoveryLoss {
     /// The machine-readable name of this kind of loss.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -77,109 +78,112 @@ pub struct ClusterRecovery {
     /// Brokers that are removed as voters.
     pub gone: BTreeSet<BrokerId>,
     /// Brokers that responded, including the survivor.
-    pub living: BTreeSet<BrokerId>,
+    pub reachable: BTreeSet<BrokerId>,
     /// Index of the last entry in the survivor's metadata log.
     pub version: u64,
     /// How much acknowledged metadata may be lost.
-    pub loss: Loss,
+    pub loss: RecoveryLoss,
 }
 
 /// Runs an unclean recovery. `gone` lists the brokers that the operator confirmed as permanently lost.
-pub(super) async fn recover(core: &Core, gone: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
+pub(super) async fn recover(
+    core: &MetadataCore,
+    gone: &BTreeSet<BrokerId>,
+) -> Result<ClusterRecovery, ApiError> {
     let recovery = plan_recovery(core).await?;
-    check_gone(&recovery, gone)?;
-    if recovery.survivor == core.me() {
-        begin_era(core).await?;
+    check_lost_brokers(&recovery, gone)?;
+    if recovery.survivor == core.broker_id() {
+        start_recovery_epoch(core).await?;
         return Ok(recovery);
     }
-    let body = Request::GoOnAlone(gone.clone()).encode();
+    let body = MetaRequest::RecoverUnclean(gone.clone()).encode();
     let body = body.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-    let told = core.groups.peers().call(recovery.survivor, SERVICE, body, TOLD_WITHIN).await;
-    let refused = |reason: String| {
+    let result = core.groups.peers().call(recovery.survivor, METADATA_SERVICE, body, RECOVER_TIMEOUT).await;
+    let rejected = |reason: String| {
         conflict(format!("broker {} did not start the recovery", recovery.survivor)).reason(reason)
     };
-    match told.map(|answer| Answer::decode(&answer)) {
-        Ok(Ok(Answer::Accepted)) => Ok(recovery),
-        Ok(Ok(Answer::Refused { reason, .. })) => Err(refused(reason)),
-        Ok(answer) => Err(refused(format!("unexpected response: {answer:?}"))),
-        Err(PeerError::Timeout(why)) => Err(ApiError::new(
+    match result.map(|response| MetaResponse::decode(&response)) {
+        Ok(Ok(MetaResponse::Accepted)) => Ok(recovery),
+        Ok(Ok(MetaResponse::Rejected { reason, .. })) => Err(rejected(reason)),
+        Ok(response) => Err(rejected(format!("unexpected response: {response:?}"))),
+        Err(PeerError::Timeout(reason)) => Err(ApiError::new(
             ErrorCode::OutcomeUnknown,
             "timed out waiting for the surviving broker to respond",
         )
-        .reason(why)
+        .reason(reason)
         .hint("wait a moment, then check whether it has become the metadata leader")),
-        Err(error) => Err(refused(error.to_string())),
+        Err(error) => Err(rejected(error.to_string())),
     }
 }
 
 /// Handles the request of a broker that chose this broker as the survivor.
-pub(super) async fn obey(core: &Core, gone: &BTreeSet<BrokerId>) -> Answer {
-    let begun = async {
+pub(super) async fn handle_recover_request(core: &MetadataCore, gone: &BTreeSet<BrokerId>) -> MetaResponse {
+    let start_recovery = async {
         let recovery = plan_recovery(core).await?;
-        check_gone(&recovery, gone)?;
-        if recovery.survivor != core.me() {
-            let other = format!(
+        check_lost_brokers(&recovery, gone)?;
+        if recovery.survivor != core.broker_id() {
+            let message = format!(
                 "according to broker {}, broker {} has more recent metadata",
-                core.me(),
+                core.broker_id(),
                 recovery.survivor
             );
-            return Err(conflict(other));
+            return Err(conflict(message));
         }
-        begin_era(core).await
+        start_recovery_epoch(core).await
     };
-    match begun.await {
-        Ok(()) => Answer::Accepted,
-        Err(error) => Answer::Refused { retriable: true, reason: error.to_string() },
+    match start_recovery.await {
+        Ok(()) => MetaResponse::Accepted,
+        Err(error) => MetaResponse::Rejected { retriable: true, reason: error.to_string() },
     }
 }
 
 /// Returns this broker's status in the metadata group.
-pub(super) fn standing(core: &Core) -> Standing {
+pub(super) fn local_voter_status(core: &MetadataCore) -> VoterStatus {
     let (image, quorum, identity) = (core.image(), core.quorum(), core.identity.borrow().clone());
     let status = core.status();
-    let log = core.wal.found(RaftGroupId::METADATA.0);
+    let log = core.wal.group_state(RaftGroupId::METADATA.0);
     let last = log.as_ref().and_then(|log| log.last).unwrap_or_default();
     let applied = LogPosition { term: core.shared.applied_term(), index: image.version };
     let last = last.max(applied);
     let me = identity.metadata_replica;
     // A replica that voted for itself in a term, and whose last entry is of that term, won that election.
     let vote = log.and_then(|log| log.vote).map(|vote| vote.leader_id);
-    let led = vote.is_some_and(|vote| vote.term == last.term && vote.voted_for == me.0);
+    let was_leader = vote.is_some_and(|vote| vote.term == last.term && vote.voted_for == me.0);
     let members = status.iter().flat_map(|status| &status.members);
-    let voters: Vec<_> = members.filter(|member| member.votes).collect();
-    Standing {
-        last: (last.term, last.index),
-        told_committed: status.as_ref().and_then(|status| status.told_committed).unwrap_or_default(),
-        led: led || status.as_ref().is_some_and(|status| status.role == Role::Leader),
-        votes: voters.iter().any(|voter| voter.replica == me),
+    let voters: Vec<_> = members.filter(|member| member.is_voter).collect();
+    VoterStatus {
+        last_entry: (last.term, last.index),
+        reported_commit: status.as_ref().and_then(|status| status.leader_committed).unwrap_or_default(),
+        was_leader: was_leader || status.as_ref().is_some_and(|status| status.role == RaftRole::Leader),
+        is_voter: voters.iter().any(|voter| voter.replica == me),
         formed: image.is_formed(),
         voters: u32::try_from(voters.len()).unwrap_or(u32::MAX),
         has_majority: quorum.lost_for.is_none(),
-        silent: quorum.silent,
-        era: (identity.era.number, identity.era.token),
+        unreachable: quorum.unreachable,
+        recovery_epoch: (identity.recovery_epoch.number, identity.recovery_epoch.token),
     }
 }
 
 /// Queries all other brokers and chooses the survivor.
-pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiError> {
-    let (image, me) = (core.image(), core.me());
+pub(super) async fn plan_recovery(core: &MetadataCore) -> Result<ClusterRecovery, ApiError> {
+    let (image, me) = (core.image(), core.broker_id());
     let members = core.status().map(|status| status.members).unwrap_or_default();
     let known = image.brokers.keys().copied().chain(members.iter().map(|member| member.broker));
     let others: BTreeSet<BrokerId> = known.filter(|broker| *broker != me).collect();
-    let body = Request::Standing.encode();
+    let body = MetaRequest::VoterStatus.encode();
     let body = &body.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-    let asked = others.into_iter().map(|broker| async move {
-        (broker, core.groups.peers().call(broker, SERVICE, body.clone(), ASK_WITHIN).await)
+    let requests = others.into_iter().map(|broker| async move {
+        (broker, core.groups.peers().call(broker, METADATA_SERVICE, body.clone(), STATUS_TIMEOUT).await)
     });
-    let mut standings = BTreeMap::from([(me, standing(core))]);
-    for (broker, answer) in join_all(asked).await {
-        let why = match answer.map(|answer| Answer::decode(&answer)) {
-            Ok(Ok(Answer::Standing(standing))) => {
-                standings.insert(broker, standing);
+    let mut statuses = BTreeMap::from([(me, local_voter_status(core))]);
+    for (broker, response) in join_all(requests).await {
+        let reason = match response.map(|response| MetaResponse::decode(&response)) {
+            Ok(Ok(MetaResponse::VoterStatus(status))) => {
+                statuses.insert(broker, status);
                 continue;
             }
             Err(PeerError::Unreachable(_) | PeerError::Timeout(_))
-                if core.groups.peers().verdict(broker) == Verdict::Dead =>
+                if core.groups.peers().liveness(broker) == PeerLiveness::Dead =>
             {
                 continue;
             }
@@ -189,57 +193,62 @@ pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiErr
         return Err(conflict(format!(
             "broker {broker} is still running but did not report its metadata status"
         ))
-        .reason(why)
+        .reason(reason)
         .hint("retry in a moment; if the error persists, restart or stop that broker"));
     }
-    plan(&standings)
+    choose_survivor(&statuses)
 }
 
 /// Chooses the survivor from the statuses that the reachable brokers reported.
-fn plan(standings: &BTreeMap<BrokerId, Standing>) -> Result<ClusterRecovery, ApiError> {
-    if let Some((broker, _)) = standings.iter().find(|(_, standing)| standing.has_majority) {
+fn choose_survivor(statuses: &BTreeMap<BrokerId, VoterStatus>) -> Result<ClusterRecovery, ApiError> {
+    if let Some((broker, _)) = statuses.iter().find(|(_, status)| status.has_majority) {
         return Err(conflict("the metadata group has a majority and does not need recovery".to_owned())
             .reason(format!("broker {broker} can reach a majority of the voters"))
             .hint("check the cluster status"));
     }
-    let newest = standings.values().map(|standing| standing.era).max();
-    let fit = standings.iter().filter(|(_, standing)| standing.formed && Some(standing.era) == newest);
-    let rank = |(id, standing): &(&BrokerId, &Standing)| (standing.last, standing.votes, Reverse(**id));
-    let Some((survivor, best)) = fit.max_by_key(rank) else {
+    let newest_epoch = statuses.values().map(|status| status.recovery_epoch).max();
+    let candidates =
+        statuses.iter().filter(|(_, status)| status.formed && Some(status.recovery_epoch) == newest_epoch);
+    let rank = |(id, status): &(&BrokerId, &VoterStatus)| (status.last_entry, status.is_voter, Reverse(**id));
+    let Some((survivor, best)) = candidates.max_by_key(rank) else {
         return Err(conflict("no reachable broker has the cluster's metadata".to_owned())
             .hint("start a broker with the data directory that it used in this cluster"));
     };
-    let lost = u32::try_from(best.silent.len()).unwrap_or(u32::MAX);
+    let lost = u32::try_from(best.unreachable.len()).unwrap_or(u32::MAX);
     // Every acknowledged entry is stored on a majority, so losing less than a majority cannot lose every
     // copy.
-    let loss = if lost <= best.voters / 2 || best.led {
-        Loss::Nothing
-    } else if best.told_committed > best.last.1 {
-        Loss::AtLeast { entries: best.told_committed - best.last.1 }
+    let loss = if lost <= best.voters / 2 || best.was_leader {
+        RecoveryLoss::Nothing
+    } else if best.reported_commit > best.last_entry.1 {
+        RecoveryLoss::AtLeast { entries: best.reported_commit - best.last_entry.1 }
     } else {
-        Loss::Unknown
+        RecoveryLoss::Unknown
     };
     Ok(ClusterRecovery {
         survivor: *survivor,
-        gone: best.silent.clone(),
-        living: standings.keys().copied().collect(),
-        version: best.last.1,
+        gone: best.unreachable.clone(),
+        reachable: statuses.keys().copied().collect(),
+        version: best.last_entry.1,
         loss,
     })
 }
 
-fn check_gone(recovery: &ClusterRecovery, gone: &BTreeSet<BrokerId>) -> Result<(), ApiError> {
+fn check_lost_brokers(recovery: &ClusterRecovery, gone: &BTreeSet<BrokerId>) -> Result<(), ApiError> {
     if recovery.gone == *gone {
         return Ok(());
     }
     Err(conflict("the brokers declared permanently lost do not match the missing brokers".to_owned())
-        .reason(format!("missing: {}; declared lost: {}", numbers(&recovery.gone), numbers(gone)))
+        .reason(format!(
+            "missing: {}; declared lost: {}",
+            format_broker_ids(&recovery.gone),
+            format_broker_ids(gone)
+        ))
         .hint("check which brokers are missing and list exactly those"))
 }
 
-fn numbers(brokers: &BTreeSet<BrokerId>) -> String {
-    let all: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+fn format_broker_ids(brokers: &BTreeSet<BrokerId>) -> String {
+    let ids: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
+    if ids.is_empty() { "none".to_owned() } else { ids.join(", ") }
 }
 
 fn conflict(message: String) -> ApiError {
@@ -250,61 +259,74 @@ fn conflict(message: String) -> ApiError {
 mod tests {
     use super::*;
 
-    fn standing(last: (u64, u64), silent: &[u32]) -> Standing {
+    fn voter_status(last: (u64, u64), silent: &[u32]) -> VoterStatus {
         let silent: BTreeSet<BrokerId> = silent.iter().copied().map(BrokerId).collect();
         let has_majority = silent.len() <= 2;
-        Standing { last, votes: true, formed: true, voters: 5, silent, has_majority, ..Standing::default() }
+        VoterStatus {
+            last_entry: last,
+            is_voter: true,
+            formed: true,
+            voters: 5,
+            unreachable: silent,
+            has_majority,
+            ..VoterStatus::default()
+        }
     }
 
-    fn planned(standings: &[(u32, Standing)]) -> Result<ClusterRecovery, ApiError> {
-        plan(&standings.iter().map(|(id, standing)| (BrokerId(*id), standing.clone())).collect())
+    fn plan_for(statuses: &[(u32, VoterStatus)]) -> Result<ClusterRecovery, ApiError> {
+        choose_survivor(&statuses.iter().map(|(id, status)| (BrokerId(*id), status.clone())).collect())
     }
 
     #[test]
-    fn the_latest_term_counts_more_than_a_long_log() {
+    fn higher_term_wins_over_longer_log() {
         let gone = [1, 2, 3];
-        let long = (4, standing((7, 900), &gone));
-        let late = (5, standing((8, 300), &gone));
-        let recovery = planned(&[long.clone(), late.clone()]).unwrap();
+        let longer_log = (4, voter_status((7, 900), &gone));
+        let higher_term = (5, voter_status((8, 300), &gone));
+        let recovery = plan_for(&[longer_log.clone(), higher_term.clone()]).unwrap();
         assert_eq!((recovery.survivor, recovery.version), (BrokerId(5), 300));
         assert_eq!(recovery.gone, gone.map(BrokerId).into());
-        assert_eq!(recovery.loss, Loss::Unknown);
-        let behind = (5, Standing { told_committed: 302, ..late.1.clone() });
-        assert_eq!(planned(&[long.clone(), behind]).unwrap().loss, Loss::AtLeast { entries: 2 });
-        let leader = (5, Standing { led: true, ..late.1 });
-        assert_eq!(planned(&[long, leader]).unwrap().loss, Loss::Nothing);
+        assert_eq!(recovery.loss, RecoveryLoss::Unknown);
+        let lagging = (5, VoterStatus { reported_commit: 302, ..higher_term.1.clone() });
+        assert_eq!(
+            plan_for(&[longer_log.clone(), lagging]).unwrap().loss,
+            RecoveryLoss::AtLeast { entries: 2 }
+        );
+        let leader = (5, VoterStatus { was_leader: true, ..higher_term.1 });
+        assert_eq!(plan_for(&[longer_log, leader]).unwrap().loss, RecoveryLoss::Nothing);
     }
 
     #[test]
-    fn nobody_goes_on_while_somebody_hears_a_majority_or_without_metadata() {
-        let alone = (4, standing((7, 900), &[1, 2, 3]));
-        let hears = (5, standing((7, 900), &[1, 2]));
-        assert!(planned(&[alone.clone(), hears]).unwrap_err().message.contains("has a majority"));
-        let fresh = (4, Standing { formed: false, ..alone.1 });
-        assert!(planned(&[fresh]).unwrap_err().message.contains("no reachable broker"));
+    fn recovery_is_rejected_with_a_majority_or_without_metadata() {
+        let isolated = (4, voter_status((7, 900), &[1, 2, 3]));
+        let with_majority = (5, voter_status((7, 900), &[1, 2]));
+        assert!(plan_for(&[isolated.clone(), with_majority]).unwrap_err().message.contains("has a majority"));
+        let fresh = (4, VoterStatus { formed: false, ..isolated.1 });
+        assert!(plan_for(&[fresh]).unwrap_err().message.contains("no reachable broker"));
     }
 
     #[test]
-    fn whoever_is_of_an_earlier_era_does_not_count() {
+    fn broker_with_earlier_recovery_epoch_is_not_chosen() {
         let gone = [1, 2, 3];
-        let old = (4, standing((900, 900), &gone));
-        let new = (5, Standing { era: (1, 7), ..standing((8, 300), &gone) });
-        assert_eq!(planned(&[old, new]).unwrap().survivor, BrokerId(5));
+        let old = (4, voter_status((900, 900), &gone));
+        let new = (5, VoterStatus { recovery_epoch: (1, 7), ..voter_status((8, 300), &gone) });
+        assert_eq!(plan_for(&[old, new]).unwrap().survivor, BrokerId(5));
     }
 
     #[test]
-    fn an_even_group_that_lost_half_lost_nothing() {
-        let half = Standing { voters: 2, has_majority: false, ..standing((1, 1), &[1]) };
-        assert_eq!(planned(&[(2, half)]).unwrap().loss, Loss::Nothing);
+    fn losing_half_of_an_even_sized_group_loses_no_data() {
+        let half = VoterStatus { voters: 2, has_majority: false, ..voter_status((1, 1), &[1]) };
+        assert_eq!(plan_for(&[(2, half)]).unwrap().loss, RecoveryLoss::Nothing);
     }
 
     #[test]
-    fn the_operator_has_to_name_those_that_are_missing() {
-        let recovery = planned(&[(4, standing((7, 900), &[1, 2, 3]))]).unwrap();
-        assert!(check_gone(&recovery, &[1, 2, 3].map(BrokerId).into()).is_ok());
+    fn declared_lost_brokers_must_match_missing_brokers() {
+        let recovery = plan_for(&[(4, voter_status((7, 900), &[1, 2, 3]))]).unwrap();
+        assert!(check_lost_brokers(&recovery, &[1, 2, 3].map(BrokerId).into()).is_ok());
         for wrong in [vec![], vec![1, 2], vec![1, 2, 3, 5]] {
             let wrong = wrong.into_iter().map(BrokerId).collect();
-            assert!(check_gone(&recovery, &wrong).unwrap_err().to_string().contains("missing: 1, 2, 3"));
+            assert!(
+                check_lost_brokers(&recovery, &wrong).unwrap_err().to_string().contains("missing: 1, 2, 3")
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use wire::ids::BrokerId;
 
 use super::error::MetaError;
-use super::image::{MetadataImage, REPLICA_LIMIT};
+use super::image::{MetadataImage, REPLICA_LIMIT_TAG};
 
 /// The number of replicas on each broker, to compare with the brokers' limits.
 #[derive(Debug, Clone)]
@@ -39,17 +39,20 @@ impl<'a> ReplicaCounts<'a> {
 
     /// Brokers have no limit until the cluster's feature level lets them register one.
     fn limit(&self, broker: BrokerId) -> u32 {
-        self.image.broker(broker).and_then(|entry| entry.gained.get(REPLICA_LIMIT)).unwrap_or(u32::MAX)
+        self.image
+            .broker(broker)
+            .and_then(|entry| entry.tagged_fields.get(REPLICA_LIMIT_TAG))
+            .unwrap_or(u32::MAX)
     }
 
     /// The number of additional replicas that a broker can host.
-    pub(crate) fn free(&self, broker: BrokerId) -> u32 {
+    pub(crate) fn remaining_capacity(&self, broker: BrokerId) -> u32 {
         self.limit(broker).saturating_sub(self.hosted(broker))
     }
 
     /// Checks that a broker can host `added` more replicas.
     pub(crate) fn check(&self, broker: BrokerId, added: u32) -> Result<(), MetaError> {
-        if added <= self.free(broker) {
+        if added <= self.remaining_capacity(broker) {
             return Ok(());
         }
         Err(MetaError::ReplicaLimit { broker, hosted: self.hosted(broker), added, limit: self.limit(broker) })
@@ -61,9 +64,10 @@ impl<'a> ReplicaCounts<'a> {
     /// [`MetaError::ReplicaLimit`] for the broker with the least free capacity.
     pub fn check_total(&self, brokers: &[BrokerId], partitions: u32, factor: u32) -> Result<(), MetaError> {
         // A broker hosts at most one replica of each partition.
-        let usable: u64 = brokers.iter().map(|broker| u64::from(self.free(*broker).min(partitions))).sum();
+        let usable: u64 =
+            brokers.iter().map(|broker| u64::from(self.remaining_capacity(*broker).min(partitions))).sum();
         let needed = u64::from(partitions) * u64::from(factor);
-        let fullest = brokers.iter().min_by_key(|broker| self.free(**broker));
+        let fullest = brokers.iter().min_by_key(|broker| self.remaining_capacity(**broker));
         let Some(fullest) = fullest.filter(|_| usable < needed) else { return Ok(()) };
         let share = needed.div_ceil(brokers.len() as u64);
         self.check(*fullest, u32::try_from(share).unwrap_or(u32::MAX))
@@ -71,7 +75,7 @@ impl<'a> ReplicaCounts<'a> {
 
     /// Moves the replicas of a planned placement that exceed a broker's limit to other `brokers`. The caller has
     /// passed [`Self::check_total`].
-    pub(crate) fn fit(
+    pub(crate) fn enforce_limits(
         mut self,
         placement: &mut [Vec<BrokerId>],
         brokers: &[BrokerId],
@@ -87,7 +91,8 @@ impl<'a> ReplicaCounts<'a> {
                 let shares_rack = |to: &BrokerId| {
                     replicas.iter().any(|other| *other != from && racks.get(other) == racks.get(to))
                 };
-                let targets = brokers.iter().filter(|to| !replicas.contains(to) && self.free(**to) > 0);
+                let targets =
+                    brokers.iter().filter(|to| !replicas.contains(to) && self.remaining_capacity(**to) > 0);
                 let target = targets.min_by_key(|to| (shares_rack(to), self.hosted(**to))).copied();
                 if let Some((to, replica)) = target.zip(replicas.get_mut(position)) {
                     *replica = to;
@@ -118,25 +123,29 @@ pub(super) mod tests {
 
     use super::*;
     use crate::metadata::command::Command;
-    use crate::metadata::fields::Fields;
+    use crate::metadata::fields::TaggedFields;
     use crate::metadata::level;
-    use crate::metadata::state::testing::{Cluster, create, registration};
+    use crate::metadata::state::testing::{MetadataFixture, new_topic, registration};
 
     pub(in crate::metadata) fn register_with_limit(id: u32, limit: u32) -> Command {
-        let gained = Fields::default().with(REPLICA_LIMIT, &limit).unwrap();
-        Command::Register { broker: registration(id, u128::from(id)), gained, time_ms: 1 }
+        let gained = TaggedFields::default().with(REPLICA_LIMIT_TAG, &limit).unwrap();
+        Command::RegisterBrokerWithFields {
+            broker: registration(id, u128::from(id)),
+            tagged_fields: gained,
+            time_ms: 1,
+        }
     }
 
-    fn cluster_with_limits(limits: &[u32]) -> Cluster {
-        let mut cluster = Cluster::of(0);
-        cluster.fine(Command::RaiseLevel { level: level::NEWEST });
+    fn cluster_with_limits(limits: &[u32]) -> MetadataFixture {
+        let mut cluster = MetadataFixture::with_brokers(0);
+        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
         for (id, limit) in (1..).zip(limits) {
-            cluster.fine(register_with_limit(id, *limit));
+            cluster.apply_ok(register_with_limit(id, *limit));
         }
         cluster
     }
 
-    fn hosted(cluster: &Cluster) -> Vec<u32> {
+    fn hosted(cluster: &MetadataFixture) -> Vec<u32> {
         ReplicaCounts::new(cluster.state.image()).hosted.into_values().collect()
     }
 
@@ -144,8 +153,8 @@ pub(super) mod tests {
     fn topics_and_partitions_beyond_the_limit_are_rejected_until_a_topic_is_purged() {
         let mut cluster = cluster_with_limits(&[10, 10, 10]);
         let id = TopicId(Uuid::from_u128(1));
-        cluster.fine(Command::CreateTopic(create(1, "a", 8, 3)));
-        let second = Command::CreateTopic(create(2, "b", 3, 3));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "a", 8, 3)));
+        let second = Command::CreateTopic(new_topic(2, "b", 3, 3));
         let error = ApiError::from(cluster.apply(second.clone()).unwrap_err());
         assert_eq!(
             error.message,
@@ -153,22 +162,22 @@ pub(super) mod tests {
         );
         assert!(cluster.apply(Command::AddPartitions { id, total: 11 }).is_err());
         assert_eq!(hosted(&cluster), [8, 8, 8]);
-        cluster.fine(Command::AddPartitions { id, total: 10 });
+        cluster.apply_ok(Command::AddPartitions { id, total: 10 });
 
-        cluster.fine(Command::DeleteTopic { id, time_ms: 9 });
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 9 });
         assert!(cluster.apply(second.clone()).is_err(), "replicas of a deleted topic still run");
-        cluster.fine(Command::PurgeTopic { id });
-        cluster.fine(second);
+        cluster.apply_ok(Command::PurgeTopic { id });
+        cluster.apply_ok(second);
     }
 
     #[test]
     fn placement_uses_the_capacity_of_larger_brokers() {
         let mut cluster = cluster_with_limits(&[2, 100, 100, 100]);
-        cluster.fine(Command::CreateTopic(create(1, "a", 40, 3)));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "a", 40, 3)));
         assert_eq!((hosted(&cluster)[0], hosted(&cluster).iter().sum::<u32>()), (2, 120));
         // A broker that restarts with a lower limit keeps its replicas and does not block new topics.
-        cluster.fine(register_with_limit(1, 1));
-        cluster.fine(Command::CreateTopic(create(2, "b", 40, 3)));
+        cluster.apply_ok(register_with_limit(1, 1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(2, "b", 40, 3)));
         assert_eq!(hosted(&cluster)[0], 2);
     }
 }

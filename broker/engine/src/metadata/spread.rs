@@ -9,11 +9,11 @@ use std::ops::Range;
 
 use wire::ids::{BrokerId, TopicId};
 
-use super::placement::{Candidate, Places, key, mix};
+use super::placement::{PlacementCandidate, ReplicaAssignment, mix, partition_hash};
 
 /// The number of replicas and preferred leaders that a broker has, for some set of partitions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct PlacementCounts {
     /// Number of replicas.
     pub replicas: u64,
     /// Number of partitions for which the broker is the preferred leader.
@@ -21,13 +21,13 @@ pub struct Share {
 }
 
 /// A candidate broker with its running counts during placement.
-struct Carrier<'a> {
+struct BrokerTally<'a> {
     id: BrokerId,
     rack: &'a str,
     /// Counts for the topic being placed.
-    here: Share,
+    in_topic: PlacementCounts,
     /// Counts across all topics.
-    all: Share,
+    total: PlacementCounts,
 }
 
 /// Assigns brokers to a range of partitions. Returns one list of `factor` distinct brokers per partition.
@@ -38,59 +38,62 @@ struct Carrier<'a> {
 ///
 /// # Panics
 /// If there are fewer candidates than `factor`. The caller must reject that case with an error first.
-pub fn spread(
+pub fn place_evenly(
     topic: TopicId,
     range: Range<u32>,
     factor: usize,
-    candidates: &[Candidate],
-    here: &BTreeMap<BrokerId, Share>,
-) -> Vec<Places> {
+    candidates: &[PlacementCandidate],
+    existing: &BTreeMap<BrokerId, PlacementCounts>,
+) -> Vec<ReplicaAssignment> {
     assert!(candidates.len() >= factor, "placement needs at least as many brokers as replicas");
-    let carriers = candidates.iter().map(|candidate| Carrier {
+    let tallies = candidates.iter().map(|candidate| BrokerTally {
         id: candidate.id,
         rack: &candidate.rack,
-        here: here.get(&candidate.id).copied().unwrap_or_default(),
-        all: Share { replicas: candidate.replicas, leaders: candidate.leaders },
+        in_topic: existing.get(&candidate.id).copied().unwrap_or_default(),
+        total: PlacementCounts { replicas: candidate.replicas, leaders: candidate.leaders },
     });
-    let mut carriers: Vec<Carrier<'_>> = carriers.collect();
-    range.map(|partition| place(&mut carriers, factor, key(topic, partition))).collect()
+    let mut tallies: Vec<BrokerTally<'_>> = tallies.collect();
+    range.map(|partition| place_partition(&mut tallies, factor, partition_hash(topic, partition))).collect()
 }
 
 /// Chooses the brokers for one partition.
-fn place(carriers: &mut [Carrier<'_>], factor: usize, key: u64) -> Places {
-    let (mut places, mut racks) = (Places::with_capacity(factor), Vec::with_capacity(factor));
+fn place_partition(tallies: &mut [BrokerTally<'_>], factor: usize, key: u64) -> ReplicaAssignment {
+    let (mut assignment, mut racks) = (ReplicaAssignment::with_capacity(factor), Vec::with_capacity(factor));
     for _ in 0..factor {
-        let free = carriers.iter_mut().filter(|carrier| !places.contains(&carrier.id));
-        let next = free.min_by_key(|carrier| {
+        let unused = tallies.iter_mut().filter(|broker| !assignment.contains(&broker.id));
+        let next = unused.min_by_key(|broker| {
             let same_rack =
-                racks.iter().filter(|rack| !carrier.rack.is_empty() && **rack == carrier.rack).count();
+                racks.iter().filter(|rack| !broker.rack.is_empty() && **rack == broker.rack).count();
             // The first replica is meant to be the leader, so prefer a broker with few leaderships. For the
             // other replicas, prefer brokers that already have many. Otherwise a later partition might find
             // no broker left with few leaderships.
-            let leaders =
-                if places.is_empty() { carrier.here.leaders } else { u64::MAX - carrier.here.leaders };
-            let drawn = mix(key ^ u64::from(carrier.id.0));
-            (same_rack, carrier.here.replicas, leaders, carrier.all.replicas, drawn)
+            let leaders = if assignment.is_empty() {
+                broker.in_topic.leaders
+            } else {
+                u64::MAX - broker.in_topic.leaders
+            };
+            let tie_breaker = mix(key ^ u64::from(broker.id.0));
+            (same_rack, broker.in_topic.replicas, leaders, broker.total.replicas, tie_breaker)
         });
         let Some(next) = next else { break };
-        next.here.replicas += 1;
-        next.all.replicas += 1;
-        places.push(next.id);
+        next.in_topic.replicas += 1;
+        next.total.replicas += 1;
+        assignment.push(next.id);
         racks.push(next.rack);
     }
-    let chosen = carriers.iter_mut().filter(|carrier| places.contains(&carrier.id));
-    let leader = chosen.min_by_key(|carrier| {
-        (carrier.here.leaders, Reverse(carrier.here.replicas), carrier.all.leaders, carrier.id)
+    let chosen = tallies.iter_mut().filter(|broker| assignment.contains(&broker.id));
+    let leader = chosen.min_by_key(|broker| {
+        (broker.in_topic.leaders, Reverse(broker.in_topic.replicas), broker.total.leaders, broker.id)
     });
     if let Some(leader) = leader {
-        leader.here.leaders += 1;
-        leader.all.leaders += 1;
+        leader.in_topic.leaders += 1;
+        leader.total.leaders += 1;
         let id = leader.id;
-        if let Some(at) = places.iter().position(|place| *place == id) {
-            places.swap(0, at);
+        if let Some(position) = assignment.iter().position(|assigned| *assigned == id) {
+            assignment.swap(0, position);
         }
     }
-    places
+    assignment
 }
 
 #[cfg(test)]
@@ -101,14 +104,14 @@ mod tests {
 
     use super::*;
 
-    fn brokers(racks: &[&str]) -> Vec<Candidate> {
-        let one = |(id, rack): (u32, &&str)| Candidate {
+    fn brokers(racks: &[&str]) -> Vec<PlacementCandidate> {
+        let candidate = |(id, rack): (u32, &&str)| PlacementCandidate {
             id: BrokerId(id),
             rack: (*rack).to_owned(),
             replicas: 0,
             leaders: 0,
         };
-        (1..).zip(racks).map(one).collect()
+        (1..).zip(racks).map(candidate).collect()
     }
 
     fn topic(n: u128) -> TopicId {
@@ -116,47 +119,60 @@ mod tests {
     }
 
     /// Counts each broker's replicas and preferred leaders in an assignment.
-    fn shares(candidates: &[Candidate], places: &[Places]) -> BTreeMap<BrokerId, Share> {
-        let mut shares: BTreeMap<BrokerId, Share> =
-            candidates.iter().map(|broker| (broker.id, Share::default())).collect();
-        for partition in places {
-            shares.get_mut(&partition[0]).unwrap().leaders += 1;
+    fn count_per_broker(
+        candidates: &[PlacementCandidate],
+        assignment: &[ReplicaAssignment],
+    ) -> BTreeMap<BrokerId, PlacementCounts> {
+        let mut per_broker: BTreeMap<BrokerId, PlacementCounts> =
+            candidates.iter().map(|broker| (broker.id, PlacementCounts::default())).collect();
+        for partition in assignment {
+            per_broker.get_mut(&partition[0]).unwrap().leaders += 1;
             for broker in partition {
-                shares.get_mut(broker).unwrap().replicas += 1;
+                per_broker.get_mut(broker).unwrap().replicas += 1;
             }
         }
-        shares
+        per_broker
     }
 
-    fn gap(shares: &BTreeMap<BrokerId, Share>, of: fn(&Share) -> u64) -> u64 {
-        let counts: Vec<u64> = shares.values().map(of).collect();
+    fn imbalance(
+        per_broker: &BTreeMap<BrokerId, PlacementCounts>,
+        metric: fn(&PlacementCounts) -> u64,
+    ) -> u64 {
+        let counts: Vec<u64> = per_broker.values().map(metric).collect();
         counts.iter().max().unwrap() - counts.iter().min().unwrap()
     }
 
     #[test]
-    fn every_topic_is_even_whatever_its_size() {
+    fn topic_of_any_size_is_balanced() {
         for n in 1..=9_usize {
             let candidates = brokers(&vec![""; n]);
             for factor in 1..=n.min(7) {
                 for partitions in 1..=20 {
-                    let places = spread(topic(7), 0..partitions, factor, &candidates, &BTreeMap::new());
-                    for partition in &places {
+                    let assignment =
+                        place_evenly(topic(7), 0..partitions, factor, &candidates, &BTreeMap::new());
+                    for partition in &assignment {
                         assert_eq!(partition.iter().collect::<BTreeSet<_>>().len(), factor);
                     }
-                    let shares = shares(&candidates, &places);
-                    let gaps = (gap(&shares, |share| share.replicas), gap(&shares, |share| share.leaders));
-                    assert!(gaps.0 <= 1 && gaps.1 <= 1, "{n} brokers, rf {factor}, {partitions}: {shares:?}");
+                    let per_broker = count_per_broker(&candidates, &assignment);
+                    let imbalances = (
+                        imbalance(&per_broker, |counts| counts.replicas),
+                        imbalance(&per_broker, |counts| counts.leaders),
+                    );
+                    assert!(
+                        imbalances.0 <= 1 && imbalances.1 <= 1,
+                        "{n} brokers, rf {factor}, {partitions}: {per_broker:?}"
+                    );
                 }
             }
         }
     }
 
     #[test]
-    fn small_topics_are_even_together() {
+    fn small_topics_are_balanced_across_brokers() {
         let mut candidates = brokers(&[""; 5]);
         for n in 1..=40 {
-            let places = spread(topic(n), 0..1, 1, &candidates, &BTreeMap::new());
-            let chosen = candidates.iter_mut().find(|broker| broker.id == places[0][0]).unwrap();
+            let assignment = place_evenly(topic(n), 0..1, 1, &candidates, &BTreeMap::new());
+            let chosen = candidates.iter_mut().find(|broker| broker.id == assignment[0][0]).unwrap();
             chosen.replicas += 1;
             chosen.leaders += 1;
         }
@@ -164,33 +180,33 @@ mod tests {
     }
 
     #[test]
-    fn replicas_of_a_partition_stand_in_different_racks() {
+    fn replicas_of_a_partition_are_placed_in_different_racks() {
         let candidates = brokers(&["a", "a", "a", "b", "b", "b", "c", "c", "c"]);
         let rack: BTreeMap<_, _> = candidates.iter().map(|broker| (broker.id, &broker.rack)).collect();
-        let places = spread(topic(1), 0..12, 3, &candidates, &BTreeMap::new());
-        for partition in &places {
+        let assignment = place_evenly(topic(1), 0..12, 3, &candidates, &BTreeMap::new());
+        for partition in &assignment {
             let racks: BTreeSet<_> = partition.iter().map(|broker| rack[broker]).collect();
             assert_eq!(racks.len(), 3, "{partition:?}");
         }
-        assert_eq!(gap(&shares(&candidates, &places), |share| share.replicas), 0);
+        assert_eq!(imbalance(&count_per_broker(&candidates, &assignment), |counts| counts.replicas), 0);
     }
 
     #[test]
-    fn new_partitions_go_first_to_brokers_that_have_none_of_the_topic() {
+    fn new_partitions_prefer_brokers_without_replicas_of_the_topic() {
         let candidates = brokers(&[""; 5]);
-        let had = Share { replicas: 6, leaders: 2 };
-        let here: BTreeMap<_, _> = (1..=3).map(|id| (BrokerId(id), had)).collect();
-        for partition in spread(topic(9), 6..12, 3, &candidates, &here) {
+        let initial = PlacementCounts { replicas: 6, leaders: 2 };
+        let existing: BTreeMap<_, _> = (1..=3).map(|id| (BrokerId(id), initial)).collect();
+        for partition in place_evenly(topic(9), 6..12, 3, &candidates, &existing) {
             assert!(partition.contains(&BrokerId(4)) && partition.contains(&BrokerId(5)), "{partition:?}");
         }
     }
 
     #[test]
-    fn places_are_the_same_for_ever() {
+    fn placement_matches_golden_values() {
         // Placement is part of the replicated state machine, so its result must never change.
-        let places = spread(topic(42), 0..5, 3, &brokers(&[""; 5]), &BTreeMap::new());
-        let numbers: Vec<Vec<u32>> = places.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
-        assert_eq!(numbers, GOLDEN);
+        let assignment = place_evenly(topic(42), 0..5, 3, &brokers(&[""; 5]), &BTreeMap::new());
+        let broker_ids: Vec<Vec<u32>> = assignment.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
+        assert_eq!(broker_ids, GOLDEN);
     }
 
     const GOLDEN: [[u32; 3]; 5] = [[2, 4, 5], [1, 3, 2], [3, 1, 4], [5, 2, 3], [4, 5, 1]];

@@ -56,7 +56,7 @@ impl Default for TopicConfig {
 }
 
 /// Canonical names of the settings, in display order.
-pub const KEYS: [&str; 12] = [
+pub const SETTING_KEYS: [&str; 12] = [
     "retention_ms",
     "retention_bytes",
     "segment_bytes",
@@ -160,7 +160,7 @@ impl SettingError {
     pub fn hint(&self) -> String {
         match self {
             Self::UnknownKey { nearest, .. } => {
-                format!("did you mean {nearest}? valid settings: {}", KEYS.join(", "))
+                format!("did you mean {nearest}? valid settings: {}", SETTING_KEYS.join(", "))
             }
             Self::BadValue { key, expected, .. } => format!("{key} accepts {expected}"),
         }
@@ -172,22 +172,22 @@ impl SettingError {
 /// # Errors
 /// [`SettingError::UnknownKey`] with the nearest known name.
 pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
-    let wanted = key.trim().to_ascii_lowercase().replace(['-', '.'], "_");
-    if let Some(known) = KEYS.iter().chain(&[RESTORING]).find(|known| **known == wanted) {
+    let normalized = key.trim().to_ascii_lowercase().replace(['-', '.'], "_");
+    if let Some(known) = SETTING_KEYS.iter().chain(&[RESTORING]).find(|known| **known == normalized) {
         return Ok(known);
     }
-    if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| alias.replace('.', "_") == wanted) {
+    if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| alias.replace('.', "_") == normalized) {
         return Ok(known);
     }
     // Truncate the name first, because it is untrusted input and the cost of the comparison grows with its
     // length.
-    let folded = clip(&wanted);
-    let nearest = KEYS
+    let truncated = truncate_for_error(&normalized);
+    let nearest = SETTING_KEYS
         .iter()
         .copied()
-        .max_by(|a, b| strsim::jaro_winkler(&folded, a).total_cmp(&strsim::jaro_winkler(&folded, b)))
+        .max_by(|a, b| strsim::jaro_winkler(&truncated, a).total_cmp(&strsim::jaro_winkler(&truncated, b)))
         .unwrap_or("retention_ms");
-    Err(SettingError::UnknownKey { key: clip(key), nearest })
+    Err(SettingError::UnknownKey { key: truncate_for_error(key), nearest })
 }
 
 /// Parses one setting. For example, `retention_ms` accepts `604800000`, `7d` or `none`, and sizes can be
@@ -197,59 +197,61 @@ pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
 /// [`SettingError`], which describes the valid values.
 pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingError> {
     let key = canonical_key(key)?;
-    let bad = |expected| SettingError::BadValue { key, value: clip(value), expected };
+    let invalid = |expected| SettingError::BadValue { key, value: truncate_for_error(value), expected };
     let text = value.trim();
     Ok(match key {
         "retention_ms" => {
             let expected = "milliseconds, a duration such as 7d or 12h, or none";
-            TopicSetting::RetentionMs(limit(text, duration_ms).ok_or_else(|| bad(expected))?)
+            TopicSetting::RetentionMs(parse_limit(text, parse_duration_ms).ok_or_else(|| invalid(expected))?)
         }
         "retention_bytes" => {
             let expected = "bytes, a size such as 10GiB, or none";
-            TopicSetting::RetentionBytes(limit(text, size_bytes).ok_or_else(|| bad(expected))?)
+            TopicSetting::RetentionBytes(
+                parse_limit(text, parse_size_bytes).ok_or_else(|| invalid(expected))?,
+            )
         }
         "segment_bytes" => {
-            let size = size_bytes(text).filter(|n| (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(n));
+            let size = parse_size_bytes(text).filter(|n| (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(n));
             TopicSetting::SegmentBytes(
-                size.ok_or_else(|| bad("a size of at least 64KiB and less than 2GiB"))?,
+                size.ok_or_else(|| invalid("a size of at least 64KiB and less than 2GiB"))?,
             )
         }
         "max_batch_bytes" => {
-            let size = size_bytes(text).and_then(|n| u32::try_from(n).ok());
+            let size = parse_size_bytes(text).and_then(|n| u32::try_from(n).ok());
             let size = size.filter(|n| (BATCH_BYTES_MIN..=BATCH_BYTES_MAX).contains(n));
-            TopicSetting::MaxBatchBytes(size.ok_or_else(|| bad("a size from 1KiB to 8MiB"))?)
+            TopicSetting::MaxBatchBytes(size.ok_or_else(|| invalid("a size from 1KiB to 8MiB"))?)
         }
         "min_insync_replicas" => {
             let count = text.parse().ok().filter(|n| (1..=REPLICATION_FACTOR_MAX).contains(n));
-            TopicSetting::MinInsyncReplicas(count.ok_or_else(|| bad("a number from 1 to 7"))?)
+            TopicSetting::MinInsyncReplicas(count.ok_or_else(|| invalid("a number from 1 to 7"))?)
         }
         TIMESTAMP_TYPE => match text.to_ascii_lowercase().as_str() {
             CREATE_TIME | "createtime" => TopicSetting::TimestampType(false),
             APPEND_TIME | "logappendtime" => TopicSetting::TimestampType(true),
             _ => {
-                return Err(bad("create (producer timestamp) or append (broker timestamp)"));
+                return Err(invalid("create (producer timestamp) or append (broker timestamp)"));
             }
         },
         CLEANUP_POLICY | DIRTY_RATIO | DELETE_RETENTION_MS | COMPACTION_LAG_MS | MAX_COMPACTION_LAG_MS => {
-            let value = cleanup::read(key, text, duration_ms).map_err(bad)?;
+            let value = cleanup::parse_setting(key, text, parse_duration_ms).map_err(invalid)?;
             TopicSetting::Cleanup(key.to_owned(), value)
         }
         RESTORING => match text {
             "true" => TopicSetting::Restoring,
-            _ => return Err(bad("true (the setting is removed when the restore completes)")),
+            _ => return Err(invalid("true (the setting is removed when the restore completes)")),
         },
         _ => {
-            let fits = value.len() <= DESCRIPTION_BYTES_MAX && !value.chars().any(char::is_control);
-            let fits = fits.then(|| value.to_owned());
-            TopicSetting::Description(fits.ok_or_else(|| bad("a single line of at most 1000 bytes"))?)
+            let valid = value.len() <= DESCRIPTION_BYTES_MAX && !value.chars().any(char::is_control);
+            let valid = valid.then(|| value.to_owned());
+            TopicSetting::Description(valid.ok_or_else(|| invalid("a single line of at most 1000 bytes"))?)
         }
     })
 }
 
 impl TopicSetting {
     /// Records this setting in a topic's set of overridden settings.
-    pub fn note(&self, overridden: &mut BTreeSet<String>) {
-        self.forget(overridden);
+    pub fn add_override(&self, overridden: &mut BTreeSet<String>) {
+        self.remove_override(overridden);
         match self {
             Self::TimestampType(false) => {}
             Self::Cleanup(key, value) => _ = overridden.insert(format!("{key}={value}")),
@@ -258,8 +260,8 @@ impl TopicSetting {
     }
 
     /// Removes this setting from a topic's set of overridden settings, so that the default applies.
-    pub fn forget(&self, overridden: &mut BTreeSet<String>) {
-        overridden.retain(|entry| name_of(entry) != self.key());
+    pub fn remove_override(&self, overridden: &mut BTreeSet<String>) {
+        overridden.retain(|entry| override_key(entry) != self.key());
     }
 
     /// Canonical name of the setting.
@@ -280,7 +282,7 @@ impl TopicSetting {
 
 /// Returns the key of an entry in the set of overridden settings. Settings that are not fields of
 /// [`TopicConfig`] may be stored there as `key=value`.
-pub fn name_of(overridden: &str) -> &str {
+pub fn override_key(overridden: &str) -> &str {
     overridden.split('=').next().unwrap_or(overridden)
 }
 
@@ -318,9 +320,11 @@ impl TopicConfig {
     }
 
     /// Returns true if the time or size retention limit is lower than in `other`.
-    pub fn keeps_less_than(&self, other: &Self) -> bool {
-        let less = |own: Option<u64>, other: Option<u64>| own.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX);
-        less(self.retention_ms, other.retention_ms) || less(self.retention_bytes, other.retention_bytes)
+    pub fn has_lower_retention_than(&self, other: &Self) -> bool {
+        let is_lower =
+            |own: Option<u64>, other: Option<u64>| own.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX);
+        is_lower(self.retention_ms, other.retention_ms)
+            || is_lower(self.retention_bytes, other.retention_bytes)
     }
 
     /// Returns the names and values for display, in a form that [`parse_setting`] accepts.
@@ -338,13 +342,15 @@ impl TopicConfig {
 
     /// Like [`Self::entries`], but also includes the settings that are stored only in a topic's `overridden`
     /// set.
-    pub fn all(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
-        let time = if overridden.contains(TIMESTAMP_TYPE) { APPEND_TIME } else { CREATE_TIME };
-        let later =
-            cleanup::DEFAULTS.map(|(key, default)| (key, cleanup::value(overridden, key).unwrap_or(default)));
-        let later =
-            later.into_iter().chain([(TIMESTAMP_TYPE, time)]).map(|(key, value)| (key, value.to_owned()));
-        self.entries().into_iter().chain(later).map(|(key, value)| (key.to_owned(), value)).collect()
+    pub fn all_entries(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
+        let timestamp_type = if overridden.contains(TIMESTAMP_TYPE) { APPEND_TIME } else { CREATE_TIME };
+        let extra = cleanup::DEFAULTS
+            .map(|(key, default)| (key, cleanup::override_value(overridden, key).unwrap_or(default)));
+        let extra = extra
+            .into_iter()
+            .chain([(TIMESTAMP_TYPE, timestamp_type)])
+            .map(|(key, value)| (key, value.to_owned()));
+        self.entries().into_iter().chain(extra).map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
     /// Parses `settings` and applies them on top of `self`. Returns the result and the set of overridden
@@ -352,14 +358,14 @@ impl TopicConfig {
     ///
     /// # Errors
     /// The [`SettingError`] of the first invalid setting.
-    pub fn overlaid<'a>(
+    pub fn with_overrides<'a>(
         mut self,
         settings: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<(Self, BTreeSet<String>), SettingError> {
         let mut overridden = BTreeSet::new();
         for (key, value) in settings {
             let setting = parse_setting(key, value)?;
-            setting.note(&mut overridden);
+            setting.add_override(&mut overridden);
             self.set(&setting);
         }
         Ok((self, overridden))
@@ -368,14 +374,14 @@ impl TopicConfig {
 
 /// Parses an optional limit. Returns `Some(None)` for no limit, `Some(Some(n))` for a limit of `n`, and
 /// `None` for invalid input.
-fn limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<Option<u64>> {
+fn parse_limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<Option<u64>> {
     if matches!(text, "-1" | "none" | "unlimited" | "infinite") {
         return Some(None);
     }
     parse(text).filter(|n| *n > 0).map(Some)
 }
 
-fn duration_ms(text: &str) -> Option<u64> {
+fn parse_duration_ms(text: &str) -> Option<u64> {
     if let Ok(ms) = text.parse::<u64>() {
         return Some(ms);
     }
@@ -383,17 +389,17 @@ fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(duration.as_millis()).ok()
 }
 
-fn size_bytes(text: &str) -> Option<u64> {
+fn parse_size_bytes(text: &str) -> Option<u64> {
     text.parse::<bytesize::ByteSize>().ok().map(|size| size.as_u64())
 }
 
 /// Truncates a long value for use in an error message.
-fn clip(value: &str) -> String {
-    const SHOWN: usize = 60;
-    if value.chars().count() <= SHOWN {
+fn truncate_for_error(value: &str) -> String {
+    const MAX_CHARS: usize = 60;
+    if value.chars().count() <= MAX_CHARS {
         return value.to_owned();
     }
-    value.chars().take(SHOWN).chain(std::iter::once('…')).collect()
+    value.chars().take(MAX_CHARS).chain(std::iter::once('…')).collect()
 }
 
 #[cfg(test)]
@@ -401,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_and_alias_is_read_and_shown_values_read_back() {
+    fn aliases_resolve_and_displayed_values_round_trip() {
         for (alias, key) in ALIASES {
             assert_eq!(canonical_key(alias).unwrap(), key);
         }
@@ -414,28 +420,28 @@ mod tests {
         }
     }
 
-    fn cleaned(key: &str, value: &str) -> TopicSetting {
+    fn cleanup_setting(key: &str, value: &str) -> TopicSetting {
         TopicSetting::Cleanup(key.to_owned(), value.to_owned())
     }
 
     #[test]
-    fn a_later_setting_stands_with_its_value_and_goes_without_a_trace() {
+    fn cleanup_override_is_stored_with_its_value_and_can_be_removed() {
         let mut overridden = BTreeSet::from(["retention_ms".to_owned()]);
-        cleaned(CLEANUP_POLICY, "compact").note(&mut overridden);
-        cleaned(CLEANUP_POLICY, "delete").note(&mut overridden);
+        cleanup_setting(CLEANUP_POLICY, "compact").add_override(&mut overridden);
+        cleanup_setting(CLEANUP_POLICY, "delete").add_override(&mut overridden);
         assert_eq!(
-            overridden.iter().map(|entry| name_of(entry)).collect::<Vec<_>>(),
+            overridden.iter().map(|entry| override_key(entry)).collect::<Vec<_>>(),
             ["cleanup_policy", "retention_ms"]
         );
         let config = TopicConfig::default();
-        assert_eq!(config.all(&overridden)[CLEANUP_POLICY], "delete");
-        assert_eq!(config.all(&overridden).len(), KEYS.len());
-        config.get(CLEANUP_POLICY).unwrap().forget(&mut overridden);
+        assert_eq!(config.all_entries(&overridden)[CLEANUP_POLICY], "delete");
+        assert_eq!(config.all_entries(&overridden).len(), SETTING_KEYS.len());
+        config.get(CLEANUP_POLICY).unwrap().remove_override(&mut overridden);
         assert_eq!(overridden, BTreeSet::from(["retention_ms".to_owned()]));
     }
 
     #[test]
-    fn durations_sizes_and_no_limit_are_understood() {
+    fn durations_sizes_and_unlimited_values_are_parsed() {
         let cases = [
             ("retention.ms", "7d", TopicSetting::RetentionMs(Some(604_800_000))),
             ("retention", "90", TopicSetting::RetentionMs(Some(90))),
@@ -448,11 +454,11 @@ mod tests {
             ("description", "orders of shops", TopicSetting::Description("orders of shops".into())),
             ("message.timestamp.type", "LogAppendTime", TopicSetting::TimestampType(true)),
             ("message_timestamp_type", "append", TopicSetting::TimestampType(true)),
-            ("max.compaction.lag.ms", "2s", cleaned("max_compaction_lag_ms", "2000")),
+            ("max.compaction.lag.ms", "2s", cleanup_setting("max_compaction_lag_ms", "2000")),
             ("timestamp_type", "create", TopicSetting::TimestampType(false)),
-            ("cleanup.policy", " Compact, delete", cleaned("cleanup_policy", "compact,delete")),
-            ("delete.retention.ms", "2h", cleaned("delete_retention_ms", "7200000")),
-            ("min.cleanable.dirty.ratio", "0.10", cleaned("min_cleanable_dirty_ratio", "0.10")),
+            ("cleanup.policy", " Compact, delete", cleanup_setting("cleanup_policy", "compact,delete")),
+            ("delete.retention.ms", "2h", cleanup_setting("delete_retention_ms", "7200000")),
+            ("min.cleanable.dirty.ratio", "0.10", cleanup_setting("min_cleanable_dirty_ratio", "0.10")),
         ];
         for (key, value, expected) in cases {
             assert_eq!(parse_setting(key, value), Ok(expected), "{key}={value}");
@@ -460,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_the_setting_named() {
+    fn invalid_value_error_names_the_setting() {
         let long = "x".repeat(DESCRIPTION_BYTES_MAX + 1);
         let cases = [
             ("retention_ms", "soon"),
@@ -493,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_key_names_the_nearest_one() {
+    fn misspelled_key_error_suggests_the_nearest_key() {
         for (wrong, right) in [
             ("retention.msec", "retention_ms"),
             ("retention_byte", "retention_bytes"),

@@ -12,14 +12,14 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
 use super::command::Command;
-use super::queue::unknown;
+use super::queue::outcome_unknown;
 use super::replica::Replica;
 use super::reply::PartitionReply;
 
 /// Maximum number of attempts to propose an entry that is rejected because the leader lease expired.
-const ATTEMPTS_MAX: u32 = 5;
+const MAX_PROPOSE_ATTEMPTS: u32 = 5;
 /// Timeout for one renewal of the leader lease.
-const WARM_FOR: Duration = Duration::from_secs(1);
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Sets the initial offset of a partition that never had a record. Succeeds without a change if the
@@ -31,11 +31,11 @@ impl Replica {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the proposal.
-    pub async fn begin(&self, at: Offset, deadline: Instant) -> Result<(), ApiError> {
+    pub async fn set_initial_offset(&self, offset: Offset, deadline: Instant) -> Result<(), ApiError> {
         let core = self.core();
-        let body = Command::Begin { time_ms: core.now_ms(), at }.encode();
-        if self.write_entry(&body, deadline).await?.outcomes.is_empty() {
-            self.check_begun(at)
+        let body = Command::SetInitialOffset { time_ms: core.now_ms(), offset }.encode();
+        if self.propose_entry(&body, deadline).await?.outcomes.is_empty() {
+            self.check_initial_offset(offset)
         } else {
             Ok(())
         }
@@ -45,36 +45,36 @@ impl Replica {
     ///
     /// # Errors
     /// `NotLeader` is definite. After `OutcomeUnknown` the entry may still be applied.
-    pub(super) async fn write_entry(
+    pub(super) async fn propose_entry(
         &self,
         body: &Bytes,
         deadline: Instant,
     ) -> Result<PartitionReply, ApiError> {
         let core = self.core();
-        for _ in 0..ATTEMPTS_MAX {
-            core.warm(WARM_FOR).await;
-            core.note_proposed(body.len());
-            let written = core.group.client_write(EntryData::new(body.clone()));
-            return match timeout_at(deadline, written).await {
-                Ok(Ok(written)) => Ok(written.data.into_typed()),
+        for _ in 0..MAX_PROPOSE_ATTEMPTS {
+            core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
+            core.record_proposed_bytes(body.len());
+            let response = core.group.client_write(EntryData::new(body.clone()));
+            return match timeout_at(deadline, response).await {
+                Ok(Ok(response)) => Ok(response.data.downcast()),
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
                     if forward.reason == ForwardReason::LeaseExpired {
                         continue;
                     }
-                    Err(core.not_leader(forward.leader_id))
+                    Err(core.not_leader_error(forward.leader_id))
                 }
-                Ok(Err(error)) => Err(unknown(&error.to_string())),
-                Err(_) => Err(unknown("timed out after the entry was proposed")),
+                Ok(Err(error)) => Err(outcome_unknown(&error.to_string())),
+                Err(_) => Err(outcome_unknown("timed out after the entry was proposed")),
             };
         }
-        Err(core.not_leader(None))
+        Err(core.not_leader_error(None))
     }
 
     /// Succeeds if the partition is empty and starts at `offset`, which happens when the response to an
     /// earlier attempt was lost.
-    fn check_begun(&self, at: Offset) -> Result<(), ApiError> {
+    fn check_initial_offset(&self, offset: Offset) -> Result<(), ApiError> {
         let (start, end) = (self.log_start(), self.high_watermark());
-        if start == at && end == at {
+        if start == offset && end == offset {
             return Ok(());
         }
         Err(ApiError::new(

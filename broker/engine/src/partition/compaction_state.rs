@@ -1,6 +1,6 @@
 //! Compaction progress of a partition: the replicated target, and what the local replica has completed.
 
-use partition_log::Bounds;
+use partition_log::CompactionBounds;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
@@ -8,13 +8,13 @@ use wire::ids::Offset;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CompactionState {
     /// The bounds up to which every replica must compact.
-    pub wanted: Bounds,
+    pub target: CompactionBounds,
     /// All replicas have compacted the log below this offset.
-    pub everywhere: Offset,
+    pub completed_by_all: Offset,
     /// Time of the entry that set `completed_by_all`, in Unix milliseconds.
-    pub everywhere_ms: i64,
+    pub completed_by_all_ms: i64,
     /// The bounds up to which this replica has compacted.
-    pub done: Bounds,
+    pub completed: CompactionBounds,
 }
 
 impl CompactionState {
@@ -22,14 +22,14 @@ impl CompactionState {
     pub(crate) const LEN: usize = 48;
 
     pub(crate) fn encode(&self) -> [u8; Self::LEN] {
-        let Self { wanted, everywhere, everywhere_ms, done } = self;
+        let Self { target, completed_by_all, completed_by_all_ms, completed } = self;
         let fields = [
-            wanted.upto.0,
-            wanted.tombstones.0,
-            everywhere.0,
-            everywhere_ms.cast_unsigned(),
-            done.upto.0,
-            done.tombstones.0,
+            target.end.0,
+            target.tombstone_end.0,
+            completed_by_all.0,
+            completed_by_all_ms.cast_unsigned(),
+            completed.end.0,
+            completed.tombstone_end.0,
         ];
         let mut bytes = [0; Self::LEN];
         bytes.as_chunks_mut().0.iter_mut().zip(fields).for_each(|(to, field)| *to = field.to_le_bytes());
@@ -38,32 +38,39 @@ impl CompactionState {
 
     pub(crate) fn decode(bytes: &[u8; Self::LEN]) -> Self {
         let fields = bytes.as_chunks().0;
-        let field = |at: usize| fields.get(at).map_or(0, |field| u64::from_le_bytes(*field));
-        let bounds = |at| Bounds { upto: Offset(field(at)), tombstones: Offset(field(at + 1)) };
+        let field = |index: usize| fields.get(index).map_or(0, |field| u64::from_le_bytes(*field));
+        let bounds =
+            |index| CompactionBounds { end: Offset(field(index)), tombstone_end: Offset(field(index + 1)) };
         Self {
-            wanted: bounds(0),
-            everywhere: Offset(field(2)),
-            everywhere_ms: field(3).cast_signed(),
-            done: bounds(4),
+            target: bounds(0),
+            completed_by_all: Offset(field(2)),
+            completed_by_all_ms: field(3).cast_signed(),
+            completed: bounds(4),
         }
     }
 
     /// Applies a `Compact` command from the leader. `end` is the log end offset.
-    pub(crate) fn order(&mut self, (wanted, everywhere): (Bounds, Offset), end: Offset, time_ms: i64) {
+    pub(crate) fn apply_request(
+        &mut self,
+        (target, completed_by_all): (CompactionBounds, Offset),
+        end: Offset,
+        time_ms: i64,
+    ) {
         // The leader's view may have been stale when it proposed the command, so clamp the offsets to safe
         // values.
-        let tombstones = wanted.tombstones.min(self.everywhere).max(self.wanted.tombstones);
-        let everywhere = everywhere.min(self.wanted.upto);
-        if everywhere > self.everywhere {
-            (self.everywhere, self.everywhere_ms) = (everywhere, time_ms);
+        let tombstones = target.tombstone_end.min(self.completed_by_all).max(self.target.tombstone_end);
+        let completed_by_all = completed_by_all.min(self.target.end);
+        if completed_by_all > self.completed_by_all {
+            (self.completed_by_all, self.completed_by_all_ms) = (completed_by_all, time_ms);
         }
-        self.wanted = Bounds { upto: wanted.upto.min(end).max(self.wanted.upto), tombstones };
+        self.target =
+            CompactionBounds { end: target.end.min(end).max(self.target.end), tombstone_end: tombstones };
         assert!(
-            self.wanted.tombstones <= self.everywhere,
+            self.target.tombstone_end <= self.completed_by_all,
             "tombstones must be kept until every replica has compacted them"
         );
         assert!(
-            self.everywhere <= self.wanted.upto,
+            self.completed_by_all <= self.target.end,
             "completed offset must not exceed the compaction target"
         );
     }
@@ -71,17 +78,17 @@ impl CompactionState {
     /// Returns true if another replica may have removed tombstones whose keys this replica has not compacted
     /// yet.
     pub(crate) fn is_behind(&self) -> bool {
-        self.done.upto < self.wanted.tombstones
+        self.completed.end < self.target.tombstone_end
     }
 }
 
 /// Statistics of the compaction rounds that a replica has run since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Rounds {
+pub struct CompactionStats {
     /// When the last round finished.
-    pub last: Option<Instant>,
+    pub last_finished: Option<Instant>,
     /// Number of records that the last round retained.
-    pub left: u64,
+    pub retained_records: u64,
     /// Total bytes freed by all rounds.
     pub freed_bytes: u64,
 }
@@ -90,25 +97,28 @@ pub struct Rounds {
 mod tests {
     use super::*;
 
-    fn bounds(upto: u64, tombstones: u64) -> Bounds {
-        Bounds { upto: Offset(upto), tombstones: Offset(tombstones) }
+    fn bounds(upto: u64, tombstones: u64) -> CompactionBounds {
+        CompactionBounds { end: Offset(upto), tombstone_end: Offset(tombstones) }
     }
 
     #[test]
-    fn deletions_go_only_below_what_all_have_done() {
+    fn tombstones_are_removed_only_below_offset_compacted_by_all() {
         let mut state = CompactionState::default();
-        state.order((bounds(90, 90), Offset(90)), Offset(50), 7);
+        state.apply_request((bounds(90, 90), Offset(90)), Offset(50), 7);
         assert_eq!(
-            (state.wanted, state.everywhere),
+            (state.target, state.completed_by_all),
             (bounds(50, 0), Offset(0)),
             "no replica has compacted anything yet"
         );
-        state.order((bounds(40, 0), Offset(50)), Offset(60), 8);
-        assert_eq!((state.wanted, state.everywhere, state.everywhere_ms), (bounds(50, 0), Offset(50), 8));
-        state.order((bounds(60, 55), Offset(50)), Offset(60), 9);
-        assert_eq!((state.wanted, state.everywhere_ms), (bounds(60, 50), 8));
+        state.apply_request((bounds(40, 0), Offset(50)), Offset(60), 8);
+        assert_eq!(
+            (state.target, state.completed_by_all, state.completed_by_all_ms),
+            (bounds(50, 0), Offset(50), 8)
+        );
+        state.apply_request((bounds(60, 55), Offset(50)), Offset(60), 9);
+        assert_eq!((state.target, state.completed_by_all_ms), (bounds(60, 50), 8));
         assert!(state.is_behind());
-        state.done = bounds(50, 0);
+        state.completed = bounds(50, 0);
         assert!(!state.is_behind());
         assert_eq!(CompactionState::decode(&state.encode()), state);
     }

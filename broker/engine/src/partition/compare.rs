@@ -28,164 +28,165 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use super::replica::Replica;
-use super::shared::{Retired, Shared};
+use super::shared::{RetiredReplica, SharedContext};
 use super::{alone, damage, open, retired};
 use crate::metadata::image::{LocalReplica, MetadataImage};
 
 /// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
-const OPEN_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_OPENS: usize = 32;
 /// Each batch takes up to this many of the newest changed groups, plus up to this many from the backlog.
-const TURN: usize = 128;
+const BATCH_SIZE: usize = 128;
 /// Interval at which groups with unfinished work, such as a failed open, are retried when no new image
 /// arrives.
-const COMPARE_EVERY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between full passes over all groups.
-const COMPARE_ALL_EVERY: Duration = Duration::from_secs(30);
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// For each group, the replica that this broker should run.
-type Wanted = BTreeMap<RaftGroupId, LocalReplica>;
+type DesiredReplicas = BTreeMap<RaftGroupId, LocalReplica>;
 
 /// State kept between reconciliation passes.
-struct Comparison {
+struct Reconciler {
     /// The last reconciled image; `None` before the first pass.
     image: Option<Arc<MetadataImage>>,
     /// Groups that still have to be reconciled.
-    waiting: BTreeSet<RaftGroupId>,
+    backlog: BTreeSet<RaftGroupId>,
     /// Groups with unfinished work that a new image would not trigger.
     unfinished: BTreeSet<RaftGroupId>,
     /// When all `unfinished` groups are retried next. If there are only a few, each new image also retries
     /// them.
-    unfinished_at: Instant,
+    next_retry: Instant,
     /// When the next full pass is due.
-    all_at: Instant,
+    next_full_pass: Instant,
 }
 
 /// Runs until the token is cancelled.
-pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
+pub(super) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
     let mut images = shared.metadata.watch_topology();
     // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
-    shared.gate.look().await;
-    shared.learn_links().await;
+    shared.disk_guard.refresh().await;
+    shared.detect_hard_links().await;
     retired::find_retired(&shared).await;
-    let mut last = Comparison::default();
+    let mut reconciler = Reconciler::default();
     loop {
         let image = images.borrow_and_update().clone();
-        let mut next = Instant::now() + COMPARE_EVERY;
-        if image.is_formed() && shared.metadata.knows_own_disk(&image) {
-            last.go_on(&shared, image).await;
-            if last.waiting.is_empty() {
-                shared.note_ready();
+        let mut next = Instant::now() + RETRY_INTERVAL;
+        if image.is_formed() && shared.metadata.has_own_incarnation(&image) {
+            reconciler.reconcile_next_batch(&shared, image).await;
+            if reconciler.backlog.is_empty() {
+                shared.mark_ready();
             }
-            next = last.next_at();
+            next = reconciler.next_deadline();
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             changed = images.changed() => if changed.is_err() { return },
-            () = shared.damaged.notified() => last.all_at = Instant::now(),
+            () = shared.corruption_found.notified() => reconciler.next_full_pass = Instant::now(),
             () = tokio::time::sleep_until(next) => {}
         }
     }
 }
 
-impl Default for Comparison {
+impl Default for Reconciler {
     fn default() -> Self {
         let now = Instant::now();
-        let (waiting, unfinished) = (BTreeSet::new(), BTreeSet::new());
-        Self { image: None, waiting, unfinished, unfinished_at: now, all_at: now }
+        let (backlog, unfinished) = (BTreeSet::new(), BTreeSet::new());
+        Self { image: None, backlog, unfinished, next_retry: now, next_full_pass: now }
     }
 }
 
-impl Comparison {
-    async fn go_on(&mut self, shared: &Arc<Shared>, image: Arc<MetadataImage>) {
-        let changed = match self.image.take().filter(|before| self.may_skip(shared, before, &image)) {
-            Some(before) => {
-                let mut groups = image.groups_changed_since(&before);
-                let is_new = !Arc::ptr_eq(&before, &image);
-                if Instant::now() >= self.unfinished_at || (is_new && self.unfinished.len() <= TURN) {
-                    self.unfinished_at = Instant::now() + COMPARE_EVERY;
+impl Reconciler {
+    async fn reconcile_next_batch(&mut self, shared: &Arc<SharedContext>, image: Arc<MetadataImage>) {
+        let changed = match self.image.take().filter(|previous| self.can_use_diff(shared, previous, &image)) {
+            Some(previous) => {
+                let mut groups = image.groups_changed_since(&previous);
+                let is_new = !Arc::ptr_eq(&previous, &image);
+                if Instant::now() >= self.next_retry || (is_new && self.unfinished.len() <= BATCH_SIZE) {
+                    self.next_retry = Instant::now() + RETRY_INTERVAL;
                     groups.append(&mut self.unfinished);
                 }
                 groups
             }
             None => {
-                self.all_at = Instant::now() + COMPARE_ALL_EVERY;
+                self.next_full_pass = Instant::now() + FULL_PASS_INTERVAL;
                 all_groups(shared, &image)
             }
         };
-        let turn = self.turn(changed);
-        self.unfinished.retain(|group| !turn.contains(group));
-        self.unfinished.append(&mut compare(shared, &image, turn).await);
+        let batch = self.next_batch(changed);
+        self.unfinished.retain(|group| !batch.contains(group));
+        self.unfinished.append(&mut reconcile_groups(shared, &image, batch).await);
         self.image = Some(image);
     }
 
     /// Adds the `changed` groups to the backlog and returns the next batch to reconcile.
-    fn turn(&mut self, mut changed: BTreeSet<RaftGroupId>) -> BTreeSet<RaftGroupId> {
+    fn next_batch(&mut self, mut changed: BTreeSet<RaftGroupId>) -> BTreeSet<RaftGroupId> {
         // Group ids are assigned in order, so the highest belong to the newest topic.
-        let mut turn: BTreeSet<RaftGroupId> = std::iter::from_fn(|| changed.pop_last()).take(TURN).collect();
-        self.waiting.append(&mut changed);
-        turn.extend(std::iter::from_fn(|| self.waiting.pop_first()).take(TURN));
-        assert!(turn.len() <= 2 * TURN, "batches must be small so that newer images are not delayed");
-        turn
+        let mut batch: BTreeSet<RaftGroupId> =
+            std::iter::from_fn(|| changed.pop_last()).take(BATCH_SIZE).collect();
+        self.backlog.append(&mut changed);
+        batch.extend(std::iter::from_fn(|| self.backlog.pop_first()).take(BATCH_SIZE));
+        assert!(batch.len() <= 2 * BATCH_SIZE, "batches must be small so that newer images are not delayed");
+        batch
     }
 
     /// Returns when to run the next pass if no new image arrives.
-    fn next_at(&self) -> Instant {
-        if !self.waiting.is_empty() {
+    fn next_deadline(&self) -> Instant {
+        if !self.backlog.is_empty() {
             Instant::now()
         } else if self.unfinished.is_empty() {
-            self.all_at
+            self.next_full_pass
         } else {
-            self.all_at.min(self.unfinished_at)
+            self.next_full_pass.min(self.next_retry)
         }
     }
 
     /// Returns true if it is enough to reconcile the groups that differ between the two images.
-    fn may_skip(&self, shared: &Shared, before: &MetadataImage, image: &MetadataImage) -> bool {
+    fn can_use_diff(&self, shared: &SharedContext, previous: &MetadataImage, image: &MetadataImage) -> bool {
         let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
-        Instant::now() < self.all_at && lost_below(before) == lost_below(image)
+        Instant::now() < self.next_full_pass && lost_below(previous) == lost_below(image)
     }
 }
 
 /// Returns every group that has, or should have, a replica or files on this broker.
-fn all_groups(shared: &Shared, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
+fn all_groups(shared: &SharedContext, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
     let mut groups: BTreeSet<RaftGroupId> =
         locked(&shared.recovered).keys().copied().map(RaftGroupId).collect();
-    groups.extend(shared.table.by_group().iter().map(|replica| replica.group()));
+    groups.extend(shared.replicas.all_by_group().iter().map(|replica| replica.group()));
     groups.extend(image.local_replicas(shared.broker).iter().map(|local| local.partition.group));
     groups
 }
 
 /// Reconciles `groups` with the image. Returns the groups that have unfinished work.
-async fn compare(
-    shared: &Arc<Shared>,
+async fn reconcile_groups(
+    shared: &Arc<SharedContext>,
     image: &Arc<MetadataImage>,
     groups: BTreeSet<RaftGroupId>,
 ) -> BTreeSet<RaftGroupId> {
-    for replica in groups.iter().filter_map(|group| shared.table.of_group(*group)) {
-        damage::replace_damaged(shared, image, &replica).await;
+    for replica in groups.iter().filter_map(|group| shared.replicas.get_by_group(*group)) {
+        damage::replace_if_corrupt(shared, image, &replica).await;
     }
-    let wanted = wanted(shared, image, &groups);
+    let desired = desired_replicas(shared, image, &groups);
     for group in &groups {
-        remove_unwanted(shared, image, *group, wanted.get(group)).await;
+        remove_obsolete(shared, image, *group, desired.get(group)).await;
     }
     retired::remove_files(shared, image).await;
-    let locals: Vec<LocalReplica> = wanted.values().cloned().collect();
-    let mut running = futures::stream::iter(locals.into_iter().map(|local| run_one(shared, local)))
-        .buffer_unordered(OPEN_AT_ONCE);
+    let locals: Vec<LocalReplica> = desired.values().cloned().collect();
+    let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
+        .buffer_unordered(MAX_CONCURRENT_OPENS);
     while running.next().await.is_some() {}
-    groups.into_iter().filter(|group| !is_finished(shared, *group, wanted.get(group))).collect()
+    groups.into_iter().filter(|group| !is_reconciled(shared, *group, desired.get(group))).collect()
 }
 
 /// Returns true if a group needs no more work: either no replica is desired and none is open, or the desired
 /// replica is open, is not corrupt, and its partition has had a leader.
-fn is_finished(shared: &Shared, group: RaftGroupId, wanted: Option<&LocalReplica>) -> bool {
-    match (shared.table.of_group(group), wanted) {
+fn is_reconciled(shared: &SharedContext, group: RaftGroupId, desired: Option<&LocalReplica>) -> bool {
+    match (shared.replicas.get_by_group(group), desired) {
         (None, None) => true,
         (Some(open), Some(local)) => {
             open.id() == local.replica.id
                 && local.partition.leader.is_some()
-                && open.core().log.damage.found().is_none()
+                && open.core().log.corruption.reason().is_none()
         }
         _ => false,
     }
@@ -193,24 +194,28 @@ fn is_finished(shared: &Shared, group: RaftGroupId, wanted: Option<&LocalReplica
 
 /// Returns the replica to run for each group. If the image lists two on this broker, the newer one replaces
 /// the older one as soon as that is safe.
-fn wanted(shared: &Shared, image: &MetadataImage, groups: &BTreeSet<RaftGroupId>) -> Wanted {
-    let mut wanted = Wanted::new();
+fn desired_replicas(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    groups: &BTreeSet<RaftGroupId>,
+) -> DesiredReplicas {
+    let mut desired = DesiredReplicas::new();
     for local in groups.iter().flat_map(|group| image.local_replicas_of(*group, shared.broker)) {
         let group = local.partition.group;
-        let run = match wanted.remove(&group) {
+        let selected = match desired.remove(&group) {
             Some(other) => {
                 let (older, newer) =
                     if other.replica.id < local.replica.id { (other, local) } else { (local, other) };
-                if damage::may_give_up(shared, &older) { newer } else { older }
+                if damage::can_retire(shared, &older) { newer } else { older }
             }
             None => local,
         };
-        wanted.insert(group, run);
+        desired.insert(group, selected);
     }
-    wanted
+    desired
 }
 
-fn configure(replica: &Replica, local: &LocalReplica) {
+fn apply_topic_config(replica: &Replica, local: &LocalReplica) {
     let core = replica.core();
     core.restoring.store(local.topic.is_restoring(), Ordering::Relaxed);
     if local.topic.deleted_ms.is_some() {
@@ -224,13 +229,13 @@ fn configure(replica: &Replica, local: &LocalReplica) {
         return;
     }
     // The topic may have been undeleted.
-    let is_back = core.deleted.swap(false, Ordering::Relaxed);
+    let was_undeleted = core.deleted.swap(false, Ordering::Relaxed);
     if **core.topic_name.load() != local.topic.name {
         core.topic_name.store(Arc::new(local.topic.name.clone()));
     }
-    let cleanup = local.topic.cleanup();
-    if is_back || **core.config.load() != local.topic.config || **core.cleanup.load() != cleanup {
-        core.log.lock().log.configure(open::log_config(&local.topic, core.log_base.clone()));
+    let cleanup = local.topic.cleanup_policy();
+    if was_undeleted || **core.config.load() != local.topic.config || **core.cleanup.load() != cleanup {
+        core.log.lock().log.configure(open::log_config(&local.topic, core.base_log_config.clone()));
         core.config.store(Arc::new(local.topic.config.clone()));
         core.cleanup.store(Arc::new(cleanup));
         tracing::info!(partition = %replica.name(), "applied new topic configuration");
@@ -238,70 +243,70 @@ fn configure(replica: &Replica, local: &LocalReplica) {
 }
 
 /// Opens a desired replica if necessary and applies its configuration from the image.
-async fn run_one(shared: &Arc<Shared>, local: LocalReplica) {
+async fn reconcile_replica(shared: &Arc<SharedContext>, local: LocalReplica) {
     let group = local.partition.group;
-    match shared.table.of_group(group) {
-        Some(replica) => configure(&replica, &local),
-        None => open_one(shared, &local).await,
+    match shared.replicas.get_by_group(group) {
+        Some(replica) => apply_topic_config(&replica, &local),
+        None => open_replica(shared, &local).await,
     }
-    if let Some(replica) = shared.table.of_group(group)
-        && (alone::go_on_alone(shared, &replica, &local).await
-            || alone::begin_after_another(shared, &replica, &local).await)
+    if let Some(replica) = shared.replicas.get_by_group(group)
+        && (alone::force_single_voter(shared, &replica, &local).await
+            || alone::take_over_initialization(shared, &replica, &local).await)
     {
-        open_one(shared, &local).await;
+        open_replica(shared, &local).await;
     }
-    if let Some(replica) = shared.table.of_group(group) {
-        open::initialise(shared, &replica, &local).await;
+    if let Some(replica) = shared.replicas.get_by_group(group) {
+        open::initialize_group(shared, &replica, &local).await;
     }
 }
 
-async fn open_one(shared: &Arc<Shared>, local: &LocalReplica) {
+async fn open_replica(shared: &Arc<SharedContext>, local: &LocalReplica) {
     let group = local.partition.group;
     match open::open(shared, local).await {
         Ok(replica) => {
             locked(&shared.failures).remove(&group);
-            shared.table.insert(replica);
+            shared.replicas.insert(replica);
         }
-        Err(open::OpenError::Damaged(reason)) => damage::replace_unopened(shared, local, &reason).await,
-        Err(error) => shared.note_failure(group, &error.to_string()),
+        Err(open::OpenError::Corrupt(reason)) => damage::replace_unopened(shared, local, &reason).await,
+        Err(error) => shared.record_failure(group, &error.to_string()),
     }
 }
 
 /// Closes and deletes replicas that the image allows to be removed, whether they are open or were only found
 /// by recovery.
-async fn remove_unwanted(
-    shared: &Arc<Shared>,
+async fn remove_obsolete(
+    shared: &Arc<SharedContext>,
     image: &MetadataImage,
     group: RaftGroupId,
-    wanted: Option<&LocalReplica>,
+    desired: Option<&LocalReplica>,
 ) {
-    if let Some(replica) = shared.table.of_group(group) {
-        if wanted.is_some_and(|local| local.replica.id == replica.id()) {
+    if let Some(replica) = shared.replicas.get_by_group(group) {
+        if desired.is_some_and(|local| local.replica.id == replica.id()) {
             return;
         }
         let topic = replica.core().topic;
         if image.may_remove(topic, group, replica.id()) {
             // The replica was still being added when it was replaced. Raft may already count it as a voter.
-            if let Some(reason) = replica.core().log.damage.found() {
-                damage::tell_unfit(shared, group, replica.id(), &reason);
+            if let Some(reason) = replica.core().log.corruption.reason() {
+                damage::report_unfit(shared, group, replica.id(), &reason);
             }
             shared.close(&replica).await;
-            delete(shared, Retired { topic, group, replica: replica.id() }).await;
-        } else if wanted.is_some() {
-            damage::give_up(shared, &replica).await;
+            delete_replica(shared, RetiredReplica { topic, group, replica: replica.id() }).await;
+        } else if desired.is_some() {
+            damage::step_down_and_retire(shared, &replica).await;
         }
     }
     let found =
         locked(&shared.recovered).get(&group.0).map(|found| (TopicId(found.topic), ReplicaId(found.replica)));
     if let Some((topic, replica)) = found
         && image.may_remove(topic, group, replica)
-        && shared.table.of_group(group).is_none()
+        && shared.replicas.get_by_group(group).is_none()
     {
-        delete(shared, Retired { topic, group, replica }).await;
+        delete_replica(shared, RetiredReplica { topic, group, replica }).await;
     }
 }
 
-async fn delete(shared: &Shared, old: Retired) {
+async fn delete_replica(shared: &SharedContext, old: RetiredReplica) {
     if let Err(error) = retired::retire(shared, old).await {
         tracing::warn!(raft_group = %old.group, error = %error, "failed to delete replica from the WAL");
     }
@@ -316,29 +321,29 @@ mod tests {
     }
 
     #[test]
-    fn a_new_topic_has_its_turn_before_all_partitions_of_a_large_one() {
-        let mut comparison = Comparison::default();
-        let mut done = comparison.turn(groups(1..2_001));
-        assert_eq!(done.len(), 2 * TURN);
-        let turn = comparison.turn(groups(2_001..2_002));
-        assert!(turn.contains(&RaftGroupId(2_001)) && turn.len() == TURN + 1);
-        done.extend(turn);
-        let mut turns = 2;
-        while !comparison.waiting.is_empty() {
-            let turn = comparison.turn(BTreeSet::new());
-            assert!(turn.is_disjoint(&done), "no group is reconciled twice");
-            done.extend(turn);
-            turns += 1;
+    fn new_topic_does_not_wait_for_large_topic() {
+        let mut reconciler = Reconciler::default();
+        let mut done = reconciler.next_batch(groups(1..2_001));
+        assert_eq!(done.len(), 2 * BATCH_SIZE);
+        let batch = reconciler.next_batch(groups(2_001..2_002));
+        assert!(batch.contains(&RaftGroupId(2_001)) && batch.len() == BATCH_SIZE + 1);
+        done.extend(batch);
+        let mut batch_count = 2;
+        while !reconciler.backlog.is_empty() {
+            let batch = reconciler.next_batch(BTreeSet::new());
+            assert!(batch.is_disjoint(&done), "no group is reconciled twice");
+            done.extend(batch);
+            batch_count += 1;
         }
-        assert_eq!((done, turns), (groups(1..2_002), 15));
+        assert_eq!((done, batch_count), (groups(1..2_002), 15));
     }
 
     #[test]
-    fn new_topics_without_end_keep_nobody_waiting_for_ever() {
-        let mut comparison = Comparison::default();
-        let mut done = comparison.turn(groups(1..1_001));
+    fn stream_of_new_topics_does_not_starve_backlog() {
+        let mut reconciler = Reconciler::default();
+        let mut done = reconciler.next_batch(groups(1..1_001));
         for next in 0..10 {
-            done.extend(comparison.turn(groups(2_000 + next * 1_000..3_000 + next * 1_000)));
+            done.extend(reconciler.next_batch(groups(2_000 + next * 1_000..3_000 + next * 1_000)));
         }
         assert!(done.is_superset(&groups(1..1_001)));
     }

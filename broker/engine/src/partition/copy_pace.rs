@@ -9,29 +9,29 @@ use tokio::time::Instant;
 
 /// Rate limiter that reserves a time slot for each copied byte range.
 #[derive(Debug)]
-pub(crate) struct CopyPace {
+pub(crate) struct CopyThrottle {
     bytes_per_second: u64,
     /// End of the last reserved time slot.
-    paid: Mutex<Instant>,
+    next_free: Mutex<Instant>,
 }
 
-impl CopyPace {
+impl CopyThrottle {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), paid: Mutex::new(Instant::now()) }
+        Self { bytes_per_second: bytes_per_second.max(1), next_free: Mutex::new(Instant::now()) }
     }
 
     /// Waits until this many bytes may be copied.
-    pub(crate) async fn take(&self, bytes: u64) {
-        tokio::time::sleep_until(self.turn(bytes)).await;
+    pub(crate) async fn acquire(&self, bytes: u64) {
+        tokio::time::sleep_until(self.reserve(bytes)).await;
     }
 
     /// Reserves a time slot for `bytes` after all earlier reservations and returns its start.
-    fn turn(&self, bytes: u64) -> Instant {
+    fn reserve(&self, bytes: u64) -> Instant {
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_second);
-        let mut paid = locked(&self.paid);
-        let turn = (*paid).max(Instant::now());
-        *paid = turn + cost;
-        turn
+        let mut next_free = locked(&self.next_free);
+        let start = (*next_free).max(Instant::now());
+        *next_free = start + cost;
+        start
     }
 }
 
@@ -40,24 +40,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_copies_together_keep_to_the_rate() {
-        let (pace, began) = (CopyPace::new(1 << 20), Instant::now());
+    async fn concurrent_copies_share_rate_limit() {
+        let (throttle, started) = (CopyThrottle::new(1 << 20), Instant::now());
         let copy = async {
             for _ in 0..50 {
-                pace.take(1 << 18).await;
+                throttle.acquire(1 << 18).await;
             }
         };
         tokio::join!(copy, async {
             for _ in 0..50 {
-                pace.take(1 << 18).await;
+                throttle.acquire(1 << 18).await;
             }
         });
         // The last of the 100 ranges starts after the first 99 slots of 250 ms each.
-        assert_eq!(began.elapsed().as_millis(), 24_750);
+        assert_eq!(started.elapsed().as_millis(), 24_750);
         tokio::time::sleep(Duration::from_secs(60)).await;
         let idle = Instant::now();
-        pace.take(1 << 20).await;
-        pace.take(1 << 20).await;
+        throttle.acquire(1 << 20).await;
+        throttle.acquire(1 << 20).await;
         assert_eq!(idle.elapsed().as_millis(), 1_000, "idle time must not accumulate as burst credit");
     }
 }

@@ -6,8 +6,8 @@ use wire::ids::LeaderEpoch;
 /// group) all map to `i32::MAX`; it never decreases.
 #[must_use]
 pub fn leader_epoch(term: u64) -> LeaderEpoch {
-    const LAST: u32 = i32::MAX as u32;
-    LeaderEpoch(u32::try_from(term).unwrap_or(LAST).min(LAST))
+    const MAX_EPOCH: u32 = i32::MAX as u32;
+    LeaderEpoch(u32::try_from(term).unwrap_or(MAX_EPOCH).min(MAX_EPOCH))
 }
 
 #[cfg(test)]
@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_epoch_is_the_term_and_never_goes_back() {
+    fn epoch_equals_term_and_saturates() {
         assert_eq!(leader_epoch(7), LeaderEpoch(7));
         assert_eq!(leader_epoch(u64::MAX), leader_epoch(u64::from(u32::MAX)));
         assert!(leader_epoch(u64::MAX) >= leader_epoch(1 << 31));

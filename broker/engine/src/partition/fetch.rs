@@ -4,7 +4,7 @@ use partition_log::ReadBatches;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::BatchHeader;
 
-use super::transactions::Aborted;
+use super::transactions::AbortedRange;
 
 /// Isolation level of a read: which transactional records it returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -14,14 +14,14 @@ pub enum Isolation {
     Committed,
     /// All batches below the last stable offset, unfiltered. The client skips aborted transactions itself, as
     /// in Kafka's `read_committed`.
-    Stored,
+    Stable,
     /// All batches, including those of open and aborted transactions.
     Uncommitted,
 }
 
 /// Result of a fetch: the batches, and the replica's offsets at the time of the read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchResult {
     /// Complete batches in offset order, all below the high watermark; empty if there are none yet.
     pub batches: ReadBatches,
     /// First offset that is not yet readable.
@@ -29,21 +29,21 @@ pub struct Fetched {
     /// Offset after the last record, including records of open transactions.
     pub end: Offset,
     /// Aborted transactions that overlap `batches`. Set only with [`Isolation::Stable`].
-    pub aborted: Vec<Aborted>,
+    pub aborted: Vec<AbortedRange>,
     /// First offset that is still stored.
     pub log_start: Offset,
     /// The current leader epoch as known to the replica.
     pub leader_epoch: LeaderEpoch,
 }
 
-impl Fetched {
+impl FetchResult {
     /// Returns true if a batch in this result belongs to an aborted transaction. Only reads with
     /// [`Isolation::Stable`] report aborted transactions.
     #[must_use]
     pub fn is_aborted(&self, header: &BatchHeader) -> bool {
         let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
-        let contains = |one: &Aborted| {
-            Some(one.producer) == producer && (one.first..one.last).contains(&header.base_offset)
+        let contains = |txn: &AbortedRange| {
+            Some(txn.producer) == producer && (txn.first..txn.last).contains(&header.base_offset)
         };
         self.aborted.iter().any(contains)
     }

@@ -39,10 +39,10 @@ impl HighWatermark {
     ///
     /// # Cancel safety
     /// Nothing is lost when the future is dropped.
-    pub async fn passed(&self, offset: Offset) -> Offset {
-        let mut watching = self.value.subscribe();
-        let passed = watching.wait_for(|value| *value > offset.0).await.map(|value| Offset(*value));
-        match passed {
+    pub async fn wait_past(&self, offset: Offset) -> Offset {
+        let mut receiver = self.value.subscribe();
+        let result = receiver.wait_for(|value| *value > offset.0).await.map(|value| Offset(*value));
+        match result {
             Ok(value) => value,
             // Cannot happen: the sender lives as long as `self`.
             Err(_) => std::future::pending().await,
@@ -57,21 +57,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_never_goes_back() {
-        let mark = HighWatermark::new(Offset(5));
-        mark.advance(Offset(3));
-        assert_eq!(mark.get(), Offset(5));
-        mark.advance(Offset(9));
-        assert_eq!(mark.get(), Offset(9));
+    async fn watermark_never_decreases() {
+        let watermark = HighWatermark::new(Offset(5));
+        watermark.advance(Offset(3));
+        assert_eq!(watermark.get(), Offset(5));
+        watermark.advance(Offset(9));
+        assert_eq!(watermark.get(), Offset(9));
     }
 
     #[tokio::test]
-    async fn a_waiter_wakes_when_the_mark_passes_its_offset() {
-        let mark = HighWatermark::new(Offset(5));
-        let mut waiting = pin!(mark.passed(Offset(5)));
-        assert!(futures::poll!(&mut waiting).is_pending());
-        mark.advance(Offset(6));
-        assert_eq!(waiting.await, Offset(6));
-        assert_eq!(mark.passed(Offset(2)).await, Offset(6));
+    async fn waiter_wakes_when_watermark_passes_its_offset() {
+        let watermark = HighWatermark::new(Offset(5));
+        let mut waiter = pin!(watermark.wait_past(Offset(5)));
+        assert!(futures::poll!(&mut waiter).is_pending());
+        watermark.advance(Offset(6));
+        assert_eq!(waiter.await, Offset(6));
+        assert_eq!(watermark.wait_past(Offset(2)).await, Offset(6));
     }
 }

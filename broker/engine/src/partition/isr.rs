@@ -20,13 +20,13 @@ pub(crate) struct LagLimits {
 }
 
 /// Returns the lag limits from the configuration.
-pub(crate) fn limits(config: &ReplicaConfig) -> LagLimits {
+pub(crate) fn lag_limits(config: &ReplicaConfig) -> LagLimits {
     LagLimits { max_bytes: config.lag_max_bytes, max_ms: config.lag_max_ms }
 }
 
 /// The end of the leader's log at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Sample {
+struct LogSample {
     /// Monotonic time in milliseconds.
     at_ms: u64,
     /// Last index of the leader's log.
@@ -53,11 +53,11 @@ const SAMPLES_MAX: usize = 512;
 /// History of a leader's log in one term, from which the followers' lag in bytes and in time is computed.
 #[derive(Debug, Clone)]
 pub(crate) struct LagHistory {
-    samples: VecDeque<Sample>,
+    samples: VecDeque<LogSample>,
     /// Voters that were in sync when this leadership began and have been alive since. They get a grace period
     /// of `max_ms` to report their progress.
-    initial: BTreeSet<ReplicaId>,
-    began_ms: u64,
+    initial_isr: BTreeSet<ReplicaId>,
+    started_ms: u64,
 }
 
 impl LagHistory {
@@ -66,13 +66,13 @@ impl LagHistory {
     /// member that was offline in the meantime may have missed entries, and is in sync only once it has
     /// caught up.
     #[must_use]
-    pub(crate) fn new(now_ms: u64, initial: BTreeSet<ReplicaId>) -> Self {
-        Self { samples: VecDeque::new(), initial, began_ms: now_ms }
+    pub(crate) fn new(now_ms: u64, initial_isr: BTreeSet<ReplicaId>) -> Self {
+        Self { samples: VecDeque::new(), initial_isr, started_ms: now_ms }
     }
 
     /// Records the current state of the leader's log: its last index and the bytes proposed so far.
     pub(crate) fn sample(&mut self, now_ms: u64, last_index: u64, bytes: u64) {
-        let sample = Sample { at_ms: now_ms, last_index, bytes };
+        let sample = LogSample { at_ms: now_ms, last_index, bytes };
         let before = self.samples.back().map_or(0, |last| last.last_index);
         assert!(before <= last_index, "a leader never truncates its own log");
         match self.samples.back_mut() {
@@ -94,8 +94,8 @@ impl LagHistory {
         voters: &[VoterProgress],
         limits: LagLimits,
     ) -> Vec<ReplicaId> {
-        for away in voters.iter().filter(|voter| !voter.alive) {
-            self.initial.remove(&away.replica);
+        for offline in voters.iter().filter(|voter| !voter.alive) {
+            self.initial_isr.remove(&offline.replica);
         }
         let mut in_sync: Vec<ReplicaId> = voters
             .iter()
@@ -107,15 +107,15 @@ impl LagHistory {
     }
 
     fn is_in_sync(&self, now_ms: u64, voter: &VoterProgress, limits: LagLimits) -> bool {
-        if mutant::on(Mutant::IsrIgnoresLag) {
+        if mutant::is_active(Mutant::IsrIgnoresLag) {
             return true;
         }
         if !voter.alive {
             return false;
         }
         let Some(matched) = voter.matched else {
-            return self.initial.contains(&voter.replica)
-                && now_ms.saturating_sub(self.began_ms) <= limits.max_ms;
+            return self.initial_isr.contains(&voter.replica)
+                && now_ms.saturating_sub(self.started_ms) <= limits.max_ms;
         };
         // The first sample that is ahead of the voter shows how long and by how many bytes it is behind.
         let Some(missing) = self.samples.iter().position(|sample| sample.last_index > matched) else {
@@ -126,11 +126,11 @@ impl LagHistory {
             Some(sample) => sample.bytes,
             // The voter is missing entries from before the first sample, so its lag is unknown: a new replica
             // may be missing almost everything. Only members of the initial ISR are known to be close.
-            None if !self.initial.contains(&voter.replica) => return false,
+            None if !self.initial_isr.contains(&voter.replica) => return false,
             None => self.samples.front().map_or(0, |sample| sample.bytes),
         };
-        let behind_bytes = self.samples.back().map_or(0, |last| last.bytes.saturating_sub(covered_bytes));
-        behind_bytes <= limits.max_bytes && now_ms.saturating_sub(since_ms) <= limits.max_ms
+        let lag_bytes = self.samples.back().map_or(0, |last| last.bytes.saturating_sub(covered_bytes));
+        lag_bytes <= limits.max_bytes && now_ms.saturating_sub(since_ms) <= limits.max_ms
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_with_everything_is_in_sync_however_long_the_log_is_idle() {
+    fn caught_up_voter_stays_in_sync_while_log_is_idle() {
         let mut history = LagHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(900_000, 5, 100);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_behind_by_too_many_bytes_is_out_at_once() {
+    fn voter_over_byte_lag_limit_leaves_isr_immediately() {
         let mut history = LagHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(200, 9, 1101);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_behind_for_too_long_is_out_however_few_the_bytes() {
+    fn voter_over_time_lag_limit_leaves_isr() {
         let mut history = LagHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(1000, 6, 101);
@@ -178,24 +178,24 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_broker_is_out_and_the_leader_is_always_in() {
+    fn dead_broker_leaves_isr_and_leader_stays() {
         let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(1, LEADER, &voters(Some(5), false), LIMITS), [LEADER]);
     }
 
     #[test]
-    fn a_fresh_leader_gives_the_old_isr_time_to_prove_itself() {
+    fn new_leader_gives_previous_isr_a_grace_period() {
         let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(10_000, LEADER, &voters(None, true), LIMITS), [LEADER, OTHER]);
         assert_eq!(history.in_sync(10_001, LEADER, &voters(None, true), LIMITS), [LEADER]);
-        let mut stranger = LagHistory::new(0, BTreeSet::new());
-        assert_eq!(stranger.in_sync(1, LEADER, &voters(None, true), LIMITS), [LEADER]);
+        let mut without_initial_isr = LagHistory::new(0, BTreeSet::new());
+        assert_eq!(without_initial_isr.in_sync(1, LEADER, &voters(None, true), LIMITS), [LEADER]);
     }
 
     #[test]
-    fn one_that_was_away_is_in_sync_again_only_once_it_has_the_records() {
+    fn returning_voter_rejoins_isr_only_after_catching_up() {
         let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(200, LEADER, &voters(None, true), LIMITS), [LEADER, OTHER]);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_is_in_sync_once_it_has_what_was_there_before_it() {
+    fn new_replica_joins_isr_after_catching_up() {
         let mut history = LagHistory::new(0, BTreeSet::new());
         history.sample(0, 900, 5_000_000);
         assert_eq!(history.in_sync(1, LEADER, &voters(Some(3), true), LIMITS), [LEADER]);
@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn more_progress_never_puts_a_voter_out(
+        fn more_progress_never_removes_voter_from_isr(
             steps in proptest::collection::vec((0u64..3000, 0u64..20, 0u64..500), 1..50),
             matched in 0u64..400, more in 0u64..100,
         ) {

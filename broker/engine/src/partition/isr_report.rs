@@ -18,39 +18,39 @@ use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::isr::{LagHistory, VoterProgress};
 use super::replica::Replica;
-use super::shared::Shared;
-use super::standing::Standing;
+use super::shared::SharedContext;
+use super::standing::PartitionHealth;
 use crate::metadata::command::{Command, IsrReport};
 use crate::metadata::image::{MetadataImage, Replica as MetaReplica};
-use crate::raft::{GroupStatus, Member, Peers, Types, Verdict};
+use crate::raft::{GroupStatus, PeerLiveness, Peers, RaftMember, TypeConfig};
 use crate::runtime::ProbeEvent;
 
 /// Interval between measurements.
-const MEASURE_EVERY: Duration = Duration::from_millis(200);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum interval between proposals.
-const REPORT_EVERY: Duration = Duration::from_millis(400);
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(400);
 /// Maximum number of reports in one proposal.
-const BATCH_MAX: usize = 2000;
+const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
 /// Timeout for one proposal, after which it is retried.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lag tracking for one group that this broker leads, valid for one term.
-struct Watched {
+struct LagTracker {
     term: u64,
     history: LagHistory,
     /// Signals whether the group's Raft metrics changed since the last measurement.
-    metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
+    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// True if every voter was caught up and there was nothing to report. This holds until something changes,
     /// so idle partitions do not have to be measured five times per second.
-    is_calm: bool,
+    is_idle: bool,
 }
 
-impl Watched {
-    fn is_calm(&mut self) -> bool {
+impl LagTracker {
+    fn is_idle(&mut self) -> bool {
         // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll
         // would wrongly report no change.
-        let happened = unconstrained(self.metrics.changed()).now_or_never().is_some();
-        !happened && self.is_calm
+        let has_changed = unconstrained(self.metrics.changed()).now_or_never().is_some();
+        !has_changed && self.is_idle
     }
 }
 
@@ -58,13 +58,13 @@ impl Watched {
 pub(super) struct ClusterView {
     pub(super) image: Arc<MetadataImage>,
     /// Version counter of the peer liveness states.
-    pub(super) verdicts: u64,
+    pub(super) liveness_version: u64,
 }
 
 impl ClusterView {
     /// Returns the groups affected by changes since `before`. `None` means all groups.
     pub(super) fn changed_since(&self, before: &Self) -> Option<BTreeSet<RaftGroupId>> {
-        if self.verdicts != before.verdicts || self.image.brokers != before.image.brokers {
+        if self.liveness_version != before.liveness_version || self.image.brokers != before.image.brokers {
             return None;
         }
         Some(self.image.groups_changed_since(&before.image))
@@ -72,17 +72,17 @@ impl ClusterView {
 }
 
 /// Measures lag and reports ISR changes until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
-    let began = Instant::now();
-    let mut watched: BTreeMap<RaftGroupId, Watched> = BTreeMap::new();
-    let mut next_report = began;
-    let mut ticks = tokio::time::interval(MEASURE_EVERY);
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let started = Instant::now();
+    let mut trackers: BTreeMap<RaftGroupId, LagTracker> = BTreeMap::new();
+    let mut next_report = started;
+    let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // At most one proposal is in flight. Measuring continues in the meantime, because a missed sample cannot
     // be recovered.
     let mut proposal: Option<BoxFuture<'_, ()>> = None;
-    let verdicts = shared.groups.peers().subscribe();
-    let mut view = ClusterView { image: shared.metadata.image(), verdicts: *verdicts.borrow() };
+    let liveness = shared.groups.peers().subscribe();
+    let mut view = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
     loop {
         tokio::select! {
             biased;
@@ -93,111 +93,118 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             }
             _ = ticks.tick() => {}
         }
-        let now_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let now = ClusterView { image: shared.metadata.image(), verdicts: *verdicts.borrow() };
-        measure_again(&mut watched, now.changed_since(&view));
-        view = now;
-        let replicas = shared.table.by_group();
+        let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let current_view =
+            ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+        invalidate(&mut trackers, current_view.changed_since(&view));
+        view = current_view;
+        let replicas = shared.replicas.all_by_group();
         let mut reports = Vec::new();
         for replica in &replicas {
-            if !watched.get_mut(&replica.group()).is_some_and(Watched::is_calm) {
-                reports.extend(measure(&shared, &view.image, replica, &mut watched, now_ms));
+            if !trackers.get_mut(&replica.group()).is_some_and(LagTracker::is_idle) {
+                reports.extend(measure(&shared, &view.image, replica, &mut trackers, now_ms));
             }
         }
         let open: BTreeSet<RaftGroupId> = replicas.iter().map(|replica| replica.group()).collect();
-        watched.retain(|group, _| open.contains(group));
+        trackers.retain(|group, _| open.contains(group));
         if reports.is_empty() || Instant::now() < next_report || proposal.is_some() {
             continue;
         }
-        reports.truncate(BATCH_MAX);
-        next_report = Instant::now() + REPORT_EVERY;
-        proposal = Some(report(&shared, reports).boxed());
+        reports.truncate(MAX_REPORTS_PER_PROPOSAL);
+        next_report = Instant::now() + MIN_REPORT_INTERVAL;
+        proposal = Some(propose_reports(&shared, reports).boxed());
     }
 }
 
 /// Marks the `changed` groups for another measurement. `None` means all groups.
-fn measure_again(watched: &mut BTreeMap<RaftGroupId, Watched>, changed: Option<BTreeSet<RaftGroupId>>) {
+fn invalidate(trackers: &mut BTreeMap<RaftGroupId, LagTracker>, changed: Option<BTreeSet<RaftGroupId>>) {
     match changed {
         Some(changed) => {
             for group in changed {
-                if let Some(lag) = watched.get_mut(&group) {
-                    lag.is_calm = false;
+                if let Some(tracker) = trackers.get_mut(&group) {
+                    tracker.is_idle = false;
                 }
             }
         }
-        None => watched.values_mut().for_each(|lag| lag.is_calm = false),
+        None => trackers.values_mut().for_each(|tracker| tracker.is_idle = false),
     }
 }
 
-async fn report(shared: &Shared, reports: Vec<IsrReport>) {
-    if let Err(error) = shared.metadata.propose(Command::ReportIsr(reports), PROPOSE_WITHIN).await {
+async fn propose_reports(shared: &SharedContext, reports: Vec<IsrReport>) {
+    if let Err(error) = shared.metadata.propose(Command::ReportIsr(reports), PROPOSE_TIMEOUT).await {
         tracing::debug!(error = %error, "failed to report ISR changes, will retry");
     }
 }
 
 /// Measures the lag of one group. Returns a report if the ISR in the image is out of date.
 fn measure(
-    shared: &Shared,
+    shared: &SharedContext,
     image: &MetadataImage,
     replica: &Replica,
-    watched: &mut BTreeMap<RaftGroupId, Watched>,
+    trackers: &mut BTreeMap<RaftGroupId, LagTracker>,
     now_ms: u64,
 ) -> Option<IsrReport> {
     let group = replica.group();
     let core = replica.core();
     let status = if replica.is_leader() { shared.groups.status(group) } else { None };
     let Some(status) = status.filter(GroupStatus::is_leader) else {
-        watched.remove(&group);
+        trackers.remove(&group);
         core.in_sync.store(1, Ordering::Relaxed);
         return None;
     };
     let (_, partition) = image.group(group)?;
-    let fresh = |term| Watched {
+    let new_tracker = |term| LagTracker {
         term,
         history: LagHistory::new(now_ms, partition.isr.iter().copied().collect()),
         metrics: core.group.metrics(),
-        is_calm: false,
+        is_idle: false,
     };
     // The status of a newly tracked group may predate its metrics receiver, so the group is always measured a
     // second time.
-    let is_known = watched.get(&group).is_some_and(|lag| lag.term == status.term);
+    let is_known = trackers.get(&group).is_some_and(|tracker| tracker.term == status.term);
     if !is_known {
-        watched.insert(group, fresh(status.term));
+        trackers.insert(group, new_tracker(status.term));
     }
-    let lag = watched.get_mut(&group)?;
-    lag.history.sample(now_ms, status.last_index.unwrap_or(0), core.proposed_bytes.load(Ordering::Relaxed));
-    let voters = voters(shared, image, &status);
-    let in_sync = lag.history.in_sync(now_ms, replica.id(), &voters, shared.lag_limits());
-    let has_all = |voter: &VoterProgress| voter.replica == replica.id() || voter.matched >= status.last_index;
-    let all_have_all = in_sync.len() == voters.len() && voters.iter().all(has_all);
+    let tracker = trackers.get_mut(&group)?;
+    tracker.history.sample(
+        now_ms,
+        status.last_index.unwrap_or(0),
+        core.proposed_bytes.load(Ordering::Relaxed),
+    );
+    let voters = voter_progress(shared, image, &status);
+    let in_sync = tracker.history.in_sync(now_ms, replica.id(), &voters, shared.lag_limits());
+    let is_caught_up =
+        |voter: &VoterProgress| voter.replica == replica.id() || voter.matched >= status.last_index;
+    let all_caught_up = in_sync.len() == voters.len() && voters.iter().all(is_caught_up);
     core.in_sync.store(in_sync.len(), Ordering::Relaxed);
-    let least = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
-    core.measured.set(status.term, Standing::of(replica.id(), &voters, in_sync.len(), least));
-    core.log.seams.probe.note(|of| ProbeEvent::InSync {
-        of,
+    let min_isr = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
+    core.last_health
+        .set(status.term, PartitionHealth::from_progress(replica.id(), &voters, in_sync.len(), min_isr));
+    core.log.env.probe.emit(|of| ProbeEvent::InSync {
+        replica: of,
         term: status.term,
         replicas: in_sync.iter().map(|replica| replica.0).collect(),
     });
     let isr: Vec<ReplicaId> = in_sync.into_iter().filter(|id| partition.replica(*id).is_some()).collect();
-    let mut known = partition.isr.clone();
-    known.sort_unstable();
+    let mut image_isr = partition.isr.clone();
+    image_isr.sort_unstable();
     let epoch = replica.leader_epoch();
     // The leader must be reported first, because the metadata group rejects an ISR from a leader that it does
     // not know.
-    let reported = partition.leader == Some(replica.id()) && partition.leader_epoch == epoch;
-    lag.is_calm = is_known && all_have_all && reported && known == isr;
-    (reported && known != isr).then_some(IsrReport { group, leader: replica.id(), epoch, isr })
+    let leader_reported = partition.leader == Some(replica.id()) && partition.leader_epoch == epoch;
+    tracker.is_idle = is_known && all_caught_up && leader_reported && image_isr == isr;
+    (leader_reported && image_isr != isr).then_some(IsrReport { group, leader: replica.id(), epoch, isr })
 }
 
-fn voters(shared: &Shared, image: &MetadataImage, status: &GroupStatus) -> Vec<VoterProgress> {
+fn voter_progress(shared: &SharedContext, image: &MetadataImage, status: &GroupStatus) -> Vec<VoterProgress> {
     status
         .members
         .iter()
-        .filter(|member| member.votes)
+        .filter(|member| member.is_voter)
         .map(|member| VoterProgress {
             replica: member.replica,
             matched: status.matched.get(&member.replica).copied().flatten(),
-            alive: is_there(&shared.groups.peers(), image, member),
+            alive: is_available(&shared.groups.peers(), image, member),
         })
         .collect()
 }
@@ -205,31 +212,35 @@ fn voters(shared: &Shared, image: &MetadataImage, status: &GroupStatus) -> Vec<V
 /// Returns true if a voter can still have the entries that it acknowledged: its broker is alive and has the
 /// same disk. After a disk is lost, its replicas formally remain voters until they are replaced, even if the
 /// broker has rejoined.
-fn is_there(peers: &Peers, image: &MetadataImage, member: &Member) -> bool {
-    let disk = image.broker(member.broker).map(|broker| broker.incarnation);
-    let greeted = peers.hello(member.broker).map(|hello| hello.incarnation);
-    peers.verdict(member.broker) != Verdict::Dead
-        && greeted.is_none_or(|greeted| disk.is_none_or(|disk| disk == greeted))
+fn is_available(peers: &Peers, image: &MetadataImage, member: &RaftMember) -> bool {
+    let registered = image.broker(member.broker).map(|broker| broker.incarnation);
+    let announced = peers.hello(member.broker).map(|hello| hello.directory_id);
+    peers.liveness(member.broker) != PeerLiveness::Dead
+        && announced.is_none_or(|announced| registered.is_none_or(|registered| registered == announced))
         && !image.is_lost(MetaReplica { id: member.replica, broker: member.broker })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::state::tests::{Cluster, create};
+    use crate::metadata::state::tests::{MetadataFixture, new_topic};
 
     #[test]
-    fn a_new_topic_has_no_other_partition_measured() {
-        let mut cluster = Cluster::of(3);
-        cluster.fine(Command::CreateTopic(create(1, "large", 1_000, 3)));
-        let view = |cluster: &Cluster, verdicts| ClusterView {
+    fn new_topic_invalidates_only_its_own_partitions() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "large", 1_000, 3)));
+        let view = |cluster: &MetadataFixture, liveness_version| ClusterView {
             image: Arc::new(cluster.state.image().clone()),
-            verdicts,
+            liveness_version,
         };
         let before = view(&cluster, 7);
-        cluster.fine(Command::CreateTopic(create(2, "small", 2, 3)));
-        let now = view(&cluster, 7);
-        assert_eq!(now.changed_since(&before).map(|changed| changed.len()), Some(2));
-        assert_eq!(view(&cluster, 8).changed_since(&now), None, "a liveness change can affect any group");
+        cluster.apply_ok(Command::CreateTopic(new_topic(2, "small", 2, 3)));
+        let current_view = view(&cluster, 7);
+        assert_eq!(current_view.changed_since(&before).map(|changed| changed.len()), Some(2));
+        assert_eq!(
+            view(&cluster, 8).changed_since(&current_view),
+            None,
+            "a liveness change can affect any group"
+        );
     }
 }

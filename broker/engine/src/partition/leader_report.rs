@@ -7,45 +7,48 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::replica::Replica;
-use super::shared::Shared;
+use super::shared::SharedContext;
 use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
 
 /// How long reports are batched, because elections come in bursts when a broker fails.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Interval between checks of all replicas, in case a notification was missed.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const FULL_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of reports in one proposal.
-const BATCH_MAX: usize = 2000;
+const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
 /// Timeout for one proposal, after which it is retried.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports leadership changes until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
-    let mut look_at = Instant::now();
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let mut next_scan = Instant::now();
     loop {
-        let changed = shared.leadership.notified();
+        let changed = shared.leadership_changed.notified();
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = changed => tokio::time::sleep(GATHER).await,
-            () = tokio::time::sleep_until(look_at) => {}
+            () = changed => tokio::time::sleep(BATCH_DELAY).await,
+            () = tokio::time::sleep_until(next_scan) => {}
         }
-        let named = shared.take_leaders();
-        let replicas = if Instant::now() >= look_at {
-            look_at = Instant::now() + LOOK_EVERY;
-            shared.table.by_group()
+        let changed_groups = shared.take_changed_leaders();
+        let replicas = if Instant::now() >= next_scan {
+            next_scan = Instant::now() + FULL_SCAN_INTERVAL;
+            shared.replicas.all_by_group()
         } else {
-            named.into_iter().filter_map(|group| shared.table.of_group(group)).collect()
+            changed_groups.into_iter().filter_map(|group| shared.replicas.get_by_group(group)).collect()
         };
         let image = shared.metadata.image();
-        let reports: Vec<LeaderReport> =
-            replicas.iter().filter_map(|replica| due(replica, &image)).take(BATCH_MAX).collect();
+        let reports: Vec<LeaderReport> = replicas
+            .iter()
+            .filter_map(|replica| pending_report(replica, &image))
+            .take(MAX_REPORTS_PER_PROPOSAL)
+            .collect();
         if reports.is_empty() {
             continue;
         }
         let count = reports.len();
-        match shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_WITHIN).await {
+        match shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_TIMEOUT).await {
             Ok(_) => tracing::debug!(count, "reported partition leaders"),
             Err(error) => {
                 tracing::debug!(count, error = %error, "failed to report partition leaders, will retry")
@@ -55,7 +58,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
 }
 
 /// Returns a report if this replica is the leader and the image does not show that yet.
-fn due(replica: &Replica, image: &MetadataImage) -> Option<LeaderReport> {
+fn pending_report(replica: &Replica, image: &MetadataImage) -> Option<LeaderReport> {
     if !replica.is_leader() {
         return None;
     }

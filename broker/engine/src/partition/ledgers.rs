@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 
 use super::command::Command;
 use super::replica::Replica;
-use crate::queue::{Change, Ledger, QueueId, encode_changes};
+use crate::queue::{AckChange, AckState, QueueId, encode_changes};
 
 impl Replica {
     /// Linearizable read of a queue's ack state: includes every change that any leader confirmed before this
@@ -19,22 +19,26 @@ impl Replica {
     ///
     /// # Errors
     /// Same as [`Replica::read_index`]. Only the leader can serve this read.
-    pub async fn ledger(&self, queue: QueueId, deadline: Instant) -> Result<Option<Ledger>, ApiError> {
-        if !mutant::on(Mutant::DeskFromOldLedger) {
+    pub async fn read_ack_state(
+        &self,
+        queue: QueueId,
+        deadline: Instant,
+    ) -> Result<Option<AckState>, ApiError> {
+        if !mutant::is_active(Mutant::DispatchFromStaleAckState) {
             self.read_index(deadline).await?;
         }
-        Ok(self.look_at_ledger(queue, Clone::clone))
+        Ok(self.with_ack_state(queue, Clone::clone))
     }
 
     /// Calls `inspect` with the local, possibly stale, ack state of a queue.
-    pub fn look_at_ledger<T>(&self, queue: QueueId, look: impl FnOnce(&Ledger) -> T) -> Option<T> {
-        self.core().log.lock().ledgers.get(queue).map(look)
+    pub fn with_ack_state<T>(&self, queue: QueueId, inspect: impl FnOnce(&AckState) -> T) -> Option<T> {
+        self.core().log.lock().ack_states.get(queue).map(inspect)
     }
 
     /// Returns true if this replica has an ack state for the queue.
     #[must_use]
-    pub fn has_ledger(&self, queue: QueueId) -> bool {
-        self.core().log.lock().ledgers.get(queue).is_some()
+    pub fn has_ack_state(&self, queue: QueueId) -> bool {
+        self.core().log.lock().ack_states.get(queue).is_some()
     }
 
     /// Returns the queues that have an ack state on this replica, each with a metadata version in which the
@@ -42,16 +46,16 @@ impl Replica {
     #[must_use]
     pub fn queues(&self) -> Vec<(QueueId, u64)> {
         let inner = self.core().log.lock();
-        inner.ledgers.iter().map(|(queue, ledger)| (queue, ledger.born)).collect()
+        inner.ack_states.iter().map(|(queue, ack_state)| (queue, ack_state.metadata_version)).collect()
     }
 
     /// Returns the number of records that a queue has not yet settled on this partition, or `None` if it has
     /// no ack state yet.
     #[must_use]
-    pub fn open_records(&self, queue: QueueId) -> Option<u64> {
+    pub fn queue_backlog(&self, queue: QueueId) -> Option<u64> {
         let inner = self.core().log.lock();
         let end = self.core().log.high_watermark.get().0;
-        inner.ledgers.get(queue).map(|ledger| ledger.open_until(end))
+        inner.ack_states.get(queue).map(|ack_state| ack_state.backlog_until(end))
     }
 
     /// Confirms with a quorum that this replica is still the leader. A deposed leader would miss changes that
@@ -59,9 +63,12 @@ impl Replica {
     ///
     /// # Errors
     /// `NotLeader`, `NotReady`.
-    pub async fn prove_leading(&self, within: Duration) -> Result<(), ApiError> {
+    pub async fn confirm_leadership(&self, timeout: Duration) -> Result<(), ApiError> {
         let core = self.core();
-        core.groups.prove_leading(core.group_id(), within).await.map_err(|_| core.not_leader(None))
+        core.groups
+            .confirm_leadership(core.group_id(), timeout)
+            .await
+            .map_err(|_| core.not_leader_error(None))
     }
 
     /// Proposes ack state changes. Returns once a majority has persisted them and they are applied locally.
@@ -71,14 +78,14 @@ impl Replica {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the proposal.
-    pub async fn change_ledgers(
+    pub async fn propose_ack_changes(
         &self,
-        changes: &[(QueueId, Change)],
+        changes: &[(QueueId, AckChange)],
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let changes =
             encode_changes(changes).map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
         let body = Command::Queues { time_ms: self.core().now_ms(), changes: Bytes::from(changes) }.encode();
-        self.write_entry(&body, deadline).await.map(|_| ())
+        self.propose_entry(&body, deadline).await.map(|_| ())
     }
 }

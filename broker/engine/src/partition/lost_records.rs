@@ -16,22 +16,25 @@ impl Replica {
     /// Adds the records below `log_start` to the total of each group that has not committed them. The leader calls this before it
     /// proposes the removal: afterwards a consumer could reset its offset and commit first.
     pub(super) async fn report_lost_records(&self, log_start: Offset) {
-        let (metadata, at, time_ms) = (&self.core().metadata, self.at(), self.core().now_ms());
+        let (metadata, partition, time_ms) =
+            (&self.core().metadata, self.topic_partition(), self.core().now_ms());
         let image = metadata.image();
         if image.feature_level < level::GROUP_LOSSES || metadata.quorum().lost_for.is_some() {
             return;
         }
         // The image may be stale. The state machine checks the committed offset again.
-        let behind: Vec<GroupId> = image
+        let lagging_groups: Vec<GroupId> = image
             .consumer_groups
             .all()
             .iter()
-            .filter(|(_, entry)| entry.committed(at).is_some_and(|committed| committed.offset < log_start))
+            .filter(|(_, entry)| {
+                entry.committed(partition).is_some_and(|committed| committed.offset < log_start)
+            })
             .map(|(id, _)| id.clone())
             .collect();
-        let reports = behind
-            .into_iter()
-            .map(|id| metadata.propose(Command::record_loss(id, at, log_start, time_ms), REPORT_TIMEOUT));
+        let reports = lagging_groups.into_iter().map(|id| {
+            metadata.propose(Command::record_loss(id, partition, log_start, time_ms), REPORT_TIMEOUT)
+        });
         if let Some(error) = join_all(reports).await.into_iter().find_map(Result::err) {
             tracing::warn!(partition = %self.name(), %error, "failed to report lost records, a consumer group's total may be too low");
         }

@@ -11,8 +11,8 @@ use raft_store::entry::{
 use raft_store::{LogId, LogPosition, StoredMembership};
 
 use super::compaction_state::CompactionState;
-use super::transactions::Transactions;
-use crate::queue::Ledgers;
+use super::transactions::PartitionTransactions;
+use crate::queue::QueueAckStates;
 
 /// Format version without segment append times. Used for state files and for brokers at feature level 1.
 const VERSION: u8 = 1;
@@ -20,7 +20,7 @@ const VERSION: u8 = 1;
 const VERSION_TIMES: u8 = 2;
 /// Format version that adds queue ack states. The append times may be empty. Used if the partition has
 /// queues.
-const VERSION_LEDGERS: u8 = 3;
+const VERSION_ACK_STATES: u8 = 3;
 /// Format version that adds the compaction state. Used if compaction was ever requested.
 const VERSION_COMPACTED: u8 = 4;
 /// Format version that adds the transaction state. Used if the partition has any.
@@ -46,15 +46,15 @@ const VERSION_TRANSACTIONS: u8 = 5;
 #[derive(Debug, Clone)]
 pub struct Manifest {
     /// The last applied entry.
-    pub last: Option<LogId>,
+    pub last_applied: Option<LogId>,
     /// Raft membership as of the last applied entry.
     pub membership: StoredMembership,
     /// Ack state of each queue as of the last applied entry.
-    pub ledgers: Ledgers,
+    pub ack_states: QueueAckStates,
     /// Compaction progress.
     pub compaction: CompactionState,
     /// Transaction state as of the last applied entry.
-    pub transactions: Transactions,
+    pub transactions: PartitionTransactions,
     /// Segments, offsets, producers and leader epochs as of the last applied entry.
     pub state: StateSnapshot,
     /// Number of times that compaction had replaced segments when the manifest was captured. Not encoded.
@@ -69,7 +69,7 @@ pub enum ManifestError {
     Version(u8),
     /// The manifest is truncated.
     #[error("manifest is truncated")]
-    Short,
+    Truncated,
     /// A log id or the membership is invalid.
     #[error("invalid Raft state in manifest")]
     Raft(#[from] EntryError),
@@ -78,58 +78,58 @@ pub enum ManifestError {
     Log(String),
     /// The queue ack state or the transaction state is invalid.
     #[error("invalid queue ack state or transaction state in manifest")]
-    Ledgers(#[from] CodecError),
+    Codec(#[from] CodecError),
 }
 
 impl Manifest {
     /// Position of the last applied entry.
     #[must_use]
     pub fn position(&self) -> Option<LogPosition> {
-        self.last.as_ref().map(LogPosition::of)
+        self.last_applied.as_ref().map(LogPosition::from_log_id)
     }
 
     /// Encodes the manifest for a state file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(None, self.ledgers.encode())
+        self.encode_inner(None, self.ack_states.encode())
     }
 
     /// Encodes the manifest for a replica that pulls the segments. `times` gives that replica the real age of
     /// the records.
     #[must_use]
-    pub fn encode_with(&self, times: &SegmentTimes) -> Vec<u8> {
-        self.encode_as(Some(times), self.ledgers.encode_for_message())
+    pub fn encode_with_times(&self, times: &SegmentTimes) -> Vec<u8> {
+        self.encode_inner(Some(times), self.ack_states.encode_for_message())
     }
 
-    fn encode_as(&self, times: Option<&SegmentTimes>, ledgers: Vec<u8>) -> Vec<u8> {
+    fn encode_inner(&self, times: Option<&SegmentTimes>, ack_states: Vec<u8>) -> Vec<u8> {
         let mut members = Vec::new();
         encode_membership(self.membership.membership(), &mut members);
         let mut out = Vec::with_capacity(64 + members.len());
         let has_transactions = !self.transactions.is_empty();
         let is_compacted = has_transactions || self.compaction != CompactionState::default();
-        let has_ledgers = is_compacted || !self.ledgers.is_empty();
-        out.put_u8(match (is_compacted, has_ledgers, times) {
+        let has_ack_states = is_compacted || !self.ack_states.is_empty();
+        out.put_u8(match (is_compacted, has_ack_states, times) {
             _ if has_transactions => VERSION_TRANSACTIONS,
             (true, ..) => VERSION_COMPACTED,
-            (false, true, _) => VERSION_LEDGERS,
+            (false, true, _) => VERSION_ACK_STATES,
             (false, false, Some(_)) => VERSION_TIMES,
             (false, false, None) => VERSION,
         });
-        encode_optional_log_id(self.last.as_ref(), &mut out);
+        encode_optional_log_id(self.last_applied.as_ref(), &mut out);
         encode_optional_log_id(self.membership.log_id().as_ref(), &mut out);
         out.put_u32_le(u32::try_from(members.len()).unwrap_or(u32::MAX));
         out.extend_from_slice(&members);
-        if times.is_some() || has_ledgers {
-            put_part(&times.map(encode_times).unwrap_or_default(), &mut out);
+        if times.is_some() || has_ack_states {
+            put_length_prefixed(&times.map(encode_times).unwrap_or_default(), &mut out);
         }
-        if has_ledgers {
-            put_part(&ledgers, &mut out);
+        if has_ack_states {
+            put_length_prefixed(&ack_states, &mut out);
         }
         if is_compacted {
             out.extend_from_slice(&self.compaction.encode());
         }
         if has_transactions {
-            put_part(&self.transactions.encode(), &mut out);
+            put_length_prefixed(&self.transactions.encode(), &mut out);
         }
         out.extend_from_slice(&self.state.encode());
         out
@@ -140,63 +140,63 @@ impl Manifest {
     /// # Errors
     /// [`ManifestError`] if the bytes are invalid. Declared lengths are checked before any allocation.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
-        let (version, mut rest) = bytes.split_first().ok_or(ManifestError::Short)?;
+        let (version, mut rest) = bytes.split_first().ok_or(ManifestError::Truncated)?;
         if !(VERSION..=VERSION_TRANSACTIONS).contains(version) {
             return Err(ManifestError::Version(*version));
         }
-        let last = decode_optional_log_id(&mut rest)?;
-        let set_by = decode_optional_log_id(&mut rest)?;
-        let (mut members, mut rest) = part(rest)?;
-        let membership = StoredMembership::new(set_by, decode_membership(&mut members)?);
-        let (mut times, mut ledgers) = (SegmentTimes::new(), Ledgers::default());
+        let last_applied = decode_optional_log_id(&mut rest)?;
+        let membership_log_id = decode_optional_log_id(&mut rest)?;
+        let (mut members, mut rest) = split_length_prefixed(rest)?;
+        let membership = StoredMembership::new(membership_log_id, decode_membership(&mut members)?);
+        let (mut times, mut ack_states) = (SegmentTimes::new(), QueueAckStates::default());
         if *version >= VERSION_TIMES {
-            let (encoded, state) = part(rest)?;
+            let (encoded, state) = split_length_prefixed(rest)?;
             (times, rest) = (decode_times(encoded), state);
         }
-        if *version >= VERSION_LEDGERS {
-            let (encoded, state) = part(rest)?;
-            (ledgers, rest) = (Ledgers::decode(encoded)?, state);
+        if *version >= VERSION_ACK_STATES {
+            let (encoded, state) = split_length_prefixed(rest)?;
+            (ack_states, rest) = (QueueAckStates::decode(encoded)?, state);
         }
         let mut compaction = CompactionState::default();
         if *version >= VERSION_COMPACTED {
-            let (encoded, state) = rest.split_first_chunk().ok_or(ManifestError::Short)?;
+            let (encoded, state) = rest.split_first_chunk().ok_or(ManifestError::Truncated)?;
             (compaction, rest) = (CompactionState::decode(encoded), state);
         }
-        let mut transactions = Transactions::default();
+        let mut transactions = PartitionTransactions::default();
         if *version == VERSION_TRANSACTIONS {
-            let (encoded, state) = part(rest)?;
-            (transactions, rest) = (Transactions::decode(encoded)?, state);
+            let (encoded, state) = split_length_prefixed(rest)?;
+            (transactions, rest) = (PartitionTransactions::decode(encoded)?, state);
         }
         let mut state = StateSnapshot::decode(rest).map_err(|error| ManifestError::Log(error.to_string()))?;
         for segment in &mut state.segments {
-            segment.taken = times.get(&segment.base.0).copied();
+            segment.append_times = times.get(&segment.base.0).copied();
         }
-        Ok(Self { last, membership, ledgers, compaction, transactions, state, replacements: 0 })
+        Ok(Self { last_applied, membership, ack_states, compaction, transactions, state, replacements: 0 })
     }
 }
 
-fn put_part(part: &[u8], out: &mut Vec<u8>) {
+fn put_length_prefixed(part: &[u8], out: &mut Vec<u8>) {
     out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
     out.extend_from_slice(part);
 }
 
 /// Splits off a length-prefixed section. Returns the section and the remaining bytes.
-fn part(bytes: &[u8]) -> Result<(&[u8], &[u8]), ManifestError> {
-    let (length, rest) = bytes.split_first_chunk::<4>().ok_or(ManifestError::Short)?;
+fn split_length_prefixed(bytes: &[u8]) -> Result<(&[u8], &[u8]), ManifestError> {
+    let (length, rest) = bytes.split_first_chunk::<4>().ok_or(ManifestError::Truncated)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-    rest.split_at_checked(length).ok_or(ManifestError::Short)
+    rest.split_at_checked(length).ok_or(ManifestError::Truncated)
 }
 
 #[cfg(test)]
 mod tests {
-    use partition_log::{SegmentInfo, Taken};
+    use partition_log::{AppendTimes, SegmentInfo};
     use uuid::Uuid;
     use wire::ids::{Offset, ProducerId};
 
     use super::super::transactions::TransactionEnd;
     use super::*;
-    use crate::queue::{Change, QueueId};
-    use crate::transaction::{Identity, Outcome};
+    use crate::queue::{AckChange, QueueId};
+    use crate::transaction::{ProducerIdentity, TxnOutcome};
 
     fn example() -> Manifest {
         let segment = SegmentInfo {
@@ -208,44 +208,47 @@ mod tests {
             index_entries: 1,
             index_crc: 7,
             time_index_crc: 8,
-            taken: Some(Taken { first_ms: 258, last_ms: 3 }),
+            append_times: Some(AppendTimes { first_ms: 258, last_ms: 3 }),
             generation: 0,
         };
         let state =
             StateSnapshot { next_offset: Offset(1), segments: vec![segment], ..StateSnapshot::default() };
-        let (membership, ledgers) = (StoredMembership::default(), Ledgers::default());
+        let (membership, ack_states) = (StoredMembership::default(), QueueAckStates::default());
         Manifest {
-            last: None,
+            last_applied: None,
             membership,
-            ledgers,
+            ack_states,
             compaction: CompactionState::default(),
-            transactions: Transactions::default(),
+            transactions: PartitionTransactions::default(),
             state,
             replacements: 0,
         }
     }
 
     #[test]
-    fn ledgers_stand_between_the_times_and_the_state() {
+    fn ack_states_are_encoded_between_times_and_log_state() {
         let mut example = example();
         let without = example.encode();
         let queue = QueueId(Uuid::from_u128(7));
-        example.ledgers.apply(queue, &Change::Open { born: 1, first: 5 });
-        let times = SegmentTimes::from([(0, Taken { first_ms: 258, last_ms: 3 })]);
-        for (bytes, taken) in
-            [(example.encode(), None), (example.encode_with(&times), times.get(&0).copied())]
+        example.ack_states.apply(queue, &AckChange::Open { metadata_version: 1, start_offset: 5 });
+        let times = SegmentTimes::from([(0, AppendTimes { first_ms: 258, last_ms: 3 })]);
+        for (bytes, append_times) in
+            [(example.encode(), None), (example.encode_with_times(&times), times.get(&0).copied())]
         {
             let read = Manifest::decode(&bytes).unwrap();
-            assert_eq!((&read.ledgers, read.state.segments[0].taken), (&example.ledgers, taken));
+            assert_eq!(
+                (&read.ack_states, read.state.segments[0].append_times),
+                (&example.ack_states, append_times)
+            );
             assert_eq!((bytes[0], &bytes[1..39]), (3, &without[1..39]));
             assert!((0..bytes.len()).all(|len| Manifest::decode(&bytes[..len]).is_err()));
         }
     }
 
     #[test]
-    fn how_far_it_is_compacted_stands_before_the_state() {
+    fn compaction_state_is_encoded_before_log_state() {
         let (mut example, plain) = (example(), example().encode());
-        example.compaction.wanted.upto = Offset(258);
+        example.compaction.target.end = Offset(258);
         let bytes = example.encode();
         let before = plain.len() - example.state.encode().len();
         // Empty append times and ack states, then the six compaction fields, of which only the first is set.
@@ -259,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn transactions_stand_before_the_state() {
+    fn transactions_are_encoded_before_log_state() {
         let (mut example, plain) = (example(), example().encode());
-        let by = |id| Identity { id: ProducerId(id), epoch: 3 };
+        let producer = |id| ProducerIdentity { id: ProducerId(id), epoch: 3 };
         for (id, number) in [(258, 300), (259, 301)] {
-            assert!(example.transactions.begin(by(id), number, 4));
-            example.transactions.note(ProducerId(id), Offset(id));
+            assert!(example.transactions.begin(producer(id), number, 4));
+            example.transactions.record_batch(ProducerId(id), Offset(id));
         }
-        let end = TransactionEnd::new(by(258), 300, Outcome::Abort, 5).unwrap();
+        let end = TransactionEnd::new(producer(258), 300, TxnOutcome::Abort, 5).unwrap();
         example.transactions.end(&end, Some(Offset(260)), 5);
         let bytes = example.encode();
         let before = plain.len() - example.state.encode().len();
@@ -280,9 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn times_stand_before_the_state_for_those_who_know_them() {
-        let (example, times) = (example(), SegmentTimes::from([(0, Taken { first_ms: 258, last_ms: 3 })]));
-        let (file, offer) = (example.encode(), example.encode_with(&times));
+    fn append_times_are_encoded_only_in_snapshot_offers() {
+        let (example, times) =
+            (example(), SegmentTimes::from([(0, AppendTimes { first_ms: 258, last_ms: 3 })]));
+        let (file, offer) = (example.encode(), example.encode_with_times(&times));
         let before = file.len() - example.state.encode().len();
         assert_eq!((file[0], offer[0], &file[1..before]), (1, 2, &offer[1..before]));
         let golden =
@@ -290,7 +294,7 @@ mod tests {
         assert_eq!(offer[before..before + 28], golden);
         assert_eq!(offer[before + 28..], file[before..]);
         assert_eq!(Manifest::decode(&offer).unwrap().state, example.state);
-        assert_eq!(Manifest::decode(&file).unwrap().state.segments[0].taken, None);
+        assert_eq!(Manifest::decode(&file).unwrap().state.segments[0].append_times, None);
         assert!((0..offer.len()).all(|len| Manifest::decode(&offer[..len]).is_err()));
     }
 }

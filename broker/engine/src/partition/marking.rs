@@ -14,139 +14,143 @@ use wire::ids::{RaftGroupId, TopicIdPartition};
 use wire::record::{CommitStamp, commit_marker};
 
 use super::replica::Replica;
-use super::shared::Shared;
+use super::shared::SharedContext;
 use super::transactions::TransactionEnd;
 use crate::metadata::command::Command;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::level;
-use crate::transaction::{Identity, Outcome, State};
+use crate::transaction::{ProducerIdentity, TxnOutcome, TxnState};
 
 /// Interval for retrying failed marker writes and checking for orphaned transactions.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one write to a partition or one request to the metadata group.
-const WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// An open transaction older than this that is unknown to the metadata group is orphaned: its metadata was
 /// lost.
-const LOST_AFTER_MS: i64 = 60_000;
+const ORPHAN_TIMEOUT_MS: i64 = 60_000;
 
 /// Writes transaction markers until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
     let mut images = shared.metadata.watch();
     let mut busy: BTreeSet<RaftGroupId> = BTreeSet::new();
     let mut writing = FuturesUnordered::new();
-    let mut looked: Option<Arc<MetadataImage>> = None;
-    let mut look_at = Instant::now() + LOOK_EVERY;
+    let mut last_checked: Option<Arc<MetadataImage>> = None;
+    let mut next_check = Instant::now() + CHECK_INTERVAL;
     loop {
         let image = images.borrow_and_update().clone();
-        let is_due = Instant::now() >= look_at;
-        let is_same =
-            looked.as_ref().is_some_and(|before| image.transactions.is_ending_as(&before.transactions));
+        let is_due = Instant::now() >= next_check;
+        let is_same = last_checked
+            .as_ref()
+            .is_some_and(|before| image.transactions.has_same_ending_set(&before.transactions));
         if is_due || !is_same {
-            let mut ends = if image.transactions.ending().next().is_some() {
-                to_write(&shared, &image)
+            let mut markers = if image.transactions.ending().next().is_some() {
+                pending_markers(&shared, &image)
             } else {
                 BTreeMap::new()
             };
             if is_due {
-                look_at = Instant::now() + LOOK_EVERY;
-                add_lost(&shared, &image, &mut ends).await;
+                next_check = Instant::now() + CHECK_INTERVAL;
+                abort_orphaned(&shared, &image, &mut markers).await;
             }
-            for (group, (replica, ends)) in ends {
+            for (group, (replica, markers)) in markers {
                 if busy.insert(group) {
-                    writing.push(write(&shared, replica, ends));
+                    writing.push(write_markers(&shared, replica, markers));
                 }
             }
-            looked = Some(image);
+            last_checked = Some(image);
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            Some((group, written)) = writing.next(), if !writing.is_empty() => {
+            Some((group, result)) = writing.next(), if !writing.is_empty() => {
                 busy.remove(&group);
-                match written {
+                match result {
                     // More markers may have become pending for this group during the write.
-                    Ok(()) => looked = None,
+                    Ok(()) => last_checked = None,
                     Err(error) => tracing::debug!(raft_group = %group, %error, "failed to write transaction markers, will retry"),
                 }
             }
             changed = images.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep_until(look_at) => {}
+            () = tokio::time::sleep_until(next_check) => {}
         }
     }
 }
 
 /// A marker to write: the producer, the transaction number, the outcome, and the commit stamp, if any.
-type PendingMarker = (Identity, u64, Outcome, Option<CommitStamp>);
-type Ends = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<PendingMarker>)>;
+type PendingMarker = (ProducerIdentity, u64, TxnOutcome, Option<CommitStamp>);
+type MarkersByGroup = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<PendingMarker>)>;
 
 /// Returns the markers that still have to be written to the partitions that this broker leads.
-fn to_write(shared: &Shared, image: &MetadataImage) -> Ends {
-    let mut ends = Ends::new();
-    for (_, one) in image.transactions.ending() {
-        let State::Ending { number, outcome, producer, partitions } = &one.state else { continue };
-        let is_stamped = *outcome == Outcome::Commit && image.feature_level >= level::COMMIT_STAMPS;
-        let stamp = is_stamped.then_some(CommitStamp { number: *number, decided_ms: one.changed_ms });
-        for at in partitions {
-            if let Some(replica) =
-                shared.table.get(at.topic, at.partition).filter(|replica| replica.is_leader())
+fn pending_markers(shared: &SharedContext, image: &MetadataImage) -> MarkersByGroup {
+    let mut markers = MarkersByGroup::new();
+    for (_, txn) in image.transactions.ending() {
+        let TxnState::Ending { number, outcome, producer, partitions } = &txn.state else { continue };
+        let is_stamped = *outcome == TxnOutcome::Commit && image.feature_level >= level::COMMIT_STAMPS;
+        let stamp = is_stamped.then_some(CommitStamp { number: *number, decided_ms: txn.changed_ms });
+        for partition in partitions {
+            if let Some(replica) = shared
+                .replicas
+                .get(partition.topic, partition.partition)
+                .filter(|replica| replica.is_leader())
             {
-                let (_, ends) = ends.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
-                ends.push((*producer, *number, *outcome, stamp));
+                let (_, markers) = markers.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
+                markers.push((*producer, *number, *outcome, stamp));
             }
         }
     }
-    ends
+    markers
 }
 
 /// Adds abort markers for local open transactions that the metadata group does not know. An unclean recovery
 /// of the metadata can lose transactions.
-async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
+async fn abort_orphaned(shared: &SharedContext, image: &MetadataImage, markers: &mut MarkersByGroup) {
     if image.transactions.is_empty() {
         return;
     }
-    let mut lost = Vec::new();
-    for replica in shared.table.by_group().into_iter().filter(|replica| replica.is_leader()) {
+    let mut orphaned = Vec::new();
+    for replica in shared.replicas.all_by_group().into_iter().filter(|replica| replica.is_leader()) {
         let now_ms = replica.core().now_ms();
         for (id, open) in replica.open_transactions() {
-            let is_old = now_ms.saturating_sub(open.since_ms) > LOST_AFTER_MS;
-            if is_old && !image.transactions.is_under_way(open.number) {
-                lost.push((replica.clone(), Identity { id, epoch: open.epoch }, open.number));
+            let is_old = now_ms.saturating_sub(open.opened_ms) > ORPHAN_TIMEOUT_MS;
+            if is_old && !image.transactions.is_in_progress(open.number) {
+                orphaned.push((replica.clone(), ProducerIdentity { id, epoch: open.epoch }, open.number));
             }
         }
     }
     // The local image may be stale and not contain the transaction yet, so refresh it first.
-    if lost.is_empty() || shared.metadata.refresh(Instant::now() + WITHIN).await.is_err() {
+    if orphaned.is_empty() || shared.metadata.refresh(Instant::now() + REQUEST_TIMEOUT).await.is_err() {
         return;
     }
     let image = shared.metadata.image();
-    for (replica, by, number) in lost {
-        if !image.transactions.is_under_way(number) {
-            tracing::warn!(partition = %replica.name(), producer = by.id.0, "aborting orphaned transaction that is unknown to the metadata group");
-            let (_, ends) = ends.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
-            ends.push((by, number, Outcome::Abort, None));
+    for (replica, producer, number) in orphaned {
+        if !image.transactions.is_in_progress(number) {
+            tracing::warn!(partition = %replica.name(), producer = producer.id.0, "aborting orphaned transaction that is unknown to the metadata group");
+            let (_, markers) = markers.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
+            markers.push((producer, number, TxnOutcome::Abort, None));
         }
     }
 }
 
-async fn write(
-    shared: &Shared,
+async fn write_markers(
+    shared: &SharedContext,
     replica: Arc<Replica>,
-    ends: Vec<PendingMarker>,
+    markers: Vec<PendingMarker>,
 ) -> (RaftGroupId, Result<(), ApiError>) {
-    let written = async {
+    let result = async {
         let core = replica.core();
-        let at = TopicIdPartition { topic: core.topic, partition: core.partition };
-        let marked: Vec<(u64, TopicIdPartition)> = ends.iter().map(|(_, number, ..)| (*number, at)).collect();
-        let end = |(by, number, outcome, stamp): PendingMarker| match stamp {
+        let partition = TopicIdPartition { topic: core.topic, partition: core.partition };
+        let marked: Vec<(u64, TopicIdPartition)> =
+            markers.iter().map(|(_, number, ..)| (*number, partition)).collect();
+        let to_end = |(producer, number, outcome, stamp): PendingMarker| match stamp {
             Some(stamp) => {
-                let marker = commit_marker(by.id, by.epoch, stamp, core.now_ms())?.into();
-                Ok(TransactionEnd { by, number, outcome, marker })
+                let marker = commit_marker(producer.id, producer.epoch, stamp, core.now_ms())?.into();
+                Ok(TransactionEnd { producer, number, outcome, marker })
             }
-            None => TransactionEnd::new(by, number, outcome, core.now_ms()),
+            None => TransactionEnd::new(producer, number, outcome, core.now_ms()),
         };
-        let ends = ends.into_iter().map(end).collect::<Result<_, _>>()?;
-        replica.end_transactions(ends, Instant::now() + WITHIN).await?;
-        shared.metadata.propose(Command::MarkTransactions(marked), WITHIN).await.map(drop)
+        let markers = markers.into_iter().map(to_end).collect::<Result<_, _>>()?;
+        replica.end_transactions(markers, Instant::now() + REQUEST_TIMEOUT).await?;
+        shared.metadata.propose(Command::RecordMarkers(marked), REQUEST_TIMEOUT).await.map(drop)
     };
-    (replica.group(), written.await)
+    (replica.group(), result.await)
 }

@@ -69,23 +69,25 @@ mod tests;
 mod transacting;
 mod transactions;
 
-pub use command::{Command, CommandError, SilentProducers};
+pub use command::{Command, CommandError, IdleProducerPolicy};
 pub use compaction::CompactionStatus;
-pub use compaction_state::{CompactionState, Rounds};
+pub use compaction_state::{CompactionState, CompactionStats};
 pub use epoch::leader_epoch;
-pub use fetch::{Fetched, Isolation, ListedOffset, OffsetSpec};
+pub use fetch::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use high_watermark::HighWatermark;
 pub use manifest::{Manifest, ManifestError};
-pub use partition_log::{Bounds, ReadBatches};
+pub use partition_log::{CompactionBounds, ReadBatches};
 pub use past::ProducerDescription;
-pub use readers::{Answered, Reader, Readers};
+pub use readers::{FetchSample, ReaderStats, ReaderTracker};
 pub use receipt::{Acks, ProduceBatches, Receipt};
-pub use registry::Partitions;
+pub use registry::PartitionManager;
 pub use replica::{Replica, WriteTimes};
 pub use reply::{BatchOutcome, PartitionReply};
-pub use shared::PartitionsArgs;
-pub use standing::Standing;
-pub use state_machine::{DurableState, PartitionMachine};
+pub use shared::PartitionManagerArgs;
+pub use standing::PartitionHealth;
+pub use state_machine::{DurableSnapshotBuilder, PartitionStateMachine};
 pub use status::ReplicaStatus;
-pub use storage_gate::{DiskRoom, RoomMarks, StorageGate, Volume};
-pub use transactions::{Aborted, OpenHere, TransactionChange, TransactionEnd, Transactions};
+pub use storage_gate::{DiskGuard, DiskSpaceState, DiskWatermarks, WatchedVolume};
+pub use transactions::{
+    AbortedRange, OngoingTransaction, PartitionTransactions, TransactionChange, TransactionEnd,
+};

@@ -9,33 +9,38 @@ use wire::ids::ReplicaId;
 
 /// How long a learner may lack disk space before it is reassigned to another broker. Retention may free space
 /// in the meantime.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The learner that most recently reported a full disk. It repeats the report for every snapshot offer, about
 /// once per second.
 #[derive(Debug, Default)]
-pub(crate) struct NoRoom(Mutex<Option<Said>>);
+pub(crate) struct LearnerDiskFull(Mutex<Option<DiskFullReport>>);
 
 #[derive(Debug, Clone, Copy)]
-struct Said {
+struct DiskFullReport {
     replica: ReplicaId,
-    first: Instant,
-    last: Instant,
+    first_seen: Instant,
+    last_seen: Instant,
 }
 
-impl NoRoom {
+impl LearnerDiskFull {
     /// Records a disk-full report from `replica`.
-    pub(crate) fn note(&self, replica: ReplicaId) {
-        let (mut said, last) = (locked(&self.0), Instant::now());
-        let before = said.filter(|said| said.replica == replica && said.last.elapsed() < PATIENCE);
-        *said = Some(Said { replica, first: before.map_or(last, |said| said.first), last });
+    pub(crate) fn record(&self, replica: ReplicaId) {
+        let (mut report, last_seen) = (locked(&self.0), Instant::now());
+        let previous = report
+            .filter(|report| report.replica == replica && report.last_seen.elapsed() < DISK_FULL_TIMEOUT);
+        *report = Some(DiskFullReport {
+            replica,
+            first_seen: previous.map_or(last_seen, |report| report.first_seen),
+            last_seen,
+        });
     }
 
     /// Returns true if `replica` has been reporting a full disk for at least `DISK_FULL_TIMEOUT`.
-    pub(crate) fn lasts(&self, replica: ReplicaId) -> bool {
-        locked(&self.0).is_some_and(|said| {
-            let is_news = said.replica == replica && said.last.elapsed() < PATIENCE;
-            is_news && said.last.duration_since(said.first) >= PATIENCE
+    pub(crate) fn is_persistent(&self, replica: ReplicaId) -> bool {
+        locked(&self.0).is_some_and(|report| {
+            let is_recent = report.replica == replica && report.last_seen.elapsed() < DISK_FULL_TIMEOUT;
+            is_recent && report.last_seen.duration_since(report.first_seen) >= DISK_FULL_TIMEOUT
         })
     }
 }
@@ -45,18 +50,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_lack_that_goes_on_lasts() {
-        let (no_room, replica) = (NoRoom::default(), ReplicaId(4));
+    async fn disk_full_is_persistent_only_after_continuous_reports() {
+        let (disk_full, replica) = (LearnerDiskFull::default(), ReplicaId(4));
         for _ in 0..2 {
             for _ in 0..10 {
-                no_room.note(replica);
-                assert!(!no_room.lasts(replica));
-                tokio::time::advance(PATIENCE / 10).await;
+                disk_full.record(replica);
+                assert!(!disk_full.is_persistent(replica));
+                tokio::time::advance(DISK_FULL_TIMEOUT / 10).await;
             }
-            no_room.note(replica);
-            assert!(no_room.lasts(replica) && !no_room.lasts(ReplicaId(5)));
-            tokio::time::advance(PATIENCE).await;
-            assert!(!no_room.lasts(replica), "the reports have stopped");
+            disk_full.record(replica);
+            assert!(disk_full.is_persistent(replica) && !disk_full.is_persistent(ReplicaId(5)));
+            tokio::time::advance(DISK_FULL_TIMEOUT).await;
+            assert!(!disk_full.is_persistent(replica), "the reports have stopped");
         }
     }
 }

@@ -32,7 +32,7 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::read_index`]; [`ErrorCode::StorageFault`].
-    pub async fn newest_record(
+    pub async fn max_timestamp_record(
         &self,
         isolation: Isolation,
         deadline: Instant,
@@ -47,23 +47,23 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::read_index`].
-    pub async fn epoch_end(
+    pub async fn end_offset_for_epoch(
         &self,
         epoch: LeaderEpoch,
         deadline: Instant,
     ) -> Result<(LeaderEpoch, Offset), ApiError> {
         let (log, end) = (&self.core().log, self.read_index(deadline).await?);
         let epochs = log.lock().log.epochs();
-        Ok(epochs.end_of(epoch, log.log_start()..end))
+        Ok(epochs.end_offset_for(epoch, log.log_start()..end))
     }
 
     /// Returns the approximate time at which the cluster appended a record, in Unix milliseconds. The
     /// producer's timestamp `producer_ms` is used unless it lies outside the recorded range of append times.
     #[must_use]
-    pub fn taken_ms(&self, offset: Offset, written_ms: i64) -> i64 {
-        match self.core().log.lock().log.taken(offset) {
-            Some(taken) if !(taken.first_ms..=taken.last_ms).contains(&written_ms) => taken.last_ms,
-            _ => written_ms,
+    pub fn append_time_ms(&self, offset: Offset, producer_ms: i64) -> i64 {
+        match self.core().log.lock().log.append_time_at(offset) {
+            Some(range) if !(range.first_ms..=range.last_ms).contains(&producer_ms) => range.last_ms,
+            _ => producer_ms,
         }
     }
 
@@ -75,7 +75,7 @@ impl Replica {
             id,
             epoch: entry.epoch,
             last_sequence: entry.batches.iter().last().map(|batch| batch.last_sequence),
-            last_ms: entry.last_ms,
+            last_ms: entry.last_append_ms,
             transaction: inner
                 .transactions
                 .open()
@@ -91,8 +91,9 @@ impl Replica {
     /// [`ErrorCode::NotLeader`], or [`ErrorCode::OutcomeUnknown`] if a majority did not respond in time.
     pub async fn adopt_producer(&self, stamp: &ProducerStamp, deadline: Instant) -> Result<(), ApiError> {
         let (time_ms, next) = (self.core().now_ms(), stamp.first_sequence);
-        let adopt = Command::Adopt { time_ms, producer: stamp.id, epoch: stamp.epoch, next };
-        self.write_entry(&adopt.encode(), deadline).await?;
+        let adopt =
+            Command::AdoptProducer { time_ms, producer: stamp.id, epoch: stamp.epoch, next_sequence: next };
+        self.propose_entry(&adopt.encode(), deadline).await?;
         tracing::debug!(partition = %self.name(), producer = %stamp.id, next, "adopted unknown producer at a non-zero sequence number");
         Ok(())
     }
@@ -116,7 +117,7 @@ impl Replica {
         if log_start > core.log.log_start() {
             self.report_lost_records(log_start).await;
             let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
-            self.write_entry(&body, deadline).await?;
+            self.propose_entry(&body, deadline).await?;
             tracing::info!(partition = %self.name(), log_start = %log_start, "deleted records on request");
         }
         Ok(core.log.log_start())

@@ -15,37 +15,37 @@ use tokio_util::sync::CancellationToken;
 
 use super::command::Command;
 use super::replica::Replica;
-use super::shared::Shared;
+use super::shared::SharedContext;
 use super::state_machine::PRODUCER_EXPIRY_MS;
 use crate::metadata::level;
 
 /// Interval between expiry checks.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for one proposal.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// From this many producers on (summed over the partitions of this broker), producers expire as soon as they
 /// can have nothing left to retry: the SDK retries a batch for at most one day (`delivery_timeout_ms`). Each
 /// producer uses 50 to 300 bytes.
-const MANY: usize = 1_000_000;
-const SILENCE_OF_MANY_MS: i64 = 24 * 3600 * 1000;
+const PRODUCER_SOFT_LIMIT: usize = 1_000_000;
+const SOFT_LIMIT_EXPIRY_MS: i64 = 24 * 3600 * 1000;
 /// From this many producers on, protecting the broker's memory takes priority. The expiry is still much
 /// longer than the default delivery timeout of two minutes.
-const TOO_MANY: usize = 4_000_000;
-const SILENCE_OF_TOO_MANY_MS: i64 = 15 * 60 * 1000;
+const PRODUCER_HARD_LIMIT: usize = 4_000_000;
+const HARD_LIMIT_EXPIRY_MS: i64 = 15 * 60 * 1000;
 
 /// Runs until the token is cancelled.
-pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
+pub(super) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        if shared.metadata.image().feature_level < level::SECOND {
+        if shared.metadata.image().feature_level < level::SECOND_RELEASE {
             continue;
         }
         let Ok(now_ms) = shared.groups.peers().time().for_removal() else { continue };
-        let replicas = shared.table.by_group();
+        let replicas = shared.replicas.all_by_group();
         let (mut total, mut internal) = (0, 0);
         for replica in &replicas {
             let inner = replica.core().log.lock();
@@ -55,35 +55,36 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
         // window of clients.
         let known = total - internal;
-        let (internal_silence_ms, silence_ms) = (silence_ms(total), silence_ms(known));
-        if silence_ms == SILENCE_OF_TOO_MANY_MS {
+        let (internal_expiry_ms, expiry_ms) = (expiry_for_count(total), expiry_for_count(known));
+        if expiry_ms == HARD_LIMIT_EXPIRY_MS {
             tracing::warn!(
                 known,
                 "too many producers, expiring them after 15 idle minutes: a batch retried later than \
                      that may be duplicated"
             );
         }
-        let look = |replica: Arc<Replica>| async move {
+        let check_replica = |replica: Arc<Replica>| async move {
             let oldest_ms = replica.core().log.lock().log.producers().oldest_ms();
             let time_ms = replica.core().now_ms();
-            if let Some(before_ms) = due(oldest_ms, now_ms, silence_ms) {
-                forget(&replica, &Command::ForgetProducers { time_ms, before_ms }, before_ms).await;
-            } else if internal_silence_ms < silence_ms {
+            if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, expiry_ms) {
+                propose_expiry(&replica, &Command::ExpireProducers { time_ms, before_ms }, before_ms).await;
+            } else if internal_expiry_ms < expiry_ms {
                 let oldest_ms = replica.core().log.lock().log.producers().oldest_internal_ms();
-                if let Some(before_ms) = due(oldest_ms, now_ms, internal_silence_ms) {
-                    forget(&replica, &Command::ForgetInternalKeys { time_ms, before_ms }, before_ms).await;
+                if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, internal_expiry_ms) {
+                    propose_expiry(&replica, &Command::ExpireInternalKeys { time_ms, before_ms }, before_ms)
+                        .await;
                 }
             }
         };
-        shared.ask_leaders(look).await;
+        shared.for_each_leader(check_replica).await;
     }
 }
 
 /// Returns the idle time in milliseconds after which producers expire, given the number of known producers.
-fn silence_ms(known: usize) -> i64 {
-    match known {
-        TOO_MANY.. => SILENCE_OF_TOO_MANY_MS,
-        MANY.. => SILENCE_OF_MANY_MS,
+fn expiry_for_count(producer_count: usize) -> i64 {
+    match producer_count {
+        PRODUCER_HARD_LIMIT.. => HARD_LIMIT_EXPIRY_MS,
+        PRODUCER_SOFT_LIMIT.. => SOFT_LIMIT_EXPIRY_MS,
         _ => PRODUCER_EXPIRY_MS,
     }
 }
@@ -91,14 +92,14 @@ fn silence_ms(known: usize) -> i64 {
 /// Returns the cutoff time for expiring producers, or `None` if no expiry is due. To avoid one entry per
 /// producer, the oldest producer is kept up to a seventh longer than `expiry_ms`, so that others expire with
 /// it.
-fn due(oldest_ms: Option<i64>, now_ms: i64, silence_ms: i64) -> Option<i64> {
-    let before_ms = now_ms.saturating_sub(silence_ms);
-    oldest_ms.filter(|oldest| *oldest < before_ms.saturating_sub(silence_ms / 7)).map(|_| before_ms)
+fn expiry_cutoff(oldest_ms: Option<i64>, now_ms: i64, expiry_ms: i64) -> Option<i64> {
+    let before_ms = now_ms.saturating_sub(expiry_ms);
+    oldest_ms.filter(|oldest| *oldest < before_ms.saturating_sub(expiry_ms / 7)).map(|_| before_ms)
 }
 
-async fn forget(replica: &Replica, command: &Command, before_ms: i64) {
+async fn propose_expiry(replica: &Replica, command: &Command, before_ms: i64) {
     let body = command.encode();
-    match replica.write_entry(&body, Instant::now() + PROPOSE_WITHIN).await {
+    match replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await {
         Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "expired idle producers"),
         Err(error) => {
             tracing::debug!(partition = %replica.name(), error = %error, "failed to expire idle producers, will retry")
@@ -113,23 +114,28 @@ mod tests {
     const DAY_MS: i64 = 24 * 3600 * 1000;
 
     #[test]
-    fn silence_is_as_long_as_there_is_memory_for_it() {
-        let cases = [(0, 7 * DAY_MS), (MANY - 1, 7 * DAY_MS), (MANY, DAY_MS), (TOO_MANY, 900_000)];
-        for (known, silence) in cases {
-            assert_eq!(silence_ms(known), silence, "{known}");
+    fn expiry_shortens_as_producer_count_grows() {
+        let cases = [
+            (0, 7 * DAY_MS),
+            (PRODUCER_SOFT_LIMIT - 1, 7 * DAY_MS),
+            (PRODUCER_SOFT_LIMIT, DAY_MS),
+            (PRODUCER_HARD_LIMIT, 900_000),
+        ];
+        for (known, expiry_ms) in cases {
+            assert_eq!(expiry_for_count(known), expiry_ms, "{known}");
         }
     }
 
     #[test]
-    fn whoever_is_silent_for_long_goes_with_all_that_are_silent_for_long_enough() {
+    fn idle_producers_expire_in_batches() {
         let now = 100 * DAY_MS;
-        assert_eq!(due(None, now, 7 * DAY_MS), None);
+        assert_eq!(expiry_cutoff(None, now, 7 * DAY_MS), None);
         assert_eq!(
-            due(Some(now - 8 * DAY_MS), now, 7 * DAY_MS),
+            expiry_cutoff(Some(now - 8 * DAY_MS), now, 7 * DAY_MS),
             None,
             "expiry is delayed to batch it with other producers"
         );
-        assert_eq!(due(Some(now - 8 * DAY_MS - 1), now, 7 * DAY_MS), Some(now - 7 * DAY_MS));
-        assert_eq!(due(Some(i64::MIN), i64::MIN, 7 * DAY_MS), None);
+        assert_eq!(expiry_cutoff(Some(now - 8 * DAY_MS - 1), now, 7 * DAY_MS), Some(now - 7 * DAY_MS));
+        assert_eq!(expiry_cutoff(Some(i64::MIN), i64::MIN, 7 * DAY_MS), None);
     }
 }

@@ -17,7 +17,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftIndex};
 
-use super::batching::pieces;
+use super::batching::split_into_chunks;
 use super::receipt::Acks;
 
 /// Maximum total size of one replica's queued and in-flight requests. This is four times the size of eight
@@ -27,40 +27,40 @@ pub(crate) const REPLICA_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of queued requests per replica. With very small batches this limit is reached first.
 pub(crate) const REPLICA_ITEMS_MAX: usize = 8192;
 /// How long a produce request waits for queue space before it is rejected.
-const SLOWED_FOR: Duration = Duration::from_millis(500);
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retry delay suggested to a producer whose request was rejected.
 const RETRY_AFTER_MS: u32 = 200;
 
 /// State of a request and all its chunks, shared by the caller and the proposer.
 #[derive(Debug, Default)]
-pub(crate) struct Ticket(AtomicU8);
+pub(crate) struct RequestTicket(AtomicU8);
 
 const QUEUED: u8 = 0;
 const PROPOSED: u8 = 1;
 const WITHDRAWN: u8 = 2;
-const REFUSED: u8 = 3;
+const REJECTED: u8 = 3;
 
-impl Ticket {
+impl RequestTicket {
     /// Claims a chunk for proposal. Returns false if the request was withdrawn or another chunk was rejected.
-    pub(crate) fn take(&self) -> bool {
-        self.turn(PROPOSED)
+    pub(crate) fn claim(&self) -> bool {
+        self.transition(PROPOSED)
     }
 
     /// Withdraws the request. Returns false if any chunk was already claimed or rejected.
     pub(crate) fn withdraw(&self) -> bool {
-        self.turn(WITHDRAWN)
+        self.transition(WITHDRAWN)
     }
 
     /// Moves the state from `QUEUED` to `to`. Returns true if the state is `to` afterwards.
-    fn turn(&self, to: u8) -> bool {
-        let turned = self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire);
-        turned.is_ok() || turned == Err(to)
+    fn transition(&self, to: u8) -> bool {
+        let exchanged = self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire);
+        exchanged.is_ok() || exchanged == Err(to)
     }
 }
 
 /// Where the batches of one request were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct WriteResult {
     /// Epoch of the leader that wrote their entry.
     pub epoch: LeaderEpoch,
     /// Index of the entry in the Raft log.
@@ -73,7 +73,7 @@ pub(crate) struct Written {
 
 /// A chunk of a produce request that is waiting to be proposed. At most one entry in size.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingWrite {
     /// The batches, in order. The proposer drops them once the entry has a copy.
     pub batches: Vec<Bytes>,
     /// Number of batches.
@@ -83,84 +83,87 @@ pub(crate) struct Waiting {
     /// The acknowledgement level, which determines when to respond.
     pub acks: Acks,
     /// When the request was queued.
-    pub since: Instant,
+    pub enqueued_at: Instant,
     /// When the caller stops waiting for the response.
     pub deadline: Instant,
     /// Shared with the caller.
-    pub ticket: Arc<Ticket>,
+    pub ticket: Arc<RequestTicket>,
     /// Sends the response. `None` once it has been sent.
-    pub reply: Option<oneshot::Sender<Result<Written, ApiError>>>,
+    pub reply: Option<oneshot::Sender<Result<WriteResult, ApiError>>>,
     /// Queue and WAL capacity reserved for the whole request. Released with its last chunk.
-    pub room: Option<Arc<HeldBytes>>,
+    pub reservation: Option<Arc<WriteReservation>>,
 }
 
 /// Capacity reserved for a request. Held until the request is on disk and no caller is waiting for it.
 #[derive(Debug)]
 #[expect(dead_code, reason = "the permits are held only to be released on drop")]
-pub(crate) struct HeldBytes {
+pub(crate) struct WriteReservation {
     replica: OwnedSemaphorePermit,
     broker: OwnedSemaphorePermit,
     /// Once the entry is in the WAL, the WAL itself counts its bytes.
     wal: BudgetPermit,
 }
 
-impl Waiting {
+impl PendingWrite {
     /// Sends the response, ignoring a caller that has stopped waiting.
-    pub(crate) fn answer(&mut self, response: Result<Written, ApiError>) {
+    pub(crate) fn respond(&mut self, response: Result<WriteResult, ApiError>) {
         if let Some(reply) = self.reply.take() {
             drop(reply.send(response));
         }
     }
 
     /// Responds with an error and prevents the remaining chunks of the request from being written.
-    pub(crate) fn refuse(&mut self, error: &ApiError) {
-        self.ticket.0.store(REFUSED, Ordering::Release);
-        self.answer(Err(error.clone()));
+    pub(crate) fn reject(&mut self, error: &ApiError) {
+        self.ticket.0.store(REJECTED, Ordering::Release);
+        self.respond(Err(error.clone()));
     }
 
     /// Releases the reservation of a chunk that is on disk, if no caller is waiting for its response.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn release_if_unawaited(&mut self) {
         if self.reply.as_ref().is_none_or(oneshot::Sender::is_closed) {
-            self.room = None;
+            self.reservation = None;
         }
     }
 }
 
 /// The caller's handle to a queued chunk.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct WriteHandle {
     /// Shared with the proposer.
-    pub ticket: Arc<Ticket>,
+    pub ticket: Arc<RequestTicket>,
     /// Receives the response.
-    pub answer: oneshot::Receiver<Result<Written, ApiError>>,
+    pub response: oneshot::Receiver<Result<WriteResult, ApiError>>,
 }
 
 /// The sending side of a replica's produce queue.
 #[derive(Debug)]
-pub(crate) struct Queue {
-    sender: mpsc::Sender<Waiting>,
+pub(crate) struct ProduceQueue {
+    sender: mpsc::Sender<PendingWrite>,
     /// Remaining byte budget of this replica.
-    replica_room: Arc<Semaphore>,
+    replica_budget: Arc<Semaphore>,
     /// Remaining byte budget of the whole broker.
-    broker_room: Arc<Semaphore>,
+    broker_budget: Arc<Semaphore>,
     /// Free space in the WAL until files are released.
-    wal_room: ByteBudget,
+    wal_budget: ByteBudget,
     /// Makes callers wait for capacity in arrival order, so that a producer's batches are never reordered.
-    line: Mutex<()>,
+    admission_lock: Mutex<()>,
 }
 
-impl Queue {
+impl ProduceQueue {
     /// Creates a queue and the receiver for the proposer.
-    pub(crate) fn new(broker_room: Arc<Semaphore>, wal_room: ByteBudget) -> (Self, mpsc::Receiver<Waiting>) {
+    pub(crate) fn new(
+        broker_budget: Arc<Semaphore>,
+        wal_budget: ByteBudget,
+    ) -> (Self, mpsc::Receiver<PendingWrite>) {
         let (sender, receiver) = mpsc::channel(REPLICA_ITEMS_MAX);
-        let replica_room = Arc::new(Semaphore::new(REPLICA_BYTES_MAX));
-        (Self { sender, replica_room, broker_room, wal_room, line: Mutex::new(()) }, receiver)
+        let replica_budget = Arc::new(Semaphore::new(REPLICA_BYTES_MAX));
+        (Self { sender, replica_budget, broker_budget, wal_budget, admission_lock: Mutex::new(()) }, receiver)
     }
 
     /// Returns the bytes currently reserved by this replica's requests.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
-        REPLICA_BYTES_MAX - self.replica_room.available_permits()
+        REPLICA_BYTES_MAX - self.replica_budget.available_permits()
     }
 
     /// Queues the batches of a request in chunks that each fit into one entry. Waits briefly for capacity,
@@ -169,20 +172,20 @@ impl Queue {
     /// # Errors
     /// [`ErrorCode::Overloaded`], [`ErrorCode::StorageFull`], [`ErrorCode::Timeout`] or
     /// [`ErrorCode::ShuttingDown`], all definite.
-    pub(crate) async fn offer(
+    pub(crate) async fn enqueue(
         &self,
         batches: Vec<Bytes>,
         acks: Acks,
         deadline: Instant,
-    ) -> Result<Vec<Queued>, ApiError> {
-        let until = deadline.min(Instant::now() + SLOWED_FOR);
+    ) -> Result<Vec<WriteHandle>, ApiError> {
+        let until = deadline.min(Instant::now() + BACKPRESSURE_TIMEOUT);
         let admitted = timeout_at(until, self.admit(batches, acks, deadline)).await;
         admitted.unwrap_or_else(|_| {
             Err(match Instant::now() >= deadline {
                 // Waiting longer would not help: the disk is full.
-                _ if self.wal_room.is_cut() => no_wal_room(),
-                true => too_late(),
-                false => overloaded(),
+                _ if self.wal_budget.is_reduced() => wal_full_error(),
+                true => timeout_error(),
+                false => overloaded_error(),
             })
         })
     }
@@ -192,71 +195,71 @@ impl Queue {
         batches: Vec<Bytes>,
         acks: Acks,
         deadline: Instant,
-    ) -> Result<Vec<Queued>, ApiError> {
+    ) -> Result<Vec<WriteHandle>, ApiError> {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
-        let pieces = pieces(batches);
-        let _in_line = self.line.lock().await;
-        let room = Some(Arc::new(HeldBytes {
-            replica: take_room(&self.replica_room, bytes).await?,
-            broker: take_room(&self.broker_room, bytes).await?,
-            wal: self.wal_room.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
+        let chunks = split_into_chunks(batches);
+        let _admission = self.admission_lock.lock().await;
+        let reservation = Some(Arc::new(WriteReservation {
+            replica: acquire_bytes(&self.replica_budget, bytes).await?,
+            broker: acquire_bytes(&self.broker_budget, bytes).await?,
+            wal: self.wal_budget.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
         }));
-        let ticket = Arc::new(Ticket::default());
+        let ticket = Arc::new(RequestTicket::default());
         // Reserve a slot for every chunk before queuing any of them.
-        let places = self.sender.reserve_many(pieces.len()).await.map_err(|_| closed())?;
-        let queued = places.zip(pieces).map(|(place, batches)| {
-            let (reply, answer) = oneshot::channel();
+        let slots = self.sender.reserve_many(chunks.len()).await.map_err(|_| closed_error())?;
+        let queued = slots.zip(chunks).map(|(slot, batches)| {
+            let (reply, response) = oneshot::channel();
             let (count, bytes) = (batches.len(), batches.iter().map(Bytes::len).sum());
-            let (ticket, room, reply) = (ticket.clone(), room.clone(), Some(reply));
-            place.send(Waiting {
+            let (ticket, reservation, reply) = (ticket.clone(), reservation.clone(), Some(reply));
+            slot.send(PendingWrite {
                 batches,
                 count,
                 bytes,
                 acks,
-                since: Instant::now(),
+                enqueued_at: Instant::now(),
                 deadline,
                 ticket: ticket.clone(),
                 reply,
-                room,
+                reservation,
             });
-            Queued { ticket, answer }
+            WriteHandle { ticket, response }
         });
         Ok(queued.collect())
     }
 }
 
-async fn take_room(semaphore: &Arc<Semaphore>, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
+async fn acquire_bytes(semaphore: &Arc<Semaphore>, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
     // A request larger than the limit acquires the whole limit, so that it is eventually accepted.
-    let wanted = u32::try_from(bytes.min(REPLICA_BYTES_MAX)).unwrap_or(u32::MAX);
-    semaphore.clone().acquire_many_owned(wanted).await.map_err(|_| closed())
+    let permits = u32::try_from(bytes.min(REPLICA_BYTES_MAX)).unwrap_or(u32::MAX);
+    semaphore.clone().acquire_many_owned(permits).await.map_err(|_| closed_error())
 }
 
-fn overloaded() -> ApiError {
+fn overloaded_error() -> ApiError {
     ApiError::new(ErrorCode::Overloaded, "the partition's produce queue is full")
         .reason("the amount of pending data exceeds the broker's limit")
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
-fn no_wal_room() -> ApiError {
+fn wal_full_error() -> ApiError {
     ApiError::new(ErrorCode::StorageFull, "the broker is low on disk space")
         .reason("the write-ahead log cannot allocate more files, and all existing files are in use")
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
-fn closed() -> ApiError {
+fn closed_error() -> ApiError {
     ApiError::new(ErrorCode::ShuttingDown, "the replica is stopping").retry_after_ms(RETRY_AFTER_MS)
 }
 
 /// Returns the definite error for a request whose deadline passed before it was proposed.
-pub(crate) fn too_late() -> ApiError {
+pub(crate) fn timeout_error() -> ApiError {
     ApiError::new(ErrorCode::Timeout, "timed out before the batches were proposed")
         .reason("the batches were removed from the leader's queue; nothing was written")
 }
 
 /// Returns the error for batches that may or may not have been written. Only an idempotent producer can
 /// safely retry them.
-pub(crate) fn unknown(reason: &str) -> ApiError {
-    let code = match mutant::on(Mutant::UnknownToldAsFailure) {
+pub(crate) fn outcome_unknown(reason: &str) -> ApiError {
+    let code = match mutant::is_active(Mutant::UnknownReportedAsFailure) {
         true => ErrorCode::Unavailable,
         false => ErrorCode::OutcomeUnknown,
     };
@@ -269,103 +272,103 @@ mod tests {
 
     use super::*;
 
-    fn queue() -> (Queue, mpsc::Receiver<Waiting>) {
-        queue_on(disk::faulty::FaultyDisk::quiet())
+    fn queue() -> (ProduceQueue, mpsc::Receiver<PendingWrite>) {
+        queue_on(disk::faulty::FaultyDisk::without_crashes())
     }
 
-    fn queue_on(disk: disk::faulty::FaultyDisk) -> (Queue, mpsc::Receiver<Waiting>) {
+    fn queue_on(disk: disk::faulty::FaultyDisk) -> (ProduceQueue, mpsc::Receiver<PendingWrite>) {
         let disk = Arc::new(disk);
         let config = raft_store::WalConfig { file_bytes: 64 << 10, pool_files: 0, ..Default::default() };
         let (wal, ..) =
             raft_store::Wal::open(disk, disk::Io::inline(), std::path::Path::new("/w"), config, || 1)
                 .expect("WAL should open");
-        Queue::new(Arc::new(Semaphore::new(256 << 20)), wal.budget().clone())
+        ProduceQueue::new(Arc::new(Semaphore::new(256 << 20)), wal.budget().clone())
     }
 
-    fn soon() -> Instant {
+    fn test_deadline() -> Instant {
         Instant::now() + Duration::from_secs(5)
     }
 
     #[tokio::test]
-    async fn requests_leave_in_the_order_in_which_they_came() {
-        let (queue, mut taken) = queue();
+    async fn requests_are_dequeued_in_fifo_order() {
+        let (queue, mut receiver) = queue();
         for byte in 0..3u8 {
             queue
-                .offer(vec![Bytes::from(vec![byte])], Acks::All, soon())
+                .enqueue(vec![Bytes::from(vec![byte])], Acks::All, test_deadline())
                 .await
                 .expect("queue should have capacity");
         }
         for byte in 0..3u8 {
             assert_eq!(
-                taken.recv().await.expect("request should be queued").batches,
+                receiver.recv().await.expect("request should be queued").batches,
                 [Bytes::from(vec![byte])]
             );
         }
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses_definitely_and_room_comes_back() {
-        let (queue, mut taken) = queue();
+    async fn full_queue_rejects_requests_until_drained() {
+        let (queue, mut receiver) = queue();
         let full = Bytes::from(vec![0; REPLICA_BYTES_MAX]);
-        queue.offer(vec![full], Acks::All, soon()).await.expect("queue should have capacity");
-        let refused = queue
-            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+        queue.enqueue(vec![full], Acks::All, test_deadline()).await.expect("queue should have capacity");
+        let error = queue
+            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline())
             .await
             .expect_err("queue should be full");
-        assert_eq!(refused.code, ErrorCode::Overloaded);
-        assert!(refused.definite() && refused.retry_after_ms > 0);
-        drop(taken.recv().await);
+        assert_eq!(error.code, ErrorCode::Overloaded);
+        assert!(error.definite() && error.retry_after_ms > 0);
+        drop(receiver.recv().await);
         queue
-            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline())
             .await
             .expect("drained queue should have capacity");
     }
 
     #[tokio::test]
-    async fn a_log_that_gets_no_more_files_is_told_as_a_full_disk() {
-        let disk = disk::faulty::FaultyDisk::quiet();
+    async fn wal_allocation_failure_is_reported_as_storage_full() {
+        let disk = disk::faulty::FaultyDisk::without_crashes();
         // There is space for the first request only.
         disk.set_hook(|op| {
             let name = op.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             match name.starts_with("recycle-") && name != "recycle-000000.wal" {
-                true => disk::faulty::Verdict::Full,
-                false => disk::faulty::Verdict::Proceed,
+                true => disk::faulty::FaultAction::Full,
+                false => disk::faulty::FaultAction::Proceed,
             }
         });
-        let (queue, _taken) = queue_on(disk);
-        let refused = queue
-            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+        let (queue, _receiver) = queue_on(disk);
+        let error = queue
+            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline())
             .await
             .expect_err("disk should be full");
-        assert!(refused.code == ErrorCode::StorageFull && refused.definite(), "{refused}");
+        assert!(error.code == ErrorCode::StorageFull && error.definite(), "{error}");
     }
 
     #[tokio::test]
-    async fn nothing_gets_between_the_pieces_of_a_large_request() {
-        let (queue, mut taken) = queue();
+    async fn chunks_of_large_request_are_not_interleaved() {
+        let (queue, mut receiver) = queue();
         let large: Vec<Bytes> = (0..9).map(|_| Bytes::from(vec![1; ENTRY_BYTES_MAX])).collect();
         let small = vec![Bytes::from_static(b"x")];
         let (first, next) = tokio::join!(
-            queue.offer(large, Acks::All, soon()),
-            queue.offer(small.clone(), Acks::All, soon())
+            queue.enqueue(large, Acks::All, test_deadline()),
+            queue.enqueue(small.clone(), Acks::All, test_deadline())
         );
         assert_eq!(
             (first.expect("queue has capacity").len(), next.expect("queue has capacity").len()),
             (9, 1)
         );
         for _ in 0..9 {
-            assert_ne!(taken.recv().await.expect("chunk should be queued").batches, small);
+            assert_ne!(receiver.recv().await.expect("chunk should be queued").batches, small);
         }
-        assert_eq!(taken.recv().await.expect("request should be queued").batches, small);
+        assert_eq!(receiver.recv().await.expect("request should be queued").batches, small);
     }
 
     #[test]
-    fn a_request_is_either_proposed_or_withdrawn_with_all_its_pieces() {
-        let ticket = Ticket::default();
+    fn ticket_is_either_claimed_or_withdrawn_for_all_chunks() {
+        let ticket = RequestTicket::default();
         assert!(ticket.withdraw() && ticket.withdraw());
-        assert!(!ticket.take());
-        let ticket = Ticket::default();
-        assert!(ticket.take() && ticket.take());
+        assert!(!ticket.claim());
+        let ticket = RequestTicket::default();
+        assert!(ticket.claim() && ticket.claim());
         assert!(!ticket.withdraw());
     }
 }

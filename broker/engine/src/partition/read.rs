@@ -13,17 +13,17 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, is_outside_transactions, passed_over, settled};
 
-use super::fetch::{Fetched, Isolation, ListedOffset, OffsetSpec};
+use super::fetch::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use super::high_watermark::HighWatermark;
 use super::replica::Replica;
-use super::transactions::{Aborted, aborted_between};
+use super::transactions::{AbortedRange, aborted_between};
 use crate::raft::GroupError;
-use crate::runtime::causes;
+use crate::runtime::format_error_chain;
 
 /// Retry delay suggested to a consumer whose replica has not caught up yet.
 const RETRY_AFTER_MS: u32 = 100;
 /// Timeout for confirming with a quorum that an offset is out of range.
-const PROOF_WITHIN: Duration = Duration::from_secs(1);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Reads whole batches, starting with the one that contains `offset`: up to `max_bytes`, but at least one
@@ -35,8 +35,8 @@ impl Replica {
     ///
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
-    pub async fn fetch(&self, offset: Offset, max_bytes: usize) -> Result<Fetched, ApiError> {
-        self.fetch_as(offset, max_bytes, Isolation::Committed).await
+    pub async fn fetch(&self, offset: Offset, max_bytes: usize) -> Result<FetchResult, ApiError> {
+        self.fetch_isolated(offset, max_bytes, Isolation::Committed).await
     }
 
     /// Like [`Replica::fetch`], with an explicit isolation level.
@@ -46,23 +46,23 @@ impl Replica {
     ///
     /// # Cancel safety
     /// As [`Replica::fetch`].
-    pub async fn fetch_as(
+    pub async fn fetch_isolated(
         &self,
         offset: Offset,
         max_bytes: usize,
         isolation: Isolation,
-    ) -> Result<Fetched, ApiError> {
+    ) -> Result<FetchResult, ApiError> {
         let log = &self.core().log;
         let mut high_watermark = self.readable_end(isolation);
         if offset > high_watermark {
-            self.check_beyond(offset, high_watermark, isolation).await?;
+            self.check_beyond_watermark(offset, high_watermark, isolation).await?;
             high_watermark = self.readable_end(isolation);
             if offset > high_watermark {
                 // The offset is beyond the last stable offset. Return no records until the open transactions
                 // end.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
                 let (batches, aborted) = (ReadBatches::default(), Vec::new());
-                return Ok(Fetched {
+                return Ok(FetchResult {
                     batches,
                     aborted,
                     high_watermark,
@@ -76,8 +76,8 @@ impl Replica {
         // This snapshot of the aborted transactions is complete up to the high watermark, and concurrent
         // retention does not affect it.
         let aborted = log.aborted();
-        self.check_start(offset, high_watermark)?;
-        if log.is_outdated() {
+        self.check_log_start(offset, high_watermark)?;
+        if log.needs_compaction() {
             return Err(ApiError::new(
                 ErrorCode::NotReady,
                 format!("{} is being compacted on this broker", self.name()),
@@ -95,25 +95,25 @@ impl Replica {
             _ => self.read(offset, high_watermark, max_bytes).await?,
         };
         let aborted = match (isolation, batches.last()) {
-            (Isolation::Stored, Some(last)) => {
+            (Isolation::Stable, Some(last)) => {
                 aborted_between(&aborted, offset, BatchHeader::parse(last)?.next_offset())
             }
             _ => Vec::new(),
         };
         let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-        Ok(Fetched { batches, aborted, high_watermark, end: log.end.get(), log_start, leader_epoch })
+        Ok(FetchResult { batches, aborted, high_watermark, end: log.end.get(), log_start, leader_epoch })
     }
 
     /// Returns the first offset that is not yet readable at this isolation level.
     #[must_use]
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
-        self.end_for(isolation).get()
+        self.watermark_for(isolation).get()
     }
 
-    fn end_for(&self, isolation: Isolation) -> &HighWatermark {
+    fn watermark_for(&self, isolation: Isolation) -> &HighWatermark {
         match isolation {
             Isolation::Uncommitted => &self.core().log.end,
-            Isolation::Committed | Isolation::Stored => &self.core().log.high_watermark,
+            Isolation::Committed | Isolation::Stable => &self.core().log.high_watermark,
         }
     }
 
@@ -121,13 +121,13 @@ impl Replica {
     /// filler batch so that consumers advance past them.
     async fn read_committed(
         &self,
-        all_aborted: &[Aborted],
+        all_aborted: &[AbortedRange],
         (from, upto): (Offset, Offset),
         max_bytes: usize,
     ) -> Result<ReadBatches, ApiError> {
-        let mut at = from;
+        let mut position = from;
         loop {
-            let batches = self.read(at, upto, max_bytes).await?;
+            let batches = self.read(position, upto, max_bytes).await?;
             if batches.iter().all(|batch| is_outside_transactions(batch)) {
                 return Ok(batches);
             }
@@ -137,31 +137,31 @@ impl Replica {
             let next = last.next_offset();
             let aborted = aborted_between(all_aborted, Offset(first.base_offset), next);
             let is_aborted = |header: &BatchHeader| {
-                if mutant::on(Mutant::AbortedSeen) {
+                if mutant::is_active(Mutant::AbortedSeen) {
                     return false;
                 }
                 let offset = header.base_offset;
                 let producer = header.producer().map(|stamp| stamp.id);
                 aborted
                     .iter()
-                    .any(|one| Some(one.producer) == producer && (one.first..one.last).contains(&offset))
+                    .any(|txn| Some(txn.producer) == producer && (txn.first..txn.last).contains(&offset))
             };
             let mut committed = Vec::with_capacity(batches.len());
-            let mut behind = at;
+            let mut visible_end = position;
             for (header, batch) in headers.iter().zip(batches) {
                 if header.is_control() || header.is_transactional() && is_aborted(header) {
                     continue;
                 }
-                behind = header.next_offset();
+                visible_end = header.next_offset();
                 committed.push(if header.is_transactional() { settled(&batch) } else { batch });
             }
             if committed.is_empty() && next < upto {
-                at = next;
+                position = next;
                 continue;
             }
-            if behind < next {
+            if visible_end < next {
                 let epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
-                committed.push(passed_over(behind.0..next.0, epoch));
+                committed.push(passed_over(visible_end.0..next.0, epoch));
             }
             return Ok(committed.into());
         }
@@ -173,27 +173,27 @@ impl Replica {
     /// As [`Replica::read_index`] for the latest offset, otherwise [`ErrorCode::StorageFault`].
     pub async fn list_offset(&self, spec: OffsetSpec, deadline: Instant) -> Result<ListedOffset, ApiError> {
         let core = self.core();
-        let found = |offset, timestamp_ms| ListedOffset { offset, timestamp_ms, leader_epoch: core.epoch() };
+        let listed = |offset, timestamp_ms| ListedOffset { offset, timestamp_ms, leader_epoch: core.epoch() };
         match spec {
             OffsetSpec::Earliest => {
-                if core.is_leader() && !core.storage_wait.waits() {
+                if core.is_leader() && !core.disk_wait.is_stalled() {
                     // A new leader may not have applied the latest log start offset yet. If no majority
                     // responds, the local value is used.
-                    let soon = deadline.min(Instant::now() + PROOF_WITHIN);
-                    let _ = self.applied_all(soon, async || Ok(())).await;
+                    let wait_until = deadline.min(Instant::now() + READ_INDEX_TIMEOUT);
+                    let _ = self.wait_until_applied(wait_until, async || Ok(())).await;
                 }
-                Ok(found(Some(core.log.log_start()), None))
+                Ok(listed(Some(core.log.log_start()), None))
             }
-            OffsetSpec::Latest => Ok(found(Some(self.read_index(deadline).await?), None)),
+            OffsetSpec::Latest => Ok(listed(Some(self.read_index(deadline).await?), None)),
             OffsetSpec::End => {
                 self.read_index(deadline).await?;
-                Ok(found(Some(core.log.end.get()), None))
+                Ok(listed(Some(core.log.end.get()), None))
             }
             OffsetSpec::Timestamp(at_ms) | OffsetSpec::UncommittedTimestamp(at_ms) => {
                 let is_committed = matches!(spec, OffsetSpec::Timestamp(_));
                 let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
                 let hit = self.find_by_time(Some(at_ms), isolation).await?;
-                Ok(found(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms)))
+                Ok(listed(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms)))
             }
         }
     }
@@ -209,18 +209,18 @@ impl Replica {
         // Read in this order, so that the list of aborted transactions is complete up to `upto`.
         let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
         let reader = core.log.reader();
-        let searched = reader.clone();
+        let task_reader = reader.clone();
         let search = move || {
             let is_hidden = |header: &BatchHeader| {
                 isolation != Isolation::Uncommitted
                     && header.is_transactional()
                     && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
                         .iter()
-                        .any(|one| header.producer().is_some_and(|stamp| stamp.id == one.producer))
+                        .any(|txn| header.producer().is_some_and(|stamp| stamp.id == txn.producer))
             };
             match at_ms {
-                Some(at_ms) => searched.offset_for_time(at_ms, upto, &is_hidden),
-                None => searched.newest_by_time(upto, &is_hidden),
+                Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &is_hidden),
+                None => task_reader.offset_of_max_timestamp(upto, &is_hidden),
             }
         };
         match core.io.run(search).await {
@@ -236,56 +236,58 @@ impl Replica {
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NotReady`] without a quorum, [`ErrorCode::Timeout`].
     pub async fn read_index(&self, deadline: Instant) -> Result<Offset, ApiError> {
         let core = self.core();
-        if mutant::on(Mutant::StaleLeaderReads) && core.is_leader() {
+        if mutant::is_active(Mutant::StaleLeaderReads) && core.is_leader() {
             return Ok(core.log.high_watermark.get());
         }
-        let left = || deadline.saturating_duration_since(Instant::now());
-        let proven = async || {
-            if core.storage_wait.waits() {
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let confirm_leader = async || {
+            if core.disk_wait.is_stalled() {
                 // Fail immediately while entries are waiting for disk space. That may take a long time and
                 // must not block other parts of the request.
-                let why = core.gate.trouble().unwrap_or_default();
+                let reason = core.disk_guard.problem().unwrap_or_default();
                 let error = ApiError::new(
                     ErrorCode::NotReady,
                     format!("the end offset of {} is temporarily unavailable", self.name()),
                 );
-                return Err(error.reason(why).retry_after_ms(RETRY_AFTER_MS));
+                return Err(error.reason(reason).retry_after_ms(RETRY_AFTER_MS));
             }
-            match core.groups.prove_leading(core.group_id(), left()).await {
+            match core.groups.confirm_leadership(core.group_id(), remaining()).await {
                 Ok(()) => Ok(()),
-                Err(GroupError::NotLeader(_)) => Err(core.not_leader(None)),
-                Err(GroupError::NotHere(_)) => Err(core.stopped()),
-                Err(_) => Err(no_quorum()),
+                Err(GroupError::NotLeader(_)) => Err(core.not_leader_error(None)),
+                Err(GroupError::NotRunning(_)) => Err(core.stopped_error()),
+                Err(_) => Err(no_quorum_error()),
             }
         };
-        self.applied_all(deadline, proven).await?;
+        self.wait_until_applied(deadline, confirm_leader).await?;
         Ok(core.log.high_watermark.get())
     }
 
     /// Waits until this leader has applied everything that was committed before the call. `after_read_index`
     /// runs once the read index is known.
-    async fn applied_all(
+    async fn wait_until_applied(
         &self,
         deadline: Instant,
-        meanwhile: impl AsyncFnOnce() -> Result<(), ApiError>,
+        after_read_index: impl AsyncFnOnce() -> Result<(), ApiError>,
     ) -> Result<(), ApiError> {
         let core = self.core();
         let position = LinearizerOption::new(None, true);
-        let asked = timeout_at(deadline, core.group.get_read_linearizer(position)).await;
-        let linearizer = match asked.map_err(|_| no_quorum())? {
+        let result = timeout_at(deadline, core.group.get_read_linearizer(position)).await;
+        let linearizer = match result.map_err(|_| no_quorum_error())? {
             Ok(linearizer) => linearizer,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                return Err(core.not_leader(forward.leader_id));
+                return Err(core.not_leader_error(forward.leader_id));
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => return Err(no_quorum()),
-            Err(RaftError::Fatal(_)) => return Err(core.stopped()),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                return Err(no_quorum_error());
+            }
+            Err(RaftError::Fatal(_)) => return Err(core.stopped_error()),
         };
-        meanwhile().await?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        match linearizer.try_await_ready(&core.group, Some(left)).await {
+        after_read_index().await?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match linearizer.try_await_ready(&core.group, Some(remaining)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(no_quorum()),
-            Err(_) => Err(core.stopped()),
+            Ok(Err(_)) => Err(no_quorum_error()),
+            Err(_) => Err(core.stopped_error()),
         }
     }
 
@@ -293,22 +295,22 @@ impl Replica {
     ///
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
-    pub async fn readable_past(&self, offset: Offset) {
-        self.readable_past_as(offset, Isolation::Committed).await;
+    pub async fn wait_readable(&self, offset: Offset) {
+        self.wait_readable_isolated(offset, Isolation::Committed).await;
     }
 
     /// Like [`Replica::wait_readable`], with an explicit isolation level.
     ///
     /// # Cancel safety
-    /// As [`Replica::readable_past`].
-    pub async fn readable_past_as(&self, offset: Offset, isolation: Isolation) {
-        self.end_for(isolation).passed(offset).await;
+    /// As [`Replica::wait_readable`].
+    pub async fn wait_readable_isolated(&self, offset: Offset, isolation: Isolation) {
+        self.watermark_for(isolation).wait_past(offset).await;
     }
 
     /// Validates an offset beyond this replica's high watermark. The offset is out of range only if a quorum
     /// confirms that this replica is the leader, because a partitioned leader or a follower may be unaware of
     /// newer commits. Succeeds if the log has reached the offset in the meantime.
-    async fn check_beyond(
+    async fn check_beyond_watermark(
         &self,
         offset: Offset,
         high_watermark: Offset,
@@ -317,13 +319,17 @@ impl Replica {
         if isolation != Isolation::Uncommitted && offset <= self.core().log.end.get() {
             return Ok(());
         }
-        if mutant::on(Mutant::LaggingOutOfRange) {
+        if mutant::is_active(Mutant::LaggingOutOfRange) {
             return Err(self.out_of_range(offset, high_watermark));
         }
         if self.core().is_leader() {
-            self.read_index(Instant::now() + PROOF_WITHIN).await?;
-            let proven = self.core().log.end.get();
-            return if offset <= proven { Ok(()) } else { Err(self.out_of_range(offset, proven)) };
+            self.read_index(Instant::now() + READ_INDEX_TIMEOUT).await?;
+            let confirmed_end = self.core().log.end.get();
+            return if offset <= confirmed_end {
+                Ok(())
+            } else {
+                Err(self.out_of_range(offset, confirmed_end))
+            };
         }
         Err(ApiError::new(
             ErrorCode::NotReady,
@@ -333,7 +339,7 @@ impl Replica {
         .retry_after_ms(RETRY_AFTER_MS))
     }
 
-    fn check_start(&self, offset: Offset, high_watermark: Offset) -> Result<(), ApiError> {
+    fn check_log_start(&self, offset: Offset, high_watermark: Offset) -> Result<(), ApiError> {
         if offset < self.core().log.log_start() {
             return Err(self.out_of_range(offset, high_watermark));
         }
@@ -355,8 +361,8 @@ impl Replica {
             Ok(ReadOutcome::Data(batches)) => Ok(batches),
             Ok(ReadOutcome::WouldBlock) => {
                 self.core().cold_reads.add([1], 0);
-                let asked = reader.clone();
-                self.core().io.run(move || read_blocking(&asked, from, upto, max_bytes)).await
+                let task_reader = reader.clone();
+                self.core().io.run(move || read_blocking(&task_reader, from, upto, max_bytes)).await
             }
             Err(error) => Err(error),
         };
@@ -389,18 +395,18 @@ impl Replica {
             .reason("a snapshot was installed on this replica")
             .retry_after_ms(RETRY_AFTER_MS);
         }
-        if error.is_shortage() {
+        if error.is_resource_exhausted() {
             return ApiError::new(
                 ErrorCode::Overloaded,
                 format!("{} is temporarily unreadable", self.name()),
             )
-            .reason(causes(error))
+            .reason(format_error_chain(error))
             .retry_after_ms(RETRY_AFTER_MS);
         }
-        tracing::error!(partition = %self.name(), error = causes(error), "failed to read stored records");
-        self.core().log.damage.note(error);
+        tracing::error!(partition = %self.name(), error = format_error_chain(error), "failed to read stored records");
+        self.core().log.corruption.record(error);
         ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
-            .reason(causes(error))
+            .reason(format_error_chain(error))
     }
 }
 
@@ -417,7 +423,7 @@ fn read_blocking(
     }
 }
 
-fn no_quorum() -> ApiError {
+fn no_quorum_error() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "timed out confirming leadership with a quorum")
         .reason("a majority of the partition's replicas did not respond")
         .retry_after_ms(u32::try_from(Duration::from_millis(200).as_millis()).unwrap_or(200))

@@ -10,93 +10,106 @@ use tokio::time::Instant;
 use wire::ids::Offset;
 
 /// Maximum number of tracked readers. The least recently active one is evicted.
-const KNOWN_MAX: usize = 16;
+const MAX_TRACKED_READERS: usize = 16;
 /// Time window over which a reader's fetch and processing times are averaged.
-const HABITS: Duration = Duration::from_secs(60);
+const AVERAGING_WINDOW: Duration = Duration::from_secs(60);
 
 /// Tracks the clients that fetch from one partition.
 #[derive(Debug, Default)]
-pub struct Readers(Mutex<Vec<Reader>>);
+pub struct ReaderTracker(Mutex<Vec<ReaderStats>>);
 
 /// Fetch statistics of one client, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reader {
+pub struct ReaderStats {
     /// The client id.
     pub client: Arc<str>,
     /// The client's IP address.
     pub host: Option<IpAddr>,
     /// Offset after the last record returned to the client.
-    pub read: Offset,
+    pub next_offset: Offset,
     /// Offset of the client's last non-sequential fetch, such as after a seek or a restart.
-    pub began: Offset,
+    pub start_offset: Offset,
     /// How many times in a row the client went back to `start_offset`.
-    pub again: u32,
+    pub restarts: u32,
     /// When the client's last fetch arrived.
-    pub asked: Instant,
+    pub requested_at: Instant,
     /// When the last response was sent to the client.
-    answered: Instant,
-    asking: Duration,
-    away: Duration,
+    responded_at: Instant,
+    fetch_time: Duration,
+    processing_time: Duration,
 }
 
 /// One completed fetch, as input to the statistics.
 #[derive(Debug, Clone, Copy)]
-pub struct Answered {
+pub struct FetchSample {
     /// The requested offset.
     pub from: Offset,
     /// Offset after the last returned record; `None` if no records were returned.
     pub next: Option<Offset>,
     /// When the fetch arrived.
-    pub asked: Instant,
+    pub requested_at: Instant,
 }
 
-impl Reader {
+impl ReaderStats {
     /// Returns the percentage of time that the client spends between fetches.
     #[must_use]
-    pub fn busy(&self) -> u64 {
-        let (away, all) = (self.away.as_micros(), (self.away + self.asking).as_micros());
-        u64::try_from(away * 100 / all.max(1)).unwrap_or(100)
+    pub fn busy_percent(&self) -> u64 {
+        let (processing_time, total) =
+            (self.processing_time.as_micros(), (self.processing_time + self.fetch_time).as_micros());
+        u64::try_from(processing_time * 100 / total.max(1)).unwrap_or(100)
     }
 
-    fn note(&mut self, answer: Answered, now: Instant) {
-        if self.away + self.asking > HABITS {
-            (self.away, self.asking) = (self.away / 2, self.asking / 2);
+    fn record(&mut self, sample: FetchSample, now: Instant) {
+        if self.processing_time + self.fetch_time > AVERAGING_WINDOW {
+            (self.processing_time, self.fetch_time) = (self.processing_time / 2, self.fetch_time / 2);
         }
-        self.away += answer.asked.saturating_duration_since(self.answered);
-        self.asking += now.saturating_duration_since(answer.asked);
-        (self.asked, self.answered) = (answer.asked, now);
-        let Some(next) = answer.next else { return };
-        if answer.from != self.read {
-            self.again = if answer.from == self.began { self.again.saturating_add(1) } else { 0 };
-            self.began = answer.from;
+        self.processing_time += sample.requested_at.saturating_duration_since(self.responded_at);
+        self.fetch_time += now.saturating_duration_since(sample.requested_at);
+        (self.requested_at, self.responded_at) = (sample.requested_at, now);
+        let Some(next) = sample.next else { return };
+        if sample.from != self.next_offset {
+            self.restarts =
+                if sample.from == self.start_offset { self.restarts.saturating_add(1) } else { 0 };
+            self.start_offset = sample.from;
         }
-        self.read = next;
+        self.next_offset = next;
     }
 }
 
-impl Readers {
+impl ReaderTracker {
     /// Records a completed fetch by a client.
-    pub fn note(&self, client: &Arc<str>, host: Option<IpAddr>, answer: Answered) {
+    pub fn record(&self, client: &Arc<str>, host: Option<IpAddr>, sample: FetchSample) {
         let now = Instant::now();
         let mut readers = locked(&self.0);
-        if let Some(known) = readers.iter_mut().find(|one| one.host == host && one.client == *client) {
-            return known.note(answer, now);
-        }
-        let Some(next) = answer.next else { return };
-        if readers.len() >= KNOWN_MAX
-            && let Some((at, _)) = readers.iter().enumerate().min_by_key(|(_, one)| one.asked)
+        if let Some(known) = readers.iter_mut().find(|reader| reader.host == host && reader.client == *client)
         {
-            readers.swap_remove(at);
+            return known.record(sample, now);
         }
-        let (client, asked, asking) =
-            (client.clone(), answer.asked, now.saturating_duration_since(answer.asked));
-        let (began, again, away) = (answer.from, 0, Duration::ZERO);
-        readers.push(Reader { client, host, read: next, began, again, asked, answered: now, asking, away });
+        let Some(next) = sample.next else { return };
+        if readers.len() >= MAX_TRACKED_READERS
+            && let Some((index, _)) = readers.iter().enumerate().min_by_key(|(_, reader)| reader.requested_at)
+        {
+            readers.swap_remove(index);
+        }
+        let (client, requested_at, fetch_time) =
+            (client.clone(), sample.requested_at, now.saturating_duration_since(sample.requested_at));
+        let (start_offset, restarts, processing_time) = (sample.from, 0, Duration::ZERO);
+        readers.push(ReaderStats {
+            client,
+            host,
+            next_offset: next,
+            start_offset,
+            restarts,
+            requested_at,
+            responded_at: now,
+            fetch_time,
+            processing_time,
+        });
     }
 
     /// Returns the statistics of the recently active readers.
     #[must_use]
-    pub fn all(&self) -> Vec<Reader> {
+    pub fn all(&self) -> Vec<ReaderStats> {
         locked(&self.0).clone()
     }
 }
@@ -106,28 +119,28 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_is_busy_while_it_does_not_ask() {
-        let (readers, client) = (Readers::default(), Arc::from("worker"));
+    async fn time_between_fetches_counts_as_busy() {
+        let (readers, client) = (ReaderTracker::default(), Arc::from("worker"));
         for round in 0..10 {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             tokio::time::advance(Duration::from_millis(100)).await;
             let (from, next) = (Offset(round * 5), Some(Offset(round * 5 + 5)));
-            readers.note(&client, None, Answered { from, next, asked });
+            readers.record(&client, None, FetchSample { from, next, requested_at });
             tokio::time::advance(Duration::from_millis(900)).await;
         }
         let found = readers.all();
-        assert_eq!((found.len(), found[0].read, found[0].again), (1, Offset(50), 0));
-        assert!((85..=90).contains(&found[0].busy()), "{found:?}");
+        assert_eq!((found.len(), found[0].next_offset, found[0].restarts), (1, Offset(50), 0));
+        assert!((85..=90).contains(&found[0].busy_percent()), "{found:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_dies_of_a_record_begins_again_at_the_same_place() {
-        let (readers, client) = (Readers::default(), Arc::from("worker"));
+    async fn repeated_fetches_from_same_offset_count_as_restarts() {
+        let (readers, client) = (ReaderTracker::default(), Arc::from("worker"));
         let read = |from, next| {
-            readers.note(
+            readers.record(
                 &client,
                 None,
-                Answered { from: Offset(from), next: Some(Offset(next)), asked: Instant::now() },
+                FetchSample { from: Offset(from), next: Some(Offset(next)), requested_at: Instant::now() },
             );
         };
         read(0, 10);
@@ -135,14 +148,14 @@ mod tests {
         for _ in 0..4 {
             read(7, 17);
         }
-        assert_eq!((readers.all()[0].began, readers.all()[0].again), (Offset(7), 3));
+        assert_eq!((readers.all()[0].start_offset, readers.all()[0].restarts), (Offset(7), 3));
         for number in 0..100 {
-            readers.note(
+            readers.record(
                 &format!("other-{number}").into(),
                 None,
-                Answered { from: Offset(0), next: Some(Offset(1)), asked: Instant::now() },
+                FetchSample { from: Offset(0), next: Some(Offset(1)), requested_at: Instant::now() },
             );
         }
-        assert_eq!(readers.all().len(), KNOWN_MAX);
+        assert_eq!(readers.all().len(), MAX_TRACKED_READERS);
     }
 }

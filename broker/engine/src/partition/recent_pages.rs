@@ -11,49 +11,49 @@
 use std::collections::VecDeque;
 
 use disk::Io;
-use partition_log::WrittenBack;
+use partition_log::WritebackRange;
 
 /// Limits page cache usage. Holds segment ranges in the order in which their write-back started.
 #[derive(Debug)]
-pub(crate) struct RecentPages {
-    parts: VecDeque<WrittenBack>,
+pub(crate) struct PageCacheLimiter {
+    ranges: VecDeque<WritebackRange>,
     bytes: u64,
-    bytes_max: u64,
+    max_bytes: u64,
 }
 
-impl RecentPages {
-    pub(crate) fn new(bytes_max: u64) -> Self {
-        Self { parts: VecDeque::new(), bytes: 0, bytes_max }
+impl PageCacheLimiter {
+    pub(crate) fn new(max_bytes: u64) -> Self {
+        Self { ranges: VecDeque::new(), bytes: 0, max_bytes }
     }
 
-    pub(crate) fn push(&mut self, part: WrittenBack) {
-        self.bytes += part.bytes();
-        self.parts.push_back(part);
+    pub(crate) fn push(&mut self, range: WritebackRange) {
+        self.bytes += range.bytes();
+        self.ranges.push_back(range);
     }
 
     /// Evicts the oldest ranges above the limit from the page cache. Their write-back has normally finished;
     /// pages that are still dirty stay cached.
-    pub(crate) async fn release_surplus(&mut self, io: &Io) {
-        let surplus = self.take_surplus();
-        if surplus.is_empty() {
+    pub(crate) async fn evict_excess(&mut self, io: &Io) {
+        let excess = self.take_excess();
+        if excess.is_empty() {
             return;
         }
-        let released = io.run(move || surplus.into_iter().try_for_each(WrittenBack::release)).await;
+        let released = io.run(move || excess.into_iter().try_for_each(WritebackRange::release)).await;
         if let Err(error) = released {
             tracing::debug!(error = %error, "failed to evict segment pages from the page cache");
         }
     }
 
-    fn take_surplus(&mut self) -> Vec<WrittenBack> {
-        let mut surplus = Vec::new();
-        while self.bytes > self.bytes_max
-            && let Some(oldest) = self.parts.pop_front()
+    fn take_excess(&mut self) -> Vec<WritebackRange> {
+        let mut excess = Vec::new();
+        while self.bytes > self.max_bytes
+            && let Some(oldest) = self.ranges.pop_front()
         {
             self.bytes -= oldest.bytes();
-            surplus.push(oldest);
+            excess.push(oldest);
         }
-        assert_eq!(self.parts.is_empty(), self.bytes == 0, "byte count must match the tracked ranges");
-        surplus
+        assert_eq!(self.ranges.is_empty(), self.bytes == 0, "byte count must match the tracked ranges");
+        excess
     }
 }
 
@@ -70,24 +70,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_bytes_stay_and_the_oldest_go_first() {
+    fn oldest_ranges_are_evicted_first() {
         let disk = Arc::new(FaultyDisk::new(1));
         let config = LogConfig::default();
         let (mut log, _) = PartitionLog::open(disk, Path::new("/log"), config, None, None).unwrap();
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(1, None, Some(&vec![7; 5 << 20]), &[]);
         let batch = builder.build().unwrap();
-        let mut recent = RecentPages::new(12 << 20);
+        let mut limiter = PageCacheLimiter::new(12 << 20);
         for _ in 0..4 {
             log.append(batch.clone(), LeaderEpoch(1), 1).unwrap();
-            recent
+            limiter
                 .push(log.start_writeback().unwrap().expect("batch should exceed the write-back threshold"));
         }
-        assert_eq!(recent.take_surplus().len(), 2);
-        assert_eq!((recent.parts.len(), recent.bytes), (2, 2 * batch.len() as u64));
-        assert!(recent.take_surplus().is_empty());
+        assert_eq!(limiter.take_excess().len(), 2);
+        assert_eq!((limiter.ranges.len(), limiter.bytes), (2, 2 * batch.len() as u64));
+        assert!(limiter.take_excess().is_empty());
         // If the log is gone, there is nothing to release.
         drop(log);
-        recent.parts.drain(..).try_for_each(WrittenBack::release).unwrap();
+        limiter.ranges.drain(..).try_for_each(WritebackRange::release).unwrap();
     }
 }

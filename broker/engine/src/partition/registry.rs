@@ -8,30 +8,30 @@ use std::time::Duration;
 use disk::locked;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use partition_log::TailBudget;
+use partition_log::TailCacheBudget;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
 
-use super::flush::Extent;
+use super::flush::FlushScope;
 use super::replica::Replica;
-use super::shared::{PartitionsArgs, Shared};
+use super::shared::{PartitionManagerArgs, SharedContext};
 use super::status::ReplicaStatus;
-use super::storage_gate::StorageGate;
+use super::storage_gate::DiskGuard;
 use super::{compaction, compare, flush, isr_report, leader_report, marking, moves, producers, retention};
 
 /// Maximum number of concurrent leadership transfers during shutdown.
-const HAND_OVER_AT_ONCE: usize = 32;
+const MAX_CONCURRENT_TRANSFERS: usize = 32;
 
 /// Manages the partition replicas on this broker. Cheap to clone.
 #[derive(Clone)]
-pub struct Partitions(Arc<Shared>);
+pub struct PartitionManager(Arc<SharedContext>);
 
-impl Partitions {
+impl PartitionManager {
     /// Starts to run the replicas that the metadata image assigns to this broker.
     #[must_use]
-    pub fn start(args: PartitionsArgs) -> Self {
-        let tasks = args.seams.tasks.child("partitions");
-        let shared = Arc::new(Shared::new(args, tasks.clone()));
+    pub fn start(args: PartitionManagerArgs) -> Self {
+        let tasks = args.env.tasks.child("partitions");
+        let shared = Arc::new(SharedContext::new(args, tasks.clone()));
         shared.watch_disk();
         let stop = tasks.token();
         tasks.spawn("partition-registry", 0, compare::run(shared.clone(), stop.clone()));
@@ -49,19 +49,19 @@ impl Partitions {
     /// This broker's replica of a partition.
     #[must_use]
     pub fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Arc<Replica>> {
-        self.0.table.get(topic, partition)
+        self.0.replicas.get(topic, partition)
     }
 
     /// This broker's replica of a Raft group.
     #[must_use]
     pub fn by_group(&self, group: RaftGroupId) -> Option<Arc<Replica>> {
-        self.0.table.of_group(group)
+        self.0.replicas.get_by_group(group)
     }
 
     /// All open replicas, by topic and partition.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Replica>> {
-        self.0.table.by_partition()
+        self.0.replicas.all_by_partition()
     }
 
     /// State of all open replicas.
@@ -84,7 +84,7 @@ impl Partitions {
     /// When segments were last flushed; `None` if there has been no flush since startup.
     #[must_use]
     pub fn last_flush(&self) -> Option<Instant> {
-        *locked(&self.0.flushed)
+        *locked(&self.0.last_flush)
     }
 
     /// Bytes of segment data that are stored in WAL files.
@@ -95,7 +95,7 @@ impl Partitions {
 
     /// The memory budget for caching the newest records of all partitions.
     #[must_use]
-    pub fn newest_records(&self) -> &TailBudget {
+    pub fn tail_cache_budget(&self) -> &TailCacheBudget {
         &self.0.tail_budget
     }
 
@@ -107,14 +107,14 @@ impl Partitions {
 
     /// The guard that rejects produce requests when the disk is almost full.
     #[must_use]
-    pub fn gate(&self) -> &StorageGate {
-        &self.0.gate
+    pub fn disk_guard(&self) -> &DiskGuard {
+        &self.0.disk_guard
     }
 
     /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
     #[must_use]
-    pub fn refusal(&self) -> Option<String> {
-        self.0.refusal()
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.0.rejection_reason()
     }
 
     /// True once every replica of the first image has been opened or has failed to open.
@@ -134,25 +134,25 @@ impl Partitions {
 
     /// Transfers leadership of all partitions to eligible replicas, until `deadline`. Returns the number of
     /// partitions that this broker still leads. Used for graceful shutdown and draining.
-    pub fn hand_over(&self, deadline: Instant) -> BoxFuture<'_, usize> {
-        self.give_away(deadline).boxed()
+    pub fn transfer_leaderships(&self, deadline: Instant) -> BoxFuture<'_, usize> {
+        self.step_down_all(deadline).boxed()
     }
 
-    async fn give_away(&self, deadline: Instant) -> usize {
+    async fn step_down_all(&self, deadline: Instant) -> usize {
         let shared = &self.0;
         let work = async {
-            futures::stream::iter(self.led())
-                .for_each_concurrent(HAND_OVER_AT_ONCE, |replica| async move {
-                    moves::give_away(shared, &replica).await
+            futures::stream::iter(self.active_leaders())
+                .for_each_concurrent(MAX_CONCURRENT_TRANSFERS, |replica| async move {
+                    moves::step_down(shared, &replica).await
                 })
                 .await;
         };
         drop(tokio::time::timeout_at(deadline, work).await);
-        self.led().len()
+        self.active_leaders().len()
     }
 
     /// Returns the leader replicas, except those of deleted topics, which need no leader.
-    fn led(&self) -> Vec<Arc<Replica>> {
+    fn active_leaders(&self) -> Vec<Arc<Replica>> {
         let is_needed =
             |replica: &Arc<Replica>| replica.is_leader() && !replica.core().deleted.load(Ordering::Relaxed);
         self.all().into_iter().filter(is_needed).collect()
@@ -163,9 +163,9 @@ impl Partitions {
     ///
     /// # Errors
     /// A description of the failure, which is fatal to the broker (I3).
-    pub async fn flush_now(&self, everything: bool) -> Result<(), String> {
-        let extent = if everything { Extent::Everything } else { Extent::Dirty };
-        flush::flush(&self.0, extent).await
+    pub async fn flush_now(&self, purge_all: bool) -> Result<(), String> {
+        let scope = if purge_all { FlushScope::Everything } else { FlushScope::Dirty };
+        flush::flush(&self.0, scope).await
     }
 
     /// Stops all replicas and flushes them, so that a restart has nothing to replay.
@@ -179,10 +179,10 @@ impl Partitions {
     async fn close(&self, deadline: Duration) -> Result<(), String> {
         // A replica that is waiting for disk space fails when it is stopped. Close its Raft group at the same
         // time, so that this is not reported as a fault.
-        let waiting = self.all().into_iter().filter(|replica| replica.core().storage_wait.waits());
-        let closed = waiting.map(|replica| self.0.groups.close(replica.group()));
+        let stalled = self.all().into_iter().filter(|replica| replica.core().disk_wait.is_stalled());
+        let closed = stalled.map(|replica| self.0.groups.close(replica.group()));
         tokio::join!(futures::future::join_all(closed), self.0.tasks.shutdown(deadline));
-        let flushed = flush::flush(&self.0, Extent::Dirty).await;
+        let flushed = flush::flush(&self.0, FlushScope::Dirty).await;
         for replica in self.all() {
             self.0.groups.close(replica.group()).await;
         }

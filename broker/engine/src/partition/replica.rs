@@ -11,12 +11,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
-use super::core::{Core, RETRY_AFTER_MS};
-use super::queue::{Queue, Queued, Written, too_late, unknown};
-use super::readers::Readers;
+use super::core::{RETRY_AFTER_MS, ReplicaCore};
+use super::queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
+use super::readers::ReaderTracker;
 use super::receipt::{Acks, ProduceBatches, Receipt};
 use super::reply::BatchOutcome;
-use super::standing::Standing;
+use super::standing::PartitionHealth;
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,26 +30,26 @@ pub struct WriteTimes {
     /// Time from the proposal until the entry was on the local disk.
     pub disk_us: u64,
     /// Time from the arrival of an entry's first request until the entry was committed and applied.
-    pub done_us: u64,
+    pub total_us: u64,
 }
 
 /// One replica of a partition on this broker. Cheap to share.
 pub struct Replica {
-    core: Arc<Core>,
-    queue: Queue,
+    core: Arc<ReplicaCore>,
+    queue: ProduceQueue,
     /// Highest lease number that any queue has issued on this replica. Stored here because queues drop their
     /// partition state while a topic is deleted, and may resume in the same epoch if it is undeleted.
     pub last_lease: AtomicU64,
     /// Fetch statistics of the clients that read from this replica.
-    pub readers: Readers,
+    pub readers: ReaderTracker,
 }
 
 impl Replica {
-    pub(crate) fn new(core: Arc<Core>, queue: Queue) -> Self {
-        Self { core, queue, last_lease: AtomicU64::new(0), readers: Readers::default() }
+    pub(crate) fn new(core: Arc<ReplicaCore>, queue: ProduceQueue) -> Self {
+        Self { core, queue, last_lease: AtomicU64::new(0), readers: ReaderTracker::default() }
     }
 
-    pub(crate) fn core(&self) -> &Arc<Core> {
+    pub(crate) fn core(&self) -> &Arc<ReplicaCore> {
         &self.core
     }
 
@@ -60,8 +60,8 @@ impl Replica {
     }
 
     /// Returns how long this replica has been the leader, or `None` if it is not.
-    pub(crate) fn led_for(&self) -> Option<Duration> {
-        let since = locked(&self.core.led_since);
+    pub(crate) fn time_as_leader(&self) -> Option<Duration> {
+        let since = locked(&self.core.leader_since);
         since.map(|since| since.elapsed())
     }
 
@@ -73,7 +73,7 @@ impl Replica {
 
     /// The topic id and partition index.
     #[must_use]
-    pub fn at(&self) -> TopicIdPartition {
+    pub fn topic_partition(&self) -> TopicIdPartition {
         TopicIdPartition { topic: self.core.topic, partition: self.core.partition }
     }
 
@@ -121,9 +121,9 @@ impl Replica {
 
     /// Returns the latency breakdown of the writes that this replica handled as leader in the last minute.
     #[must_use]
-    pub fn writes(&self) -> WriteTimes {
-        let [entries, batches, queued_us, disk_us, done_us] = self.core.writes.sums().counts;
-        WriteTimes { entries, batches, queued_us, disk_us, done_us }
+    pub fn write_times(&self) -> WriteTimes {
+        let [entries, batches, queued_us, disk_us, total_us] = self.core.writes.sums().counts;
+        WriteTimes { entries, batches, queued_us, disk_us, total_us }
     }
 
     /// Reads during the last minute that had to wait for the disk.
@@ -135,14 +135,14 @@ impl Replica {
 
     /// Returns the partition health as measured by this replica. Only the leader knows it.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.core.standing()
+    pub fn health(&self) -> PartitionHealth {
+        self.core.health()
     }
 
     /// The definite error for a request that only the leader may serve; it names the leader if that is known.
     #[must_use]
-    pub fn not_leader(&self) -> ApiError {
-        self.core.not_leader(None)
+    pub fn not_leader_error(&self) -> ApiError {
+        self.core.not_leader_error(None)
     }
 
     /// Writes batches that the caller has validated, and returns once the requested acknowledgement level is
@@ -158,11 +158,11 @@ impl Replica {
     /// # Cancel safety
     /// Dropping the future does not cancel the write.
     pub async fn produce(&self, produce: ProduceBatches) -> Result<Receipt, ApiError> {
-        self.admit(produce.acks)?;
+        self.check_writable(produce.acks)?;
         let record_count = produce.records();
         let ProduceBatches { batches, acks, deadline } = produce;
         let batches: Vec<Bytes> = batches.into_iter().map(|(_, batch)| batch).collect();
-        let queued = self.queue.offer(batches, acks, deadline).await?;
+        let queued = self.queue.enqueue(batches, acks, deadline).await?;
         let mut receipt = Receipt::accepted(acks, record_count);
         if acks == Acks::None {
             return Ok(receipt);
@@ -170,16 +170,16 @@ impl Replica {
         // A chunk may be written even if an earlier one failed, so the outcome is known only once every chunk
         // has a result.
         let mut failed: Option<ApiError> = None;
-        for one in queued {
-            match awaited(one, deadline).await {
-                Ok(written) => receipt.add(written),
+        for handle in queued {
+            match await_chunk(handle, deadline).await {
+                Ok(result) => receipt.add(result),
                 Err(error) if failed.is_none() || !error.definite() => failed = Some(error),
                 Err(_) => {}
             }
         }
         match failed {
-            Some(error) if receipt.raft_index.is_some() && !BatchOutcome::is_refusal(error.code) => {
-                return Err(unknown(&error.to_string()));
+            Some(error) if receipt.raft_index.is_some() && !BatchOutcome::is_rejection(error.code) => {
+                return Err(outcome_unknown(&error.to_string()));
             }
             Some(error) => return Err(error),
             None => {}
@@ -187,7 +187,7 @@ impl Replica {
         receipt.on_disk = match (acks, receipt.raft_index) {
             (Acks::All, Some(index)) => {
                 assert!(receipt.base_offset.is_some(), "an applied entry must have a base offset");
-                self.core.on_disk(index).await
+                self.core.brokers_with_entry(index).await
             }
             // With `acks=leader`, only the local disk is known to have the entry.
             _ => vec![self.core.broker],
@@ -196,37 +196,37 @@ impl Replica {
     }
 
     /// Rejects a request that is certain to fail. This runs before the append, so every error is definite.
-    fn admit(&self, acks: Acks) -> Result<(), ApiError> {
+    fn check_writable(&self, acks: Acks) -> Result<(), ApiError> {
         let core = &self.core;
         // Right after a topic is undeleted, the replica's `deleted` flag may be stale, so check the image
         // too.
-        let is_back =
+        let is_undeleted =
             || core.metadata.image().topic_by_id(core.topic).is_some_and(|topic| topic.deleted_ms.is_none());
-        if core.deleted.load(Ordering::Relaxed) && !is_back() {
+        if core.deleted.load(Ordering::Relaxed) && !is_undeleted() {
             return Err(ApiError::new(
                 ErrorCode::UnknownTopic,
                 format!("topic {} has been deleted", core.topic_name.load()),
             ));
         }
         if !core.is_leader() {
-            return Err(core.not_leader(None));
+            return Err(core.not_leader_error(None));
         }
-        if let Some(shortage) = core.shortage() {
-            return Err(shortage);
+        if let Some(error) = core.storage_error() {
+            return Err(error);
         }
         if core.lacks_majority() {
             // With `acks=all`, a write appended now would have an unknown outcome. With other levels it would
             // use up capacity that the other partitions on this broker need.
-            return Err(core.no_majority());
+            return Err(core.no_majority_error());
         }
-        let wanted = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
+        let min_isr = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
         let in_sync = core.in_sync.load(Ordering::Relaxed);
-        if acks == Acks::All && in_sync < wanted {
+        if acks == Acks::All && in_sync < min_isr {
             return Err(ApiError::new(
                 ErrorCode::NotEnoughReplicas,
                 format!("partition {} has too few in-sync replicas", self.name()),
             )
-            .reason(format!("{in_sync} in sync, but min_insync_replicas is {wanted}"))
+            .reason(format!("{in_sync} in sync, but min_insync_replicas is {min_isr}"))
             .retry_after_ms(RETRY_AFTER_MS));
         }
         Ok(())
@@ -235,12 +235,12 @@ impl Replica {
 
 /// Waits for the result of one chunk. If the deadline passes, the chunk is withdrawn unless it was already
 /// proposed.
-async fn awaited(queued: Queued, deadline: Instant) -> Result<Written, ApiError> {
-    match timeout_at(deadline, queued.answer).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(unknown("the replica stopped before the outcome was known")),
-        Err(_) if queued.ticket.withdraw() => Err(too_late()),
-        Err(_) => Err(unknown("timed out after the batches were proposed")),
+async fn await_chunk(queued: WriteHandle, deadline: Instant) -> Result<WriteResult, ApiError> {
+    match timeout_at(deadline, queued.response).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(_)) => Err(outcome_unknown("the replica stopped before the outcome was known")),
+        Err(_) if queued.ticket.withdraw() => Err(timeout_error()),
+        Err(_) => Err(outcome_unknown("timed out after the batches were proposed")),
     }
 }
 
@@ -260,12 +260,12 @@ impl Receipt {
 
     /// Merges the result of the next chunk. The first chunk determines the base offset, and the last one the
     /// Raft position.
-    fn add(&mut self, written: Written) {
+    fn add(&mut self, result: WriteResult) {
         if self.level == Acks::All {
-            self.duplicate = written.duplicate && (self.raft_index.is_none() || self.duplicate);
-            self.base_offset = self.base_offset.or(written.base_offset);
+            self.duplicate = result.duplicate && (self.raft_index.is_none() || self.duplicate);
+            self.base_offset = self.base_offset.or(result.base_offset);
         }
-        self.leader_epoch = Some(written.epoch);
-        self.raft_index = Some(written.index);
+        self.leader_epoch = Some(result.epoch);
+        self.raft_index = Some(result.index);
     }
 }

@@ -8,26 +8,26 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use disk::mutant::{self, Mutant};
 use disk::{Disk, locked};
-use partition_log::{LogError, LogReader, PartitionLog, ReadOutcome, Verdict};
+use partition_log::{LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheck};
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
-use super::compaction_state::{CompactionState, Rounds};
+use super::compaction_state::{CompactionState, CompactionStats};
 use super::high_watermark::HighWatermark;
 use super::manifest::Manifest;
-use super::no_room::NoRoom;
+use super::no_room::LearnerDiskFull;
 use super::reply::BatchOutcome;
-use super::transactions::{Aborted, Transactions};
+use super::transactions::{AbortedRange, PartitionTransactions};
 use crate::metadata::Metadata;
-use crate::queue::Ledgers;
+use crate::queue::QueueAckStates;
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
 
 /// The applied state, protected by the lock.
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct AppliedState {
     /// The partition log.
     pub log: PartitionLog,
     /// The last applied entry; always updated together with the log (I7).
@@ -35,17 +35,17 @@ pub(crate) struct Inner {
     /// Members as of the last applied entry.
     pub membership: StoredMembership,
     /// What was applied since the last flush began; `None` if nothing was.
-    pub unflushed: Option<Unflushed>,
+    pub unflushed: Option<UnflushedEntries>,
     /// The entry after `applied`, if resource exhaustion interrupted its application.
     pub partial: Option<PartialEntry>,
     /// Ack state of each queue on this partition.
-    pub ledgers: Ledgers,
+    pub ack_states: QueueAckStates,
     /// Compaction progress.
     pub compaction: CompactionState,
     /// Statistics of the compaction rounds run by this replica.
-    pub rounds: Rounds,
+    pub compaction_stats: CompactionStats,
     /// The open and aborted transactions.
-    pub transactions: Transactions,
+    pub transactions: PartitionTransactions,
 }
 
 /// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
@@ -60,41 +60,46 @@ pub(crate) struct PartialEntry {
 
 /// Applied entries that are not flushed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unflushed {
+pub(crate) struct UnflushedEntries {
     /// When the first of them was applied.
     pub since: Instant,
     /// Size of the entries.
     pub bytes: u64,
 }
 
-impl Inner {
+impl AppliedState {
     /// Records that an entry of this size was applied.
-    pub(crate) fn note_unflushed(&mut self, bytes: usize) {
-        let waits = self.unflushed.get_or_insert_with(|| Unflushed { since: Instant::now(), bytes: 0 });
-        waits.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
+    pub(crate) fn record_unflushed(&mut self, bytes: usize) {
+        let unflushed =
+            self.unflushed.get_or_insert_with(|| UnflushedEntries { since: Instant::now(), bytes: 0 });
+        unflushed.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
     /// Checks a producer's batch. Returns the outcome if the batch must not be appended, or `None` if it
     /// should be.
-    pub(crate) fn refusal(&self, stamp: &ProducerStamp, is_transactional: bool) -> Option<BatchOutcome> {
-        if let Some(refused) = self.transactions.refusal(stamp, is_transactional) {
-            return Some(refused);
+    pub(crate) fn check_producer(
+        &self,
+        stamp: &ProducerStamp,
+        is_transactional: bool,
+    ) -> Option<BatchOutcome> {
+        if let Some(outcome) = self.transactions.check_batch(stamp, is_transactional) {
+            return Some(outcome);
         }
         match self.log.producers().check(stamp) {
-            Verdict::Append => None,
-            Verdict::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
-            Verdict::OutOfOrder { expected } => {
+            SequenceCheck::Append => None,
+            SequenceCheck::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
+            SequenceCheck::OutOfOrder { expected } => {
                 Some(BatchOutcome::OutOfOrder { expected, found: stamp.first_sequence })
             }
-            Verdict::Fenced { current } => Some(BatchOutcome::Fenced { current }),
-            Verdict::Unknown => Some(BatchOutcome::UnknownProducer),
+            SequenceCheck::Fenced { current } => Some(BatchOutcome::Fenced { current }),
+            SequenceCheck::UnknownProducer => Some(BatchOutcome::UnknownProducer),
         }
     }
 
     /// Returns the offset from which batches are unchanged since they were appended. Compaction may have
     /// rewritten earlier batches.
-    pub(crate) fn whole_from(&self) -> Offset {
-        self.log.log_start().max(self.compaction.wanted.upto)
+    pub(crate) fn uncompacted_start(&self) -> Offset {
+        self.log.log_start().max(self.compaction.target.end)
     }
 
     /// Offset after the last record of the last applied entry.
@@ -103,27 +108,27 @@ impl Inner {
     }
 
     /// Returns the last stable offset: no open transaction has records below it.
-    pub(crate) fn stable(&self) -> Offset {
-        if mutant::on(Mutant::UndecidedSeen) {
+    pub(crate) fn stable_offset(&self) -> Offset {
+        if mutant::is_active(Mutant::UncommittedSeen) {
             return self.end();
         }
-        self.transactions.stable(self.end()).max(self.log.log_start())
+        self.transactions.stable_offset(self.end()).max(self.log.log_start())
     }
 
     /// The state as of the last applied entry.
     pub(crate) fn manifest(&self) -> Manifest {
-        let ledgers = match mutant::on(Mutant::LedgersNotInSnapshot) {
-            true => Ledgers::default(),
-            false => self.ledgers.clone(),
+        let ack_states = match mutant::is_active(Mutant::AckStateNotInSnapshot) {
+            true => QueueAckStates::default(),
+            false => self.ack_states.clone(),
         };
         Manifest {
-            last: self.applied,
+            last_applied: self.applied,
             membership: self.membership.clone(),
-            ledgers,
+            ack_states,
             compaction: self.compaction,
             transactions: self.transactions.clone(),
             // Read this first, so that a concurrent segment replacement is counted in the next manifest.
-            replacements: self.log.replacements(),
+            replacements: self.log.replacement_count(),
             state: self.log.state(),
         }
     }
@@ -131,39 +136,39 @@ impl Inner {
 
 /// Records the first corruption found in a replica's stored records.
 #[derive(Debug)]
-pub(crate) struct Damage {
-    found: Mutex<Option<String>>,
+pub(crate) struct CorruptionTracker {
+    first_error: Mutex<Option<String>>,
     /// Notified when corruption is first found.
     notify: Arc<Notify>,
 }
 
-impl Damage {
+impl CorruptionTracker {
     /// Creates a tracker that signals `notify` when corruption is first found.
-    pub(crate) fn none(notify: Arc<Notify>) -> Self {
-        Self { found: Mutex::default(), notify }
+    pub(crate) fn new(notify: Arc<Notify>) -> Self {
+        Self { first_error: Mutex::default(), notify }
     }
 
     /// Records a read error if it indicates corruption.
-    pub(crate) fn note(&self, error: &LogError) {
+    pub(crate) fn record(&self, error: &LogError) {
         if !matches!(error, LogError::Corrupt { .. }) {
             return;
         }
-        let mut found = locked(&self.found);
-        if found.is_none() {
-            *found = Some(error.to_string());
+        let mut first_error = locked(&self.first_error);
+        if first_error.is_none() {
+            *first_error = Some(error.to_string());
             self.notify.notify_one();
         }
     }
 
     /// Returns the description of the first corruption found, if any.
-    pub(crate) fn found(&self) -> Option<String> {
-        locked(&self.found).clone()
+    pub(crate) fn reason(&self) -> Option<String> {
+        locked(&self.first_error).clone()
     }
 }
 
 /// Identifies the replica that a log belongs to.
 #[derive(Debug, Clone)]
-pub(crate) struct Identity {
+pub(crate) struct ReplicaIdentity {
     /// The replica's Raft group.
     pub group: RaftGroupId,
     /// The replica's id in the group.
@@ -174,9 +179,9 @@ pub(crate) struct Identity {
 
 /// The external dependencies of a replica's log.
 #[derive(Debug)]
-pub(crate) struct LogSeams {
+pub(crate) struct ReplicaLogEnv {
     /// The replica that owns the log.
-    pub identity: Identity,
+    pub identity: ReplicaIdentity,
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
     /// Stops the broker after a fatal error.
@@ -186,9 +191,9 @@ pub(crate) struct LogSeams {
     /// Bytes applied since the last flush, for the whole broker.
     pub dirty: Arc<AtomicU64>,
     /// Notified when stored records turn out to be corrupt.
-    pub damaged: Arc<Notify>,
+    pub corruption_found: Arc<Notify>,
     /// Notified when a compaction round is requested.
-    pub compact: Arc<Notify>,
+    pub compaction_requested: Arc<Notify>,
     /// Reports this replica's events to an observer, such as a test.
     pub probe: ReplicaProbe,
 }
@@ -196,24 +201,24 @@ pub(crate) struct LogSeams {
 /// The log of one replica, shared by `apply`, readers and the flusher.
 #[derive(Debug)]
 pub(crate) struct ReplicaLog {
-    pub seams: LogSeams,
-    inner: Mutex<Inner>,
+    pub env: ReplicaLogEnv,
+    inner: Mutex<AppliedState>,
     reader: ArcSwap<LogReader>,
     /// Records below this offset are readable and belong to no open transaction (Kafka's last stable offset).
     pub high_watermark: HighWatermark,
     /// The end of the applied records. Differs from `high_watermark` only while a transaction is open.
     pub end: HighWatermark,
-    aborted: ArcSwap<Vec<Aborted>>,
+    aborted: ArcSwap<Vec<AbortedRange>>,
     /// Term of the last applied entry. A leader knows the true high watermark once an entry of its own term
     /// is applied.
     applied_term: AtomicU64,
     applied_index: AtomicU64,
     /// True while another replica may have removed tombstones whose keys this replica has not compacted yet.
-    is_outdated: AtomicBool,
+    needs_compaction: AtomicBool,
     /// Corruption found in the stored records.
-    pub damage: Damage,
+    pub corruption: CorruptionTracker,
     /// Disk-full reports from a learner, received while this replica is the leader.
-    pub no_room: NoRoom,
+    pub learner_disk_full: LearnerDiskFull,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<Manifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -226,38 +231,38 @@ pub(crate) struct ReplicaLog {
 impl ReplicaLog {
     /// Creates the log of a replica that was opened with the state `inner`. `durable` is its newest state on
     /// disk.
-    pub(crate) fn new(seams: LogSeams, inner: Inner, durable: Option<Arc<Manifest>>) -> Self {
+    pub(crate) fn new(env: ReplicaLogEnv, inner: AppliedState, durable: Option<Arc<Manifest>>) -> Self {
         let log = Self {
             reader: ArcSwap::from_pointee(inner.log.reader()),
-            high_watermark: HighWatermark::new(inner.stable()),
+            high_watermark: HighWatermark::new(inner.stable_offset()),
             end: HighWatermark::new(inner.log.next_offset()),
             aborted: ArcSwap::new(inner.transactions.aborted().clone()),
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
-            is_outdated: AtomicBool::new(false),
+            needs_compaction: AtomicBool::new(false),
             inner: Mutex::new(inner),
             state_files: Mutex::new(
-                durable.iter().filter_map(|manifest| Some((manifest.last?.index, 0))).collect(),
+                durable.iter().filter_map(|manifest| Some((manifest.last_applied?.index, 0))).collect(),
             ),
             durable: Mutex::new(durable),
-            damage: Damage::none(seams.damaged.clone()),
-            no_room: NoRoom::default(),
+            corruption: CorruptionTracker::new(env.corruption_found.clone()),
+            learner_disk_full: LearnerDiskFull::default(),
             files: Arc::default(),
-            seams,
+            env,
         };
-        log.tell_opened();
+        log.report_opened();
         log.publish();
         log
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AppliedState> {
         // A panic under the lock stops the broker (every task panic is fatal), so a poisoned state is used
         // only while stopping.
         locked(&self.inner)
     }
 
     pub(crate) fn group(&self) -> RaftGroupId {
-        self.seams.identity.group
+        self.env.identity.group
     }
 
     pub(crate) fn reader(&self) -> Arc<LogReader> {
@@ -269,17 +274,17 @@ impl ReplicaLog {
     }
 
     /// Returns the aborted transactions. The list is complete up to any high watermark read before this call.
-    pub(crate) fn aborted(&self) -> Arc<Vec<Aborted>> {
+    pub(crate) fn aborted(&self) -> Arc<Vec<AbortedRange>> {
         self.aborted.load_full()
     }
 
     /// Updates the flag that blocks reads until a compaction round has finished.
-    pub(crate) fn note_outdated(&self, inner: &Inner) {
-        self.is_outdated.store(inner.compaction.is_behind(), Ordering::Release);
+    pub(crate) fn update_needs_compaction(&self, inner: &AppliedState) {
+        self.needs_compaction.store(inner.compaction.is_behind(), Ordering::Release);
     }
 
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.is_outdated.load(Ordering::Acquire)
+    pub(crate) fn needs_compaction(&self) -> bool {
+        self.needs_compaction.load(Ordering::Acquire)
     }
 
     pub(crate) fn applied_term(&self) -> u64 {
@@ -293,37 +298,38 @@ impl ReplicaLog {
     /// Makes the applied records readable.
     pub(crate) fn publish(&self) {
         let inner = self.lock();
-        let (end, stable) = (inner.end(), inner.stable());
+        let (end, stable) = (inner.end(), inner.stable_offset());
         if !Arc::ptr_eq(&self.aborted.load(), inner.transactions.aborted()) {
             // Publish the aborted transactions before their records become readable.
             self.aborted.store(inner.transactions.aborted().clone());
         }
         let (term, index) = inner.applied.map_or((0, 0), |applied| (applied.leader_id.term, applied.index));
-        self.note_outdated(&inner);
+        self.update_needs_compaction(&inner);
         drop(inner);
         assert!(self.end.get() <= end, "published end offset must not exceed the log end");
         assert!(self.high_watermark.get() <= stable, "high watermark must not decrease");
         assert!(self.applied_index() <= index, "applied index must not decrease");
         self.end.advance(end);
         self.high_watermark.advance(stable);
-        self.seams.probe.note(|of| ProbeEvent::Watermark { of, to: self.high_watermark.get().0 });
+        self.env.probe.emit(|of| ProbeEvent::Watermark { replica: of, to: self.high_watermark.get().0 });
         self.applied_index.store(index, Ordering::Release);
         self.applied_term.store(term, Ordering::Release);
     }
 
-    fn tell_opened(&self) {
-        if !self.seams.probe.listens() {
+    fn report_opened(&self) {
+        if !self.env.probe.is_enabled() {
             return;
         }
         let inner = self.lock();
-        let (applied, end) = (inner.applied.as_ref().map(LogPosition::of), inner.log.next_offset().0);
-        self.seams.probe.note(|of| ProbeEvent::Opened { of, applied, end });
-        tell_stored(&self.seams.probe, &inner.log, inner.whole_from(), true);
+        let (applied, end) =
+            (inner.applied.as_ref().map(LogPosition::from_log_id), inner.log.next_offset().0);
+        self.env.probe.emit(|of| ProbeEvent::Opened { replica: of, applied, end });
+        report_stored(&self.env.probe, &inner.log, inner.uncompacted_start(), true);
     }
 
     /// Counts bytes that the next flush has to write to disk.
-    pub(crate) fn note_dirty(&self, bytes: usize) {
-        self.seams.dirty.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
+    pub(crate) fn add_dirty_bytes(&self, bytes: usize) {
+        self.env.dirty.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The newest state on disk.
@@ -334,9 +340,9 @@ impl ReplicaLog {
     /// Records that a manifest and all the segments that it references are on disk.
     pub(crate) fn set_durable(&self, manifest: Arc<Manifest>) {
         let mut durable = locked(&self.durable);
-        let before = durable.as_ref().and_then(|before| before.last);
+        let before = durable.as_ref().and_then(|before| before.last_applied);
         assert!(
-            before.map(|last| last.index) <= manifest.last.map(|last| last.index),
+            before.map(|last| last.index) <= manifest.last_applied.map(|last| last.index),
             "durable state must not move backward"
         );
         *durable = Some(manifest);
@@ -344,21 +350,21 @@ impl ReplicaLog {
 
     /// Records the state file of a new checkpoint. Returns the state files that the two retained checkpoints
     /// reference.
-    pub(crate) fn note_state_file(&self, newest: (u64, u64)) -> Vec<(u64, u64)> {
+    pub(crate) fn record_state_file(&self, newest: (u64, u64)) -> Vec<(u64, u64)> {
         let mut files = locked(&self.state_files);
         files.retain(|(index, _)| *index != newest.0);
         files.push(newest);
         assert!(files.is_sorted(), "state files must be recorded in index order");
-        let surplus = files.len().saturating_sub(2);
-        files.drain(..surplus);
+        let excess = files.len().saturating_sub(2);
+        files.drain(..excess);
         files.clone()
     }
 
     /// Makes an installed log visible to readers. Readers that still use the old one can finish.
     pub(crate) fn publish_installed(&self, manifest: Arc<Manifest>) {
         self.reader.store(Arc::new(self.lock().log.reader()));
-        if let Some(last) = manifest.last {
-            self.note_state_file((last.index, 0));
+        if let Some(last) = manifest.last_applied {
+            self.record_state_file((last.index, 0));
         }
         self.set_durable(manifest);
         self.publish();
@@ -374,26 +380,26 @@ impl ReplicaLog {
     /// Advances the log start offset to the leader's before this replica has applied the corresponding entry.
     /// That entry then has no effect, because the log start offset never decreases. The next flush deletes
     /// the files.
-    pub(crate) fn give_up_below(&self, log_start: Offset) -> io::Result<()> {
+    pub(crate) fn advance_log_start_early(&self, log_start: Offset) -> io::Result<()> {
         let mut inner = self.lock();
         if inner.partial.is_none() && log_start > inner.log.log_start() {
             inner.log.set_log_start(log_start).map_err(io::Error::other)?;
-            inner.note_unflushed(0);
+            inner.record_unflushed(0);
             tracing::info!(raft_group = %self.group(), %log_start, "dropping expired records early to free disk space");
         }
         Ok(())
     }
 
     /// Stops the broker.
-    pub(crate) fn stop(&self, reason: &str) {
-        self.seams.fatal.stop(reason);
+    pub(crate) fn stop_broker(&self, reason: &str) {
+        self.env.fatal.stop(reason);
     }
 
     /// Fails if the broker is stopping after a fatal error. After a failed sync, nothing may rely on the
     /// affected files: the next sync of the same file would succeed, although its data would be lost in a
     /// power failure (I3).
-    pub(crate) fn may_go_on(&self) -> io::Result<()> {
-        match self.seams.fatal.reason() {
+    pub(crate) fn ensure_no_fatal_error(&self) -> io::Result<()> {
+        match self.env.fatal.reason() {
             None => Ok(()),
             Some(reason) => {
                 Err(io::Error::other(format!("the broker is stopping after a fatal error: {reason}")))
@@ -403,9 +409,9 @@ impl ReplicaLog {
 }
 
 /// Reports the batches from offset `from` onward to the probe, as a consumer would read them.
-pub(crate) fn tell_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset, read_back: bool) {
+pub(crate) fn report_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset, read_back: bool) {
     let end = log.next_offset();
-    if !probe.listens() || from >= end {
+    if !probe.is_enabled() || from >= end {
         return;
     }
     // Unreadable records are reported to the consumers that read them.
@@ -414,6 +420,6 @@ pub(crate) fn tell_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset
         let Ok(header) = BatchHeader::parse(&batch) else { continue };
         let (base, digest) = (header.base_offset, crc32c::crc32c(&batch));
         let next = header.next_offset().0;
-        probe.note(|of| ProbeEvent::Stored { of, base, next, digest, read_back });
+        probe.emit(|of| ProbeEvent::Stored { replica: of, base, next, digest, read_back });
     }
 }

@@ -56,7 +56,7 @@ impl BatchOutcome {
 
     /// Returns true if [`BatchOutcome::error`] can produce this error code.
     #[must_use]
-    pub fn is_refusal(code: ErrorCode) -> bool {
+    pub fn is_rejection(code: ErrorCode) -> bool {
         use ErrorCode::{
             CorruptBatch, OutOfOrderSequence, ProducerFenced, TransactionNotOpen, UnknownProducer,
         };
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_retry_that_was_stored_before_is_a_duplicate_at_its_first_offset() {
+    fn duplicate_request_returns_original_base_offset() {
         let outcomes = [
             BatchOutcome::Duplicate { base_offset: Offset(7) },
             BatchOutcome::Duplicate { base_offset: Offset(9) },
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn one_refused_batch_fails_the_request_definitely() {
+    fn rejected_batch_fails_request_with_definite_error() {
         let outcomes = [
             BatchOutcome::Appended { base_offset: Offset(7) },
             BatchOutcome::OutOfOrder { expected: 3, found: 5 },

@@ -7,21 +7,21 @@ use std::sync::{Arc, Mutex};
 
 use disk::locked;
 use futures::StreamExt as _;
-use partition_log::{LogConfig, SegmentCache, TailBudget, WalUsage};
+use partition_log::{LogConfig, SegmentCache, TailCacheBudget, WalUsage};
 use raft_store::{RecoveredGroup, Wal};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
-use super::copy_pace::CopyPace;
+use super::copy_pace::CopyThrottle;
 use super::isr::{self, LagLimits};
 use super::replica::Replica;
-use super::storage_gate::{RoomMarks, StorageGate, Volume};
-use super::table::Table;
+use super::storage_gate::{DiskGuard, DiskWatermarks, WatchedVolume};
+use super::table::ReplicaMap;
 use crate::config::{ReplicaConfig, StorageConfig};
 use crate::metadata::Metadata;
-use crate::raft::Groups;
-use crate::runtime::{Seams, Tasks, memory_limit, open_files_max};
+use crate::raft::RaftGroups;
+use crate::runtime::{Env, Tasks, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
 /// two maximum-size messages.
@@ -36,18 +36,18 @@ const SEGMENTS_OPEN_MIN: usize = 16;
 const TAIL_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of concurrent maintenance writes. High enough that replicas stuck on a not yet detected
 /// loss of majority do not block the rest.
-const ASKED_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_LEADER_TASKS: usize = 256;
 
 /// Dependencies and configuration for starting the partition manager.
-pub struct PartitionsArgs {
+pub struct PartitionManagerArgs {
     /// Injected dependencies, such as the disk, the clock and the task spawner.
-    pub seams: Seams,
+    pub env: Env,
     /// The shared WAL.
     pub wal: Wal,
     /// Groups found by WAL recovery, by group id. The metadata group is ignored.
     pub recovered: BTreeMap<u64, RecoveredGroup>,
     /// Raft groups and peers.
-    pub groups: Groups,
+    pub groups: RaftGroups,
     /// The metadata group.
     pub metadata: Metadata,
     /// This broker's id.
@@ -64,111 +64,111 @@ pub struct PartitionsArgs {
 }
 
 /// State shared by the partition manager's background tasks.
-pub(crate) struct Shared {
-    args: PartitionsArgs,
+pub(crate) struct SharedContext {
+    args: PartitionManagerArgs,
     pub(super) tasks: Tasks,
-    pub(super) gate: StorageGate,
-    pub(super) broker_room: Arc<Semaphore>,
-    pub(super) copy_pace: Arc<CopyPace>,
+    pub(super) disk_guard: DiskGuard,
+    pub(super) produce_budget: Arc<Semaphore>,
+    pub(super) copy_throttle: Arc<CopyThrottle>,
     pub(super) cache: SegmentCache,
     /// Memory budget for caching the newest records of all partitions.
-    pub(super) tail_budget: TailBudget,
+    pub(super) tail_budget: TailCacheBudget,
     /// Segment data that is stored in WAL files.
     pub(super) wal_usage: WalUsage,
-    pub(super) table: Table,
+    pub(super) replicas: ReplicaMap,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     /// Replicas that were deleted from the WAL but still have files on disk.
-    pub(crate) retired: Mutex<Vec<Retired>>,
+    pub(crate) retired: Mutex<Vec<RetiredReplica>>,
     /// Why a replica could not be opened, for operators.
     pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
     /// Set once the image contains everything that was committed before this broker started.
-    pub(super) is_current: OnceCell<()>,
-    pub(super) leadership: Notify,
+    pub(super) image_refreshed: OnceCell<()>,
+    pub(super) leadership_changed: Notify,
     /// Groups whose leadership may have changed since the last report.
-    leaders: Mutex<BTreeSet<RaftGroupId>>,
+    changed_leaders: Mutex<BTreeSet<RaftGroupId>>,
     /// Notified when a replica's stored records turn out to be corrupt.
-    pub(super) damaged: Arc<Notify>,
+    pub(super) corruption_found: Arc<Notify>,
     /// Notified when a compaction round is requested.
-    pub(super) compact: Arc<Notify>,
+    pub(super) compaction_requested: Arc<Notify>,
     /// Bytes applied since the last flush.
     pub(super) dirty: Arc<AtomicU64>,
     /// When the last non-empty flush finished.
-    pub(crate) flushed: Mutex<Option<Instant>>,
+    pub(crate) last_flush: Mutex<Option<Instant>>,
     /// False if the filesystem does not support hard links.
-    has_links: AtomicBool,
+    has_hard_links: AtomicBool,
     /// True once every replica of the first image has been opened or has failed to open.
     pub(super) ready: watch::Sender<bool>,
 }
 
 /// A replica that will never run again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Retired {
+pub(crate) struct RetiredReplica {
     pub topic: TopicId,
     pub group: RaftGroupId,
     pub replica: ReplicaId,
 }
 
-impl std::ops::Deref for Shared {
-    type Target = PartitionsArgs;
-    fn deref(&self) -> &PartitionsArgs {
+impl std::ops::Deref for SharedContext {
+    type Target = PartitionManagerArgs;
+    fn deref(&self) -> &PartitionManagerArgs {
         &self.args
     }
 }
 
-impl Shared {
-    pub(super) fn new(args: PartitionsArgs, tasks: Tasks) -> Self {
+impl SharedContext {
+    pub(super) fn new(args: PartitionManagerArgs, tasks: Tasks) -> Self {
         let mut recovered = args.recovered.clone();
         recovered.remove(&RaftGroupId::METADATA.0);
         let memory = memory_limit();
         let tail_bytes = match args.tail_cache_bytes {
-            0 => memory.part(10, usize::MAX),
+            0 => memory.fraction(10, usize::MAX),
             bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
         };
-        let segments = memory.part(16, SEGMENTS_OPEN_MAX * SEGMENT_INDEX_BYTES) / SEGMENT_INDEX_BYTES;
-        let broker_bytes = memory.part(8, BROKER_BYTES_MAX).max(BROKER_BYTES_MIN);
+        let segments = memory.fraction(16, SEGMENTS_OPEN_MAX * SEGMENT_INDEX_BYTES) / SEGMENT_INDEX_BYTES;
+        let broker_bytes = memory.fraction(8, BROKER_BYTES_MAX).max(BROKER_BYTES_MIN);
         Self {
-            is_current: OnceCell::new(),
+            image_refreshed: OnceCell::new(),
             tasks,
-            gate: StorageGate::new(),
-            broker_room: Arc::new(Semaphore::new(broker_bytes)),
-            copy_pace: Arc::new(CopyPace::new(args.replica.copy_bytes_per_second)),
-            cache: SegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(read_at_once())),
-            tail_budget: TailBudget::new(tail_bytes),
+            disk_guard: DiskGuard::new(),
+            produce_budget: Arc::new(Semaphore::new(broker_bytes)),
+            copy_throttle: Arc::new(CopyThrottle::new(args.replica.copy_bytes_per_second)),
+            cache: SegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
+            tail_budget: TailCacheBudget::new(tail_bytes),
             wal_usage: WalUsage::default(),
-            table: Table::new(),
+            replicas: ReplicaMap::new(),
             recovered: Mutex::new(recovered),
             retired: Mutex::default(),
             failures: Mutex::default(),
-            leadership: Notify::new(),
-            leaders: Mutex::default(),
-            damaged: Arc::default(),
-            compact: Arc::default(),
+            leadership_changed: Notify::new(),
+            changed_leaders: Mutex::default(),
+            corruption_found: Arc::default(),
+            compaction_requested: Arc::default(),
             dirty: Arc::default(),
-            flushed: Mutex::default(),
-            has_links: AtomicBool::new(true),
+            last_flush: Mutex::default(),
+            has_hard_links: AtomicBool::new(true),
             ready: watch::Sender::new(false),
             args,
         }
     }
 
     /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        let why = "the write-ahead log cannot allocate more files, and all existing files are in use";
-        self.gate.trouble().or_else(|| self.log_is_full().then(|| why.to_owned()))
+    pub(crate) fn rejection_reason(&self) -> Option<String> {
+        let reason = "the write-ahead log cannot allocate more files, and all existing files are in use";
+        self.disk_guard.problem().or_else(|| self.is_wal_full().then(|| reason.to_owned()))
     }
 
     /// Returns true if the write-ahead log is full and cannot grow.
-    pub(crate) fn log_is_full(&self) -> bool {
-        let room = self.wal.budget();
-        room.is_cut() && room.available() == 0
+    pub(crate) fn is_wal_full(&self) -> bool {
+        let budget = self.wal.budget();
+        budget.is_reduced() && budget.available() == 0
     }
 
     /// Log settings that do not depend on a topic.
-    pub(crate) fn log_base(&self) -> LogConfig {
+    pub(crate) fn base_log_config(&self) -> LogConfig {
         let storage = &self.storage;
         // Segments can reference data in WAL files only if it is durable there.
-        let is_lent = storage.fsync && self.has_links.load(Ordering::Relaxed);
-        let write_once_bytes = if is_lent { storage.write_once_bytes } else { u64::MAX };
+        let shares_wal_files = storage.fsync && self.has_hard_links.load(Ordering::Relaxed);
+        let write_once_bytes = if shares_wal_files { storage.write_once_bytes } else { u64::MAX };
         LogConfig {
             cache: self.cache.clone(),
             wal_usage: self.wal_usage.clone(),
@@ -180,33 +180,33 @@ impl Shared {
     }
 
     pub(crate) fn lag_limits(&self) -> LagLimits {
-        isr::limits(&self.replica)
+        isr::lag_limits(&self.replica)
     }
 
     /// Runs `task` concurrently for every local leader replica. Leaders without a majority are skipped,
     /// because they cannot commit and would delay the others.
-    pub(crate) async fn ask_leaders<F>(&self, ask: impl Fn(Arc<Replica>) -> F)
+    pub(crate) async fn for_each_leader<F>(&self, task: impl Fn(Arc<Replica>) -> F)
     where
         F: Future<Output = ()>,
     {
         let can_write = |replica: &Arc<Replica>| replica.is_leader() && !replica.core().lacks_majority();
-        let leaders = self.table.by_group().into_iter().filter(can_write);
-        futures::stream::iter(leaders).for_each_concurrent(ASKED_AT_ONCE, ask).await;
+        let leaders = self.replicas.all_by_group().into_iter().filter(can_write);
+        futures::stream::iter(leaders).for_each_concurrent(MAX_CONCURRENT_LEADER_TASKS, task).await;
     }
 
     /// Reports that the leadership of a replica may have changed.
-    pub(crate) fn note_leadership(&self, group: RaftGroupId) {
-        locked(&self.leaders).insert(group);
-        self.leadership.notify_one();
+    pub(crate) fn notify_leadership_change(&self, group: RaftGroupId) {
+        locked(&self.changed_leaders).insert(group);
+        self.leadership_changed.notify_one();
     }
 
     /// Groups whose leadership may have changed since the last call.
-    pub(crate) fn take_leaders(&self) -> BTreeSet<RaftGroupId> {
-        std::mem::take(&mut *locked(&self.leaders))
+    pub(crate) fn take_changed_leaders(&self) -> BTreeSet<RaftGroupId> {
+        std::mem::take(&mut *locked(&self.changed_leaders))
     }
 
     /// Records why a replica cannot serve, and logs it once.
-    pub(crate) fn note_failure(&self, group: RaftGroupId, reason: &str) {
+    pub(crate) fn record_failure(&self, group: RaftGroupId, reason: &str) {
         let new = locked(&self.failures).insert(group, reason.to_owned()).as_deref() != Some(reason);
         if new {
             tracing::error!(raft_group = %group, reason, "replica is unavailable");
@@ -215,7 +215,7 @@ impl Shared {
 
     /// Closes an open replica.
     pub(crate) async fn close(&self, replica: &Replica) {
-        self.table.remove(replica);
+        self.replicas.remove(replica);
         replica.core().stop.cancel();
         self.groups.close(replica.group()).await;
         // After this no flush of the replica runs or starts, so its files may be removed.
@@ -228,41 +228,41 @@ impl Shared {
 
     /// Returns true until the replica is closed by [`SharedContext::close`].
     pub(crate) fn is_open(&self, replica: &Arc<Replica>) -> bool {
-        self.table.of_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
+        self.replicas.get_by_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
     }
 
     /// Detects whether the filesystem supports hard links. Without them, segments cannot share files with the
     /// WAL.
-    pub(super) async fn learn_links(&self) {
-        let (disk, root) = (self.seams.disk.clone(), self.root.clone());
-        let found = self.seams.io.run(move || disk::has_links(disk.as_ref(), &root)).await;
-        let has_links = found.unwrap_or(true);
-        if !has_links {
+    pub(super) async fn detect_hard_links(&self) {
+        let (disk, root) = (self.env.disk.clone(), self.root.clone());
+        let found = self.env.io.run(move || disk::supports_hard_links(disk.as_ref(), &root)).await;
+        let has_hard_links = found.unwrap_or(true);
+        if !has_hard_links {
             let data_dir = self.root.display();
             tracing::warn!(%data_dir, "filesystem does not support hard links: large batches are written twice");
         }
-        self.has_links.store(has_links, Ordering::Relaxed);
+        self.has_hard_links.store(has_hard_links, Ordering::Relaxed);
     }
 
     pub(super) fn watch_disk(&self) {
         let storage = &self.storage;
-        let marks = RoomMarks {
+        let watermarks = DiskWatermarks {
             reject_bytes: storage.reject_free_bytes,
             reject_percent: u64::from(storage.reject_free_percent),
         };
         let volume =
-            Volume { disk: self.seams.disk.clone(), io: self.seams.io.clone(), path: self.root.clone() };
-        self.gate.guard(volume, marks);
-        self.gate.watch(&self.tasks);
+            WatchedVolume { disk: self.env.disk.clone(), io: self.env.io.clone(), path: self.root.clone() };
+        self.disk_guard.set_volume(volume, watermarks);
+        self.disk_guard.spawn_monitor(&self.tasks);
     }
 
     /// Signals that every replica of the first image has been opened or has failed to open.
-    pub(crate) fn note_ready(&self) {
+    pub(crate) fn mark_ready(&self) {
         self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
     }
 }
 
 /// Maximum number of old segments kept open for readers: each may also hold a few WAL files open.
-fn read_at_once() -> usize {
+fn max_open_segments() -> usize {
     usize::try_from(open_files_max() / 32).unwrap_or(usize::MAX).max(1)
 }

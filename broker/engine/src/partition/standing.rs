@@ -8,54 +8,60 @@ use super::isr::VoterProgress;
 
 /// Replication health of a partition, as last measured by its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum PartitionHealth {
     /// All replicas are in sync.
-    Whole,
+    Healthy,
     /// Some replicas are not in sync.
-    Behind,
+    UnderReplicated,
     /// This replica is not the leader, was only just elected, or has not had a response from every replica
     /// yet.
     Unknown,
     /// Fewer than `min_insync_replicas` replicas are in sync, so writes with `acks=all` are rejected.
-    TooFew,
+    UnderMinIsr,
     /// A majority of the replicas is down, so nothing can be committed.
     NoMajority,
 }
 
-impl Standing {
-    const ALL: [Self; 5] = [Self::Whole, Self::Behind, Self::Unknown, Self::TooFew, Self::NoMajority];
+impl PartitionHealth {
+    const ALL: [Self; 5] =
+        [Self::Healthy, Self::UnderReplicated, Self::Unknown, Self::UnderMinIsr, Self::NoMajority];
 
     /// Returns the stable numeric code used in messages between brokers.
     #[must_use]
-    pub fn number(self) -> u32 {
+    pub fn code(self) -> u32 {
         match self {
             Self::Unknown => 0,
-            Self::Whole => 1,
-            Self::Behind => 2,
-            Self::TooFew => 3,
+            Self::Healthy => 1,
+            Self::UnderReplicated => 2,
+            Self::UnderMinIsr => 3,
             Self::NoMajority => 4,
         }
     }
 
     /// Decodes a numeric code. Codes from newer brokers map to `Unknown`.
     #[must_use]
-    pub fn from_number(number: u32) -> Self {
-        Self::ALL.into_iter().find(|standing| standing.number() == number).unwrap_or(Self::Unknown)
+    pub fn from_code(code: u32) -> Self {
+        Self::ALL.into_iter().find(|health| health.code() == code).unwrap_or(Self::Unknown)
     }
 
     /// Derives the health from the voters' progress, the ISR size `in_sync` and the required minimum
     /// `min_isr`.
-    pub(crate) fn of(leader: ReplicaId, voters: &[VoterProgress], in_sync: usize, least: usize) -> Self {
-        let there = voters.iter().filter(|voter| voter.alive || voter.replica == leader).count();
-        let is_heard = |voter: &VoterProgress| voter.replica == leader || voter.matched.is_some();
-        if there <= voters.len() / 2 {
+    pub(crate) fn from_progress(
+        leader: ReplicaId,
+        voters: &[VoterProgress],
+        in_sync: usize,
+        min_isr: usize,
+    ) -> Self {
+        let available = voters.iter().filter(|voter| voter.alive || voter.replica == leader).count();
+        let has_responded = |voter: &VoterProgress| voter.replica == leader || voter.matched.is_some();
+        if available <= voters.len() / 2 {
             Self::NoMajority
-        } else if in_sync < least {
-            Self::TooFew
+        } else if in_sync < min_isr {
+            Self::UnderMinIsr
         } else if in_sync < voters.len() {
-            Self::Behind
-        } else if voters.iter().all(is_heard) {
-            Self::Whole
+            Self::UnderReplicated
+        } else if voters.iter().all(has_responded) {
+            Self::Healthy
         } else {
             Self::Unknown
         }
@@ -65,27 +71,29 @@ impl Standing {
 /// The last measured health and the term in which it was measured. A measurement from an earlier term is not
 /// valid for the current one.
 #[derive(Debug, Default)]
-pub(crate) struct Measured(AtomicU64);
+pub(crate) struct HealthMeasurement(AtomicU64);
 
 /// Number of low bits that hold the [`PartitionHealth`] code.
-const BITS: u32 = 3;
-const MASK: u64 = (1 << BITS) - 1;
+const CODE_BITS: u32 = 3;
+const CODE_MASK: u64 = (1 << CODE_BITS) - 1;
 
-impl Measured {
-    pub(crate) fn set(&self, term: u64, standing: Standing) {
-        self.0.store(term << BITS | u64::from(standing.number()), Ordering::Relaxed);
+impl HealthMeasurement {
+    pub(crate) fn set(&self, term: u64, health: PartitionHealth) {
+        self.0.store(term << CODE_BITS | u64::from(health.code()), Ordering::Relaxed);
     }
 
     /// Returns the last measurement regardless of term. Useful as a cheap check before reading the current
     /// term.
-    pub(crate) fn last(&self) -> Standing {
-        Standing::from_number(u32::try_from(self.0.load(Ordering::Relaxed) & MASK).unwrap_or_default())
+    pub(crate) fn last(&self) -> PartitionHealth {
+        PartitionHealth::from_code(
+            u32::try_from(self.0.load(Ordering::Relaxed) & CODE_MASK).unwrap_or_default(),
+        )
     }
 
-    pub(crate) fn get(&self, term: u64) -> Standing {
+    pub(crate) fn get(&self, term: u64) -> PartitionHealth {
         let measured = self.0.load(Ordering::Relaxed);
-        let standing = Standing::from_number(u32::try_from(measured & MASK).unwrap_or_default());
-        if measured >> BITS == term { standing } else { Standing::Unknown }
+        let health = PartitionHealth::from_code(u32::try_from(measured & CODE_MASK).unwrap_or_default());
+        if measured >> CODE_BITS == term { health } else { PartitionHealth::Unknown }
     }
 }
 
@@ -93,35 +101,35 @@ impl Measured {
 mod tests {
     use super::*;
 
-    fn of(others: [(Option<u64>, bool); 2], in_sync: usize, least: usize) -> Standing {
+    fn health_with(others: [(Option<u64>, bool); 2], in_sync: usize, min_isr: usize) -> PartitionHealth {
         let other = |(id, (matched, alive))| VoterProgress { replica: ReplicaId(id), matched, alive };
         let leader = VoterProgress { replica: ReplicaId(1), matched: None, alive: true };
         let voters: Vec<_> = std::iter::once(leader).chain((2..).zip(others).map(other)).collect();
-        Standing::of(ReplicaId(1), &voters, in_sync, least)
+        PartitionHealth::from_progress(ReplicaId(1), &voters, in_sync, min_isr)
     }
 
     #[test]
-    fn a_partition_is_whole_only_by_the_proof_of_every_replica() {
-        let (here, gone, new) = ((Some(5), true), (Some(5), false), (None, true));
-        assert_eq!(of([here, here], 3, 2), Standing::Whole);
+    fn partition_is_healthy_only_after_every_replica_responds() {
+        let (alive, dead, new) = ((Some(5), true), (Some(5), false), (None, true));
+        assert_eq!(health_with([alive, alive], 3, 2), PartitionHealth::Healthy);
         assert_eq!(
-            of([here, new], 3, 2),
-            Standing::Unknown,
+            health_with([alive, new], 3, 2),
+            PartitionHealth::Unknown,
             "a replica in its grace period is in sync but unconfirmed"
         );
-        assert_eq!(of([here, gone], 2, 2), Standing::Behind);
-        assert_eq!(of([here, gone], 2, 3), Standing::TooFew);
-        assert_eq!(of([gone, gone], 1, 1), Standing::NoMajority);
+        assert_eq!(health_with([alive, dead], 2, 2), PartitionHealth::UnderReplicated);
+        assert_eq!(health_with([alive, dead], 2, 3), PartitionHealth::UnderMinIsr);
+        assert_eq!(health_with([dead, dead], 1, 1), PartitionHealth::NoMajority);
     }
 
     #[test]
-    fn a_measurement_holds_for_its_term_and_numbers_read_back() {
-        let measured = Measured::default();
-        assert_eq!(measured.get(1), Standing::Unknown);
-        for standing in Standing::ALL {
-            measured.set(7, standing);
-            assert_eq!((measured.get(7), measured.get(8)), (standing, Standing::Unknown));
+    fn measurement_is_valid_only_for_its_term() {
+        let measured = HealthMeasurement::default();
+        assert_eq!(measured.get(1), PartitionHealth::Unknown);
+        for health in PartitionHealth::ALL {
+            measured.set(7, health);
+            assert_eq!((measured.get(7), measured.get(8)), (health, PartitionHealth::Unknown));
         }
-        assert_eq!(Standing::from_number(99), Standing::Unknown);
+        assert_eq!(PartitionHealth::from_code(99), PartitionHealth::Unknown);
     }
 }

@@ -47,33 +47,33 @@ pub(crate) enum StateFileError {
 impl StateFileError {
     /// Returns true if the error is due to exhausted disk space or file descriptors, so that a retry may
     /// succeed.
-    pub(crate) fn is_shortage(&self) -> bool {
+    pub(crate) fn is_resource_exhausted(&self) -> bool {
         match self {
-            Self::Segments(error) => error.is_shortage(),
-            Self::Write(error) => error.is_shortage(),
-            Self::Read { source: FrameError::Disk(error), .. } => error.is_shortage(),
+            Self::Segments(error) => error.is_resource_exhausted(),
+            Self::Write(error) => error.is_resource_exhausted(),
+            Self::Read { source: FrameError::Disk(error), .. } => error.is_resource_exhausted(),
             Self::Read { .. } | Self::Decode { .. } => false,
         }
     }
 }
 
-fn path_of(dir: &Path, index: u64) -> PathBuf {
+fn state_file_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("state-{index}.snap"))
 }
 
-fn parse(name: &str) -> Option<u64> {
+fn parse_index(name: &str) -> Option<u64> {
     name.strip_prefix("state-")?.strip_suffix(".snap")?.parse().ok()
 }
 
 /// Writes a manifest to its state file; durable when this returns.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<(), DiskError> {
-    let index = manifest.last.map_or(0, |last| last.index);
-    write_framed(disk, &path_of(dir, index), MAGIC, VERSION, &manifest.encode())
+    let index = manifest.last_applied.map_or(0, |last| last.index);
+    write_framed(disk, &state_file_path(dir, index), MAGIC, VERSION, &manifest.encode())
 }
 
 /// Reads the state file named by a checkpoint.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Manifest, StateFileError> {
-    let path = path_of(dir, index);
+    let path = state_file_path(dir, index);
     let (_, payload) = read_framed(disk, &path, MAGIC)
         .map_err(|source| StateFileError::Read { path: path.clone(), source })?;
     Manifest::decode(&payload).map_err(|source| StateFileError::Decode { path, source })
@@ -82,10 +82,10 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Manifest, 
 /// Removes all state files except those that the two retained checkpoints reference, and the compacted-away
 /// segments that neither needs. A state file that cannot be removed wastes a few kilobytes until the next
 /// flush.
-pub(crate) fn keep_two(log: &ReplicaLog, newest: &Manifest) {
-    let kept = log.note_state_file((newest.last.map_or(0, |last| last.index), newest.replacements));
+pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &Manifest) {
+    let kept = log.record_state_file((newest.last_applied.map_or(0, |last| last.index), newest.replacements));
     let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();
-    if let Err(error) = remove_others(log.seams.disk.as_ref(), &log.seams.identity.dir, &indexes) {
+    if let Err(error) = remove_all_except(log.env.disk.as_ref(), &log.env.identity.dir, &indexes) {
         tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove old state files");
     }
     let oldest = kept.first().filter(|_| kept.len() == 2);
@@ -96,12 +96,12 @@ pub(crate) fn keep_two(log: &ReplicaLog, newest: &Manifest) {
     }
 }
 
-fn remove_others(disk: &dyn Disk, dir: &Path, kept: &[u64]) -> Result<(), DiskError> {
+fn remove_all_except(disk: &dyn Disk, dir: &Path, kept: &[u64]) -> Result<(), DiskError> {
     if kept.len() < 2 {
         return Ok(());
     }
     for entry in disk.list(dir)? {
-        if parse(&entry.name).is_some_and(|index| !kept.contains(&index)) {
+        if parse_index(&entry.name).is_some_and(|index| !kept.contains(&index)) {
             disk.remove(&dir.join(&entry.name))?;
         }
     }
@@ -113,11 +113,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_indexes_belong_together() {
-        let path = path_of(Path::new("/g"), 42);
+    fn file_name_round_trips_raft_index() {
+        let path = state_file_path(Path::new("/g"), 42);
         assert_eq!(path, Path::new("/g/state-42.snap"));
-        assert_eq!(parse("state-42.snap"), Some(42));
-        assert_eq!(parse("state-42.snap.tmp"), None);
-        assert_eq!(parse("00000000000000000000.log"), None);
+        assert_eq!(parse_index("state-42.snap"), Some(42));
+        assert_eq!(parse_index("state-42.snap.tmp"), None);
+        assert_eq!(parse_index("00000000000000000000.log"), None);
     }
 }

@@ -3,7 +3,7 @@
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::replica::Replica;
-use crate::raft::{GroupStatus, Role};
+use crate::raft::{GroupStatus, RaftRole};
 
 /// State of one replica.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub struct ReplicaStatus {
     /// This replica's id.
     pub replica: ReplicaId,
     /// This replica's Raft role; `None` if the group has stopped.
-    pub role: Option<Role>,
+    pub role: Option<RaftRole>,
     /// The leader, if this replica knows it.
     pub leader: Option<(ReplicaId, BrokerId)>,
     /// The current leader epoch as known to this replica.

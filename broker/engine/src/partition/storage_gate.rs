@@ -17,20 +17,20 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use disk::{Disk, DiskError, Io, Reserve, Space, locked};
+use disk::{Disk, DiskError, FilesystemSpace, FreeSpaceReserve, Io, locked};
 
 use crate::runtime::{Tasks, open_files_max};
 
 /// Interval between queries of the free space. In between, applied bytes are subtracted.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Appends up to this size are accepted even on a full disk, because they may carry the command that deletes
 /// old records.
-const SMALL_BYTES: usize = 1 << 10;
+const ALWAYS_ACCEPTED_BYTES: usize = 1 << 10;
 
 /// State of the free space on the data directory's filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DiskRoom {
+pub enum DiskSpaceState {
     /// There is enough free space.
     Ample,
     /// Space is low, so retention runs immediately.
@@ -44,7 +44,7 @@ pub enum DiskRoom {
 /// Free space thresholds. Produce requests are rejected below the *smaller* of `reject_bytes` and
 /// `reject_percent` of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RoomMarks {
+pub struct DiskWatermarks {
     /// Produce requests are rejected when fewer bytes are free.
     pub reject_bytes: u64,
     /// Produce requests are rejected when less than this percentage (0 to 100) of the filesystem is free.
@@ -52,52 +52,53 @@ pub struct RoomMarks {
 }
 
 /// Upper bound of the critical threshold, below which followers accept no records.
-const CRITICAL_BYTES: u64 = 256 * 1024 * 1024;
+const MAX_CRITICAL_BYTES: u64 = 256 * 1024 * 1024;
 
-impl RoomMarks {
-    fn reject(&self, total: u64) -> u64 {
-        Reserve { bytes: self.reject_bytes, percent: self.reject_percent }.on(total)
+impl DiskWatermarks {
+    fn reject_threshold(&self, total: u64) -> u64 {
+        FreeSpaceReserve { bytes: self.reject_bytes, percent: self.reject_percent }.bytes_for(total)
     }
 
-    fn critical(&self, total: u64) -> u64 {
-        CRITICAL_BYTES.min(self.reject(total) / 4)
+    fn critical_threshold(&self, total: u64) -> u64 {
+        MAX_CRITICAL_BYTES.min(self.reject_threshold(total) / 4)
     }
 
     /// Returns the bytes that copies for new replicas must leave free, so that they never cause or prolong
     /// the rejection of produce requests.
-    fn newcomers(&self, total: u64) -> u64 {
-        let reject = self.reject(total);
+    fn new_replica_threshold(&self, total: u64) -> u64 {
+        let reject = self.reject_threshold(total);
         reject.saturating_add(reject / 8)
     }
 
     /// Returns the bytes that records may never use.
-    fn last(&self, total: u64) -> u64 {
-        self.critical(total) / 2
+    fn hard_reserve(&self, total: u64) -> u64 {
+        self.critical_threshold(total) / 2
     }
 
     /// Classifies the free space. Retention is forced below twice the reject threshold. To prevent flapping,
     /// the state improves only when the free space is a sixteenth above a threshold.
     #[must_use]
-    pub fn judge(&self, space: Space, before: DiskRoom) -> DiskRoom {
-        let reject = self.reject(space.total);
+    pub fn classify(&self, space: FilesystemSpace, previous: DiskSpaceState) -> DiskSpaceState {
+        let reject = self.reject_threshold(space.total);
         let low = reject.saturating_mul(2);
-        let with_margin =
-            |mark: u64, state: DiskRoom| if before >= state { mark.saturating_add(mark / 16) } else { mark };
-        if space.free < with_margin(self.critical(space.total), DiskRoom::Critical) {
-            DiskRoom::Critical
-        } else if space.free < with_margin(reject, DiskRoom::Refusing) {
-            DiskRoom::Refusing
-        } else if space.free < with_margin(low, DiskRoom::Low) {
-            DiskRoom::Low
+        let with_margin = |threshold: u64, state: DiskSpaceState| {
+            if previous >= state { threshold.saturating_add(threshold / 16) } else { threshold }
+        };
+        if space.free < with_margin(self.critical_threshold(space.total), DiskSpaceState::Critical) {
+            DiskSpaceState::Critical
+        } else if space.free < with_margin(reject, DiskSpaceState::Refusing) {
+            DiskSpaceState::Refusing
+        } else if space.free < with_margin(low, DiskSpaceState::Low) {
+            DiskSpaceState::Low
         } else {
-            DiskRoom::Ample
+            DiskSpaceState::Ample
         }
     }
 }
 
 /// The filesystem to watch.
 #[derive(Debug, Clone)]
-pub struct Volume {
+pub struct WatchedVolume {
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
     /// Runs blocking `disk` calls for async code.
@@ -108,90 +109,90 @@ pub struct Volume {
 
 /// Tracks free disk space and decides whether records may be written. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct StorageGate(Arc<State>);
+pub struct DiskGuard(Arc<DiskGuardState>);
 
 #[derive(Debug, Default)]
-struct State {
-    room: AtomicU8,
-    watched: OnceLock<(Volume, RoomMarks)>,
+struct DiskGuardState {
+    space_state: AtomicU8,
+    watched: OnceLock<(WatchedVolume, DiskWatermarks)>,
     /// Free space at the last query, minus what was applied since; `None` before the first query.
-    space: Mutex<Option<Space>>,
+    space: Mutex<Option<FilesystemSpace>>,
     /// Bytes reserved for snapshot transfers in progress and not yet written. Modified only while `space` is
     /// locked.
-    promised: AtomicU64,
+    reserved: AtomicU64,
     /// Number of replicas without disk space for their next entry.
-    without_room: AtomicUsize,
+    waiting_for_space: AtomicUsize,
     /// Number of replicas without a file descriptor for their next segment.
-    without_descriptor: AtomicUsize,
+    waiting_for_descriptor: AtomicUsize,
 }
 
 /// The resource that a replica needs in order to store its next entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shortage {
+pub(crate) enum ExhaustedResource {
     /// Disk space, which all replicas share.
-    Room,
+    DiskSpace,
     /// File descriptors. Replicas whose segment is already open are not affected.
-    Descriptor,
+    FileDescriptor,
 }
 
-impl Shortage {
+impl ExhaustedResource {
     /// Determines the exhausted resource from the disk error in the error's source chain.
-    pub(crate) fn of(shortage: &(dyn Error + 'static)) -> Self {
-        let mut cause = Some(shortage);
+    pub(crate) fn from_error(root: &(dyn Error + 'static)) -> Self {
+        let mut cause = Some(root);
         while let Some(error) = cause {
-            if matches!(error.downcast_ref(), Some(DiskError::TooManyOpen { .. })) {
-                return Self::Descriptor;
+            if matches!(error.downcast_ref(), Some(DiskError::TooManyOpenFiles { .. })) {
+                return Self::FileDescriptor;
             }
             cause = error.source();
         }
-        Self::Room
+        Self::DiskSpace
     }
 }
 
 /// Counts a replica as stalled on an exhausted resource until it is dropped.
 #[derive(Debug)]
-pub(crate) struct ShortageGuard(StorageGate, Shortage);
+pub(crate) struct ExhaustionGuard(DiskGuard, ExhaustedResource);
 
-impl Drop for ShortageGuard {
+impl Drop for ExhaustionGuard {
     fn drop(&mut self) {
-        self.0.count(self.1).fetch_sub(1, Ordering::Relaxed);
+        self.0.waiter_count(self.1).fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Disk space reserved for the rest of a snapshot transfer, released on drop. Concurrent transfers cannot
 /// reserve more than is available, so none of them stalls halfway because of another.
 #[derive(Debug)]
-pub(crate) struct CopyRoom {
-    gate: StorageGate,
-    mark: fn(&RoomMarks, u64) -> u64,
-    left: u64,
+pub(crate) struct CopyReservation {
+    guard: DiskGuard,
+    threshold: fn(&DiskWatermarks, u64) -> u64,
+    remaining: u64,
 }
 
-impl CopyRoom {
+impl CopyReservation {
     /// Consumes space for the next chunk. Returns false if appended records have used up the space in the
     /// meantime.
-    pub(crate) fn take(&mut self, bytes: u64) -> bool {
-        let taken = self.gate.take_above(self.mark, bytes);
-        if taken {
-            self.give_back(bytes.min(self.left));
+    pub(crate) fn consume(&mut self, bytes: u64) -> bool {
+        let allocated = self.guard.allocate_above(self.threshold, bytes);
+        if allocated {
+            self.release(bytes.min(self.remaining));
         }
-        taken
+        allocated
     }
 
-    fn give_back(&mut self, bytes: u64) {
-        let _space = locked(&self.gate.0.space);
-        self.gate.0.promised.fetch_sub(bytes, Ordering::Relaxed);
-        self.left -= bytes;
+    fn release(&mut self, bytes: u64) {
+        let _space = locked(&self.guard.0.space);
+        self.guard.0.reserved.fetch_sub(bytes, Ordering::Relaxed);
+        self.remaining -= bytes;
     }
 }
 
-impl Drop for CopyRoom {
+impl Drop for CopyReservation {
     fn drop(&mut self) {
-        self.give_back(self.left);
+        self.release(self.remaining);
     }
 }
 
-impl StorageGate {
+impl DiskGuard {
     /// Creates a guard that watches no disk yet and accepts everything.
     #[must_use]
     pub fn new() -> Self {
@@ -200,39 +201,39 @@ impl StorageGate {
 
     /// Returns the current disk space state.
     #[must_use]
-    pub fn room(&self) -> DiskRoom {
-        match self.0.room.load(Ordering::Relaxed) {
-            0 => DiskRoom::Ample,
-            1 => DiskRoom::Low,
-            2 => DiskRoom::Refusing,
-            _ => DiskRoom::Critical,
+    pub fn space_state(&self) -> DiskSpaceState {
+        match self.0.space_state.load(Ordering::Relaxed) {
+            0 => DiskSpaceState::Ample,
+            1 => DiskSpaceState::Low,
+            2 => DiskSpaceState::Refusing,
+            _ => DiskSpaceState::Critical,
         }
     }
 
     /// Returns true if produce requests are rejected.
     #[must_use]
-    pub fn refuses(&self) -> bool {
-        self.room() >= DiskRoom::Refusing
+    pub fn rejects_produce(&self) -> bool {
+        self.space_state() >= DiskSpaceState::Refusing
     }
 
     /// Describes the current lack of disk space or file descriptors, or returns `None` if there is no
     /// problem.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
-        let waiting = |lack| self.count(lack).load(Ordering::Relaxed);
-        match self.room() {
-            _ if waiting(Shortage::Room) > 0 => {
-                Some(format!("{} replicas are waiting for disk space", waiting(Shortage::Room)))
+    pub fn problem(&self) -> Option<String> {
+        let waiting = |resource| self.waiter_count(resource).load(Ordering::Relaxed);
+        match self.space_state() {
+            _ if waiting(ExhaustedResource::DiskSpace) > 0 => {
+                Some(format!("{} replicas are waiting for disk space", waiting(ExhaustedResource::DiskSpace)))
             }
-            _ if waiting(Shortage::Descriptor) > 0 => Some(format!(
+            _ if waiting(ExhaustedResource::FileDescriptor) > 0 => Some(format!(
                 "too many open files: {} replicas are waiting for a file descriptor, the limit is {} \
                      (ulimit -n)",
-                waiting(Shortage::Descriptor),
+                waiting(ExhaustedResource::FileDescriptor),
                 open_files_max()
             )),
-            DiskRoom::Ample | DiskRoom::Low => None,
-            DiskRoom::Refusing => Some("disk space is low: produce requests are rejected".to_owned()),
-            DiskRoom::Critical => Some(
+            DiskSpaceState::Ample | DiskSpaceState::Low => None,
+            DiskSpaceState::Refusing => Some("disk space is low: produce requests are rejected".to_owned()),
+            DiskSpaceState::Critical => Some(
                 "disk space is critically low: produce requests are rejected and replication to this \
                      broker is paused"
                     .to_owned(),
@@ -241,23 +242,24 @@ impl StorageGate {
     }
 
     /// Sets the state; used by the monitor and by tests.
-    pub fn set(&self, room: DiskRoom) {
-        let value = match room {
-            DiskRoom::Ample => 0,
-            DiskRoom::Low => 1,
-            DiskRoom::Refusing => 2,
-            DiskRoom::Critical => 3,
+    pub fn set(&self, state: DiskSpaceState) {
+        let value = match state {
+            DiskSpaceState::Ample => 0,
+            DiskSpaceState::Low => 1,
+            DiskSpaceState::Refusing => 2,
+            DiskSpaceState::Critical => 3,
         };
-        self.0.room.store(value, Ordering::Relaxed);
+        self.0.space_state.store(value, Ordering::Relaxed);
     }
 
     /// Checks whether a follower can accept this many bytes of records from its leader.
     ///
     /// # Errors
     /// The reason for the rejection, which the leader logs.
-    pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
-        let is_short = self.room() == DiskRoom::Critical || self.0.without_room.load(Ordering::Relaxed) > 0;
-        if bytes <= SMALL_BYTES || !is_short {
+    pub(crate) fn check_append(&self, bytes: usize) -> Result<(), String> {
+        let is_full = self.space_state() == DiskSpaceState::Critical
+            || self.0.waiting_for_space.load(Ordering::Relaxed) > 0;
+        if bytes <= ALWAYS_ACCEPTED_BYTES || !is_full {
             return Ok(());
         }
         Err("the follower's disk is full".to_owned())
@@ -265,99 +267,111 @@ impl StorageGate {
 
     /// Reserves space for a snapshot transfer, or returns `None` if there is not enough. A new replica must
     /// leave the whole reserve free, and an existing replica only the critical threshold.
-    pub(crate) fn promise(&self, bytes: u64, is_newcomer: bool) -> Option<CopyRoom> {
-        let mark = if is_newcomer { RoomMarks::newcomers } else { RoomMarks::critical };
+    pub(crate) fn reserve_for_copy(&self, bytes: u64, is_new_replica: bool) -> Option<CopyReservation> {
+        let threshold = if is_new_replica {
+            DiskWatermarks::new_replica_threshold
+        } else {
+            DiskWatermarks::critical_threshold
+        };
         let space = locked(&self.0.space);
-        let fits = self.left_above(mark, *space).is_none_or(|left| left >= bytes);
+        let fits = self.available_above(threshold, *space).is_none_or(|remaining| remaining >= bytes);
         fits.then(|| {
-            self.0.promised.fetch_add(bytes, Ordering::Relaxed);
-            CopyRoom { gate: self.clone(), mark, left: bytes }
+            self.0.reserved.fetch_add(bytes, Ordering::Relaxed);
+            CopyReservation { guard: self.clone(), threshold, remaining: bytes }
         })
     }
 
     /// Returns the bytes available to new replicas, or `None` before the first query of the disk.
     #[must_use]
-    pub fn room_for_newcomers(&self) -> Option<u64> {
+    pub fn space_for_new_replicas(&self) -> Option<u64> {
         let space = *locked(&self.0.space);
-        self.left_above(RoomMarks::newcomers, space)
+        self.available_above(DiskWatermarks::new_replica_threshold, space)
     }
 
-    fn left_above(&self, mark: fn(&RoomMarks, u64) -> u64, space: Option<Space>) -> Option<u64> {
-        let ((_, marks), space) = (self.0.watched.get()?, space?);
-        let taken = mark(marks, space.total).saturating_add(self.0.promised.load(Ordering::Relaxed));
-        Some(space.free.saturating_sub(taken))
+    fn available_above(
+        &self,
+        threshold: fn(&DiskWatermarks, u64) -> u64,
+        space: Option<FilesystemSpace>,
+    ) -> Option<u64> {
+        let ((_, watermarks), space) = (self.0.watched.get()?, space?);
+        let unavailable =
+            threshold(watermarks, space.total).saturating_add(self.0.reserved.load(Ordering::Relaxed));
+        Some(space.free.saturating_sub(unavailable))
     }
 
     /// Accounts for records that are about to be applied. Returns false if they would use the hard reserve.
-    pub(crate) fn take(&self, bytes: u64) -> bool {
-        self.take_above(RoomMarks::last, bytes)
+    pub(crate) fn try_allocate(&self, bytes: u64) -> bool {
+        self.allocate_above(DiskWatermarks::hard_reserve, bytes)
     }
 
-    fn take_above(&self, mark: fn(&RoomMarks, u64) -> u64, bytes: u64) -> bool {
-        let Some((_, marks)) = self.0.watched.get().filter(|_| bytes > 0) else { return true };
-        let left = {
+    fn allocate_above(&self, threshold: fn(&DiskWatermarks, u64) -> u64, bytes: u64) -> bool {
+        let Some((_, watermarks)) = self.0.watched.get().filter(|_| bytes > 0) else { return true };
+        let remaining = {
             let mut space = locked(&self.0.space);
             let Some(space) = space.as_mut() else { return true };
-            if space.free < mark(marks, space.total).saturating_add(bytes) {
+            if space.free < threshold(watermarks, space.total).saturating_add(bytes) {
                 return false;
             }
             space.free -= bytes;
-            assert!(space.free >= marks.last(space.total), "records must not use the hard reserve");
+            assert!(
+                space.free >= watermarks.hard_reserve(space.total),
+                "records must not use the hard reserve"
+            );
             *space
         };
-        self.note(marks.judge(left, self.room()), left);
+        self.update_state(watermarks.classify(remaining, self.space_state()), remaining);
         true
     }
 
     /// Counts a replica that cannot store its next entry.
-    pub(crate) fn count_shortage(&self, lack: Shortage) -> ShortageGuard {
-        self.count(lack).fetch_add(1, Ordering::Relaxed);
-        ShortageGuard(self.clone(), lack)
+    pub(crate) fn record_exhaustion(&self, resource: ExhaustedResource) -> ExhaustionGuard {
+        self.waiter_count(resource).fetch_add(1, Ordering::Relaxed);
+        ExhaustionGuard(self.clone(), resource)
     }
 
     /// Returns true if replicas are waiting for a file descriptor. No partition may open its first segment
     /// until they have one.
     pub(crate) fn lacks_descriptors(&self) -> bool {
-        self.0.without_descriptor.load(Ordering::Relaxed) > 0
+        self.0.waiting_for_descriptor.load(Ordering::Relaxed) > 0
     }
 
-    fn count(&self, lack: Shortage) -> &AtomicUsize {
-        match lack {
-            Shortage::Room => &self.0.without_room,
-            Shortage::Descriptor => &self.0.without_descriptor,
+    fn waiter_count(&self, resource: ExhaustedResource) -> &AtomicUsize {
+        match resource {
+            ExhaustedResource::DiskSpace => &self.0.waiting_for_space,
+            ExhaustedResource::FileDescriptor => &self.0.waiting_for_descriptor,
         }
     }
 
     /// Sets the filesystem to watch. Until this is called, all writes are allowed.
-    pub fn guard(&self, volume: Volume, marks: RoomMarks) {
+    pub fn set_volume(&self, volume: WatchedVolume, watermarks: DiskWatermarks) {
         // The watched volume never changes while the broker runs.
-        let _ = self.0.watched.set((volume, marks));
+        let _ = self.0.watched.set((volume, watermarks));
     }
 
     /// Queries the free space every second until the tasks' scope ends.
-    pub fn watch(&self, tasks: &Tasks) {
-        let gate = self.clone();
+    pub fn spawn_monitor(&self, tasks: &Tasks) {
+        let guard = self.clone();
         let stop = tasks.token();
         tasks.spawn("disk-space", 0, async move {
-            let mut ticks = tokio::time::interval(LOOK_EVERY);
+            let mut ticks = tokio::time::interval(POLL_INTERVAL);
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     _ = ticks.tick() => {}
                 }
-                gate.look().await;
+                guard.refresh().await;
             }
         });
     }
 
     /// Queries the free space.
-    pub(crate) async fn look(&self) {
-        let Some((Volume { disk, io, path }, marks)) = self.0.watched.get() else { return };
+    pub(crate) async fn refresh(&self) {
+        let Some((WatchedVolume { disk, io, path }, watermarks)) = self.0.watched.get() else { return };
         let (disk, path) = (disk.clone(), path.clone());
         match io.run(move || disk.space(&path)).await {
             Ok(space) => {
                 *locked(&self.0.space) = Some(space);
-                self.note(marks.judge(space, self.room()), space);
+                self.update_state(watermarks.classify(space, self.space_state()), space);
             }
             Err(error) => tracing::warn!(%error, "failed to query free disk space"),
         }
@@ -369,22 +383,22 @@ impl StorageGate {
         locked(&self.0.space).map(|space| space.total)
     }
 
-    fn note(&self, room: DiskRoom, space: Space) {
-        let before = self.room();
-        if room == before {
+    fn update_state(&self, state: DiskSpaceState, space: FilesystemSpace) {
+        let previous = self.space_state();
+        if state == previous {
             return;
         }
-        self.set(room);
-        match room {
-            DiskRoom::Critical => tracing::error!(
+        self.set(state);
+        match state {
+            DiskSpaceState::Critical => tracing::error!(
                 free_bytes = space.free,
                 "disk space is critically low: rejecting produce requests and pausing replication to \
                      this broker"
             ),
-            DiskRoom::Refusing if before < room => {
+            DiskSpaceState::Refusing if previous < state => {
                 tracing::error!(free_bytes = space.free, "disk is almost full: rejecting produce requests");
             }
-            _ => tracing::info!(free_bytes = space.free, state = ?room, "disk space state changed"),
+            _ => tracing::info!(free_bytes = space.free, state = ?state, "disk space state changed"),
         }
     }
 }
@@ -394,92 +408,114 @@ mod tests {
     use super::*;
 
     const GIB: u64 = 1 << 30;
-    const MARKS: RoomMarks = RoomMarks { reject_bytes: GIB, reject_percent: 5 };
+    const WATERMARKS: DiskWatermarks = DiskWatermarks { reject_bytes: GIB, reject_percent: 5 };
 
     #[test]
-    fn the_smaller_mark_counts() {
-        let large = Space { free: GIB - 1, total: 1000 * GIB };
-        assert_eq!(MARKS.judge(large, DiskRoom::Ample), DiskRoom::Refusing);
-        let small = Space { free: GIB - 1, total: 10 * GIB };
-        assert_eq!(MARKS.judge(small, DiskRoom::Ample), DiskRoom::Low);
+    fn smaller_of_byte_and_percent_threshold_applies() {
+        let large = FilesystemSpace { free: GIB - 1, total: 1000 * GIB };
+        assert_eq!(WATERMARKS.classify(large, DiskSpaceState::Ample), DiskSpaceState::Refusing);
+        let small = FilesystemSpace { free: GIB - 1, total: 10 * GIB };
+        assert_eq!(WATERMARKS.classify(small, DiskSpaceState::Ample), DiskSpaceState::Low);
         assert_eq!(
-            MARKS.judge(Space { free: GIB / 4, total: 10 * GIB }, DiskRoom::Ample),
-            DiskRoom::Refusing
+            WATERMARKS.classify(FilesystemSpace { free: GIB / 4, total: 10 * GIB }, DiskSpaceState::Ample),
+            DiskSpaceState::Refusing
         );
     }
 
     #[test]
-    fn the_gate_opens_again_only_with_a_margin() {
-        let at_mark = Space { free: GIB, total: 1000 * GIB };
-        assert_eq!(MARKS.judge(at_mark, DiskRoom::Ample), DiskRoom::Low);
-        assert_eq!(MARKS.judge(at_mark, DiskRoom::Refusing), DiskRoom::Refusing);
+    fn state_recovers_only_above_hysteresis_margin() {
+        let at_threshold = FilesystemSpace { free: GIB, total: 1000 * GIB };
+        assert_eq!(WATERMARKS.classify(at_threshold, DiskSpaceState::Ample), DiskSpaceState::Low);
+        assert_eq!(WATERMARKS.classify(at_threshold, DiskSpaceState::Refusing), DiskSpaceState::Refusing);
         assert_eq!(
-            MARKS.judge(Space { free: GIB + GIB / 16, total: 1000 * GIB }, DiskRoom::Refusing),
-            DiskRoom::Low
+            WATERMARKS.classify(
+                FilesystemSpace { free: GIB + GIB / 16, total: 1000 * GIB },
+                DiskSpaceState::Refusing
+            ),
+            DiskSpaceState::Low
         );
     }
 
     #[test]
-    fn almost_nothing_is_critical() {
-        assert_eq!(MARKS.judge(Space { free: 1, total: 1000 * GIB }, DiskRoom::Ample), DiskRoom::Critical);
+    fn nearly_full_disk_is_critical() {
         assert_eq!(
-            MARKS.judge(Space { free: 1000 * GIB, total: 1000 * GIB }, DiskRoom::Critical),
-            DiskRoom::Ample
+            WATERMARKS.classify(FilesystemSpace { free: 1, total: 1000 * GIB }, DiskSpaceState::Ample),
+            DiskSpaceState::Critical
+        );
+        assert_eq!(
+            WATERMARKS
+                .classify(FilesystemSpace { free: 1000 * GIB, total: 1000 * GIB }, DiskSpaceState::Critical),
+            DiskSpaceState::Ample
         );
     }
 
     #[tokio::test]
-    async fn copies_that_begin_together_get_no_more_than_there_is() {
+    async fn concurrent_copies_cannot_overcommit_space() {
         let simulated = disk::faulty::FaultyDisk::new(1);
         simulated.set_capacity(1 << 20);
-        let gate = StorageGate::new();
-        let volume = Volume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
-        gate.guard(volume, RoomMarks { reject_bytes: 256 << 10, reject_percent: 50 });
-        gate.look().await;
-        let room = gate.room_for_newcomers().unwrap();
-        assert_eq!(room, (1 << 20) - (288 << 10), "new replicas leave the reserve plus one eighth free");
-        let mut first = gate.promise(room / 2, true).unwrap();
-        let second = gate.promise(room / 2, true).unwrap();
-        assert!(gate.promise(1, true).is_none() && gate.promise(1, false).is_some());
+        let guard = DiskGuard::new();
+        let volume = WatchedVolume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
+        guard.set_volume(volume, DiskWatermarks { reject_bytes: 256 << 10, reject_percent: 50 });
+        guard.refresh().await;
+        let available = guard.space_for_new_replicas().unwrap();
+        assert_eq!(available, (1 << 20) - (288 << 10), "new replicas leave the reserve plus one eighth free");
+        let mut first = guard.reserve_for_copy(available / 2, true).unwrap();
+        let second = guard.reserve_for_copy(available / 2, true).unwrap();
+        assert!(guard.reserve_for_copy(1, true).is_none() && guard.reserve_for_copy(1, false).is_some());
         assert!(
-            first.take(room / 4) && gate.promise(1, true).is_none(),
+            first.consume(available / 4) && guard.reserve_for_copy(1, true).is_none(),
             "consuming a reservation frees no space"
         );
         drop(second);
-        assert!(gate.promise(room / 2, true).is_some() && !gate.refuses());
+        assert!(guard.reserve_for_copy(available / 2, true).is_some() && !guard.rejects_produce());
         assert!(
-            gate.take(room / 2) && gate.take(room / 4) && !first.take(1),
+            guard.try_allocate(available / 2) && guard.try_allocate(available / 4) && !first.consume(1),
             "records take priority over copies"
         );
         drop(first);
-        gate.look().await;
-        assert_eq!(gate.room_for_newcomers(), Some(room));
+        guard.refresh().await;
+        assert_eq!(guard.space_for_new_replicas(), Some(available));
     }
 
     #[tokio::test]
-    async fn records_leave_the_last_part_of_the_reserve_alone() {
+    async fn records_never_use_hard_reserve() {
         let simulated = disk::faulty::FaultyDisk::new(1);
         simulated.set_capacity(1 << 20);
-        let gate = StorageGate::new();
-        assert!(gate.take(u64::MAX), "everything is allowed until a volume is set");
-        let volume = Volume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
-        gate.guard(volume, RoomMarks { reject_bytes: GIB, reject_percent: 50 });
-        gate.look().await;
-        assert_eq!(gate.room(), DiskRoom::Ample);
-        assert!(gate.take(600 << 10) && gate.refuses(), "allocations count before the next refresh");
-        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "followers still replicate accepted records");
-        assert!(gate.take(300 << 10));
-        assert!(gate.admits(SMALL_BYTES + 1).is_err() && gate.admits(SMALL_BYTES).is_ok());
-        assert!(gate.promise(1, false).is_none(), "copies must leave more space free than committed records");
-        assert!(gate.take(60 << 10) && !gate.take(1 << 10) && gate.take(0));
-        let waits = gate.count_shortage(Shortage::Room);
-        gate.look().await;
-        assert_eq!(gate.room(), DiskRoom::Low);
-        assert!(gate.admits(SMALL_BYTES + 1).is_err() && gate.trouble().is_some());
-        drop(waits);
-        assert!(gate.admits(SMALL_BYTES + 1).is_ok() && gate.trouble().is_none());
-        let _waits = gate.count_shortage(Shortage::Descriptor);
-        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "replicas with an open segment are not affected");
-        assert!(gate.trouble().is_some_and(|words| words.starts_with("too many open files")));
+        let guard = DiskGuard::new();
+        assert!(guard.try_allocate(u64::MAX), "everything is allowed until a volume is set");
+        let volume = WatchedVolume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
+        guard.set_volume(volume, DiskWatermarks { reject_bytes: GIB, reject_percent: 50 });
+        guard.refresh().await;
+        assert_eq!(guard.space_state(), DiskSpaceState::Ample);
+        assert!(
+            guard.try_allocate(600 << 10) && guard.rejects_produce(),
+            "allocations count before the next refresh"
+        );
+        assert!(
+            guard.check_append(ALWAYS_ACCEPTED_BYTES + 1).is_ok(),
+            "followers still replicate accepted records"
+        );
+        assert!(guard.try_allocate(300 << 10));
+        assert!(
+            guard.check_append(ALWAYS_ACCEPTED_BYTES + 1).is_err()
+                && guard.check_append(ALWAYS_ACCEPTED_BYTES).is_ok()
+        );
+        assert!(
+            guard.reserve_for_copy(1, false).is_none(),
+            "copies must leave more space free than committed records"
+        );
+        assert!(guard.try_allocate(60 << 10) && !guard.try_allocate(1 << 10) && guard.try_allocate(0));
+        let stalled = guard.record_exhaustion(ExhaustedResource::DiskSpace);
+        guard.refresh().await;
+        assert_eq!(guard.space_state(), DiskSpaceState::Low);
+        assert!(guard.check_append(ALWAYS_ACCEPTED_BYTES + 1).is_err() && guard.problem().is_some());
+        drop(stalled);
+        assert!(guard.check_append(ALWAYS_ACCEPTED_BYTES + 1).is_ok() && guard.problem().is_none());
+        let _stalled = guard.record_exhaustion(ExhaustedResource::FileDescriptor);
+        assert!(
+            guard.check_append(ALWAYS_ACCEPTED_BYTES + 1).is_ok(),
+            "replicas with an open segment are not affected"
+        );
+        assert!(guard.problem().is_some_and(|message| message.starts_with("too many open files")));
     }
 }

@@ -12,95 +12,109 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
-use super::storage_gate::{CopyRoom, Shortage, ShortageGuard, StorageGate};
+use super::storage_gate::{CopyReservation, DiskGuard, ExhaustedResource, ExhaustionGuard};
 
 /// Interval between attempts; there is no notification when space becomes available.
-const TRY_EVERY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One replica's handle to the broker's [`DiskGuard`], with the ability to wait for space. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct StorageWait {
-    gate: StorageGate,
+pub(crate) struct DiskWaiter {
+    disk_guard: DiskGuard,
     stop: CancellationToken,
-    state: Arc<State>,
+    state: Arc<DiskWaiterState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DiskWaiterState {
     /// False while the replica is being opened. It must not wait then, because that would delay all other
     /// replicas.
     is_open: AtomicBool,
     /// Opening the replica failed because a resource was exhausted.
-    is_short: AtomicBool,
+    open_failed: AtomicBool,
     /// The open is being retried without applying committed entries.
-    puts_off: AtomicBool,
-    waits: AtomicBool,
+    defers_apply: AtomicBool,
+    is_stalled: AtomicBool,
 }
 
-impl StorageWait {
-    pub(crate) fn new(gate: StorageGate, stop: CancellationToken) -> Self {
-        Self { gate, stop, state: Arc::default() }
+impl DiskWaiter {
+    pub(crate) fn new(disk_guard: DiskGuard, stop: CancellationToken) -> Self {
+        Self { disk_guard, stop, state: Arc::default() }
     }
 
     /// Marks the replica as open. From this point, resource exhaustion makes entries wait instead of failing
     /// the open.
-    pub(crate) fn opened(&self) {
+    pub(crate) fn mark_open(&self) {
         self.state.is_open.store(true, Ordering::Relaxed);
     }
 
     /// Returns true, at most once, if the open failed because of resource exhaustion and should be retried
     /// without applying entries.
-    pub(crate) fn puts_off(&self) -> bool {
-        self.state.is_short.load(Ordering::Relaxed) && !self.state.puts_off.swap(true, Ordering::Relaxed)
+    pub(crate) fn should_retry_open(&self) -> bool {
+        self.state.open_failed.load(Ordering::Relaxed)
+            && !self.state.defers_apply.swap(true, Ordering::Relaxed)
     }
 
     /// Checks whether the replica can accept this many bytes of records from its leader.
     ///
     /// # Errors
     /// The reason for the rejection, which the leader logs.
-    pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn check_append(&self, bytes: usize) -> Result<(), String> {
         let is_opening = !self.state.is_open.load(Ordering::Relaxed);
-        if self.waits() || (is_opening && self.state.puts_off.load(Ordering::Relaxed)) {
+        if self.is_stalled() || (is_opening && self.state.defers_apply.load(Ordering::Relaxed)) {
             return Err("the follower is waiting for disk space or file descriptors".to_owned());
         }
-        self.gate.admits(bytes)
+        self.disk_guard.check_append(bytes)
     }
 
     /// Reserves space for the missing segments of a snapshot.
     ///
     /// # Errors
     /// `StorageFull` if there is not enough space. The leader will offer the snapshot again.
-    pub(crate) async fn room_for_copy(&self, bytes: u64, is_newcomer: bool) -> io::Result<CopyRoom> {
-        self.gate.look().await;
-        let why = || format!("not enough disk space for {bytes} bytes of missing segments");
-        self.gate.promise(bytes, is_newcomer).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why()))
+    pub(crate) async fn reserve_for_copy(
+        &self,
+        bytes: u64,
+        is_new_replica: bool,
+    ) -> io::Result<CopyReservation> {
+        self.disk_guard.refresh().await;
+        let reason = || format!("not enough disk space for {bytes} bytes of missing segments");
+        self.disk_guard
+            .reserve_for_copy(bytes, is_new_replica)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, reason()))
     }
 
     /// Consumes part of a snapshot transfer's reservation.
     ///
     /// # Errors
     /// `StorageFull` if appended records have used up the space. The next snapshot offer may be smaller.
-    pub(crate) async fn take_for_copy(&self, room: &mut CopyRoom, bytes: u64) -> io::Result<()> {
-        if room.take(bytes) {
+    pub(crate) async fn consume_reservation(
+        &self,
+        reservation: &mut CopyReservation,
+        bytes: u64,
+    ) -> io::Result<()> {
+        if reservation.consume(bytes) {
             return Ok(());
         }
-        self.gate.look().await;
-        let why = "not enough disk space for the remaining segments";
-        room.take(bytes).then_some(()).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why))
+        self.disk_guard.refresh().await;
+        let reason = "not enough disk space for the remaining segments";
+        reservation
+            .consume(bytes)
+            .then_some(())
+            .ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
     /// Allocates space for this many bytes of records. Returns false if there is not enough.
-    pub(crate) async fn take(&self, bytes: u64) -> bool {
-        if self.gate.take(bytes) {
+    pub(crate) async fn try_allocate(&self, bytes: u64) -> bool {
+        if self.disk_guard.try_allocate(bytes) {
             return true;
         }
-        self.gate.look().await;
-        self.gate.take(bytes)
+        self.disk_guard.refresh().await;
+        self.disk_guard.try_allocate(bytes)
     }
 
     /// Returns true while an entry is waiting for disk space or a file descriptor.
-    pub(crate) fn waits(&self) -> bool {
-        self.state.waits.load(Ordering::Relaxed)
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.state.is_stalled.load(Ordering::Relaxed)
     }
 
     /// Sleeps until the next attempt after resource exhaustion. The caller keeps `stall_guard` until the
@@ -108,17 +122,17 @@ impl StorageWait {
     ///
     /// # Errors
     /// `StorageFull` if the replica is being opened or stopped, because it must not wait then.
-    pub(crate) async fn pause(
+    pub(crate) async fn wait_for_retry(
         &self,
         group: RaftGroupId,
-        (lack, why): (Shortage, &str),
-        waiting: &mut Option<Waiting>,
+        (resource, reason): (ExhaustedResource, &str),
+        stall_guard: &mut Option<StallGuard>,
     ) -> io::Result<()> {
         if !self.state.is_open.load(Ordering::Relaxed) {
-            self.state.is_short.store(true, Ordering::Relaxed);
-            return Err(given_up(why));
+            self.state.open_failed.store(true, Ordering::Relaxed);
+            return Err(storage_full_error(reason));
         }
-        self.pause_midway(group, (lack, why), waiting).await
+        self.wait_even_if_opening(group, (resource, reason), stall_guard).await
     }
 
     /// Like [`DiskWaiter::wait_for_retry`], but also waits while the replica is being opened. For work that
@@ -126,39 +140,39 @@ impl StorageWait {
     ///
     /// # Errors
     /// `StorageFull` if the replica is being stopped.
-    pub(crate) async fn pause_midway(
+    pub(crate) async fn wait_even_if_opening(
         &self,
         group: RaftGroupId,
-        (lack, why): (Shortage, &str),
-        waiting: &mut Option<Waiting>,
+        (resource, reason): (ExhaustedResource, &str),
+        stall_guard: &mut Option<StallGuard>,
     ) -> io::Result<()> {
-        waiting.get_or_insert_with(|| {
-            tracing::error!(raft_group = %group, reason = why, "replica is stalled until it can store its next entry");
-            self.state.waits.store(true, Ordering::Relaxed);
-            Waiting { state: self.state.clone(), group, _counted: self.gate.count_shortage(lack) }
+        stall_guard.get_or_insert_with(|| {
+            tracing::error!(raft_group = %group, reason = reason, "replica is stalled until it can store its next entry");
+            self.state.is_stalled.store(true, Ordering::Relaxed);
+            StallGuard { state: self.state.clone(), group, _counted: self.disk_guard.record_exhaustion(resource) }
         });
         tokio::select! {
-            () = self.stop.cancelled() => Err(given_up(why)),
-            () = tokio::time::sleep(TRY_EVERY) => Ok(()),
+            () = self.stop.cancelled() => Err(storage_full_error(reason)),
+            () = tokio::time::sleep(RETRY_INTERVAL) => Ok(()),
         }
     }
 }
 
-fn given_up(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::StorageFull, why.to_owned())
+fn storage_full_error(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, reason.to_owned())
 }
 
 /// Marks a replica as stalled until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Waiting {
-    state: Arc<State>,
+pub(crate) struct StallGuard {
+    state: Arc<DiskWaiterState>,
     group: RaftGroupId,
-    _counted: ShortageGuard,
+    _counted: ExhaustionGuard,
 }
 
-impl Drop for Waiting {
+impl Drop for StallGuard {
     fn drop(&mut self) {
-        self.state.waits.store(false, Ordering::Relaxed);
+        self.state.is_stalled.store(false, Ordering::Relaxed);
         tracing::info!(raft_group = %self.group, "replica is no longer stalled");
     }
 }

@@ -8,15 +8,15 @@ use wire::ids::ProducerId;
 use super::command::Command;
 use super::replica::Replica;
 use super::reply::BatchOutcome;
-use super::transactions::{OpenHere, TransactionChange, TransactionEnd, encode_changes};
-use crate::transaction::Identity;
+use super::transactions::{OngoingTransaction, TransactionChange, TransactionEnd, encode_changes};
+use crate::transaction::ProducerIdentity;
 
 impl Replica {
     /// Returns true if, according to the local state, the producer's transaction `number` is open on this
     /// partition.
     #[must_use]
-    pub fn is_in_transaction(&self, by: Identity, number: u64) -> bool {
-        self.core().log.lock().transactions.is_open(by, number)
+    pub fn is_in_transaction(&self, producer: ProducerIdentity, number: u64) -> bool {
+        self.core().log.lock().transactions.is_open(producer, number)
     }
 
     /// True if a transaction has ever used this partition.
@@ -27,7 +27,7 @@ impl Replica {
 
     /// Returns the open transactions on this partition, by producer.
     #[must_use]
-    pub fn open_transactions(&self) -> Vec<(ProducerId, OpenHere)> {
+    pub fn open_transactions(&self) -> Vec<(ProducerId, OngoingTransaction)> {
         let inner = self.core().log.lock();
         inner.transactions.open().map(|(id, open)| (id, *open)).collect()
     }
@@ -39,11 +39,13 @@ impl Replica {
     /// transaction may still be opened.
     pub async fn open_transaction(
         &self,
-        by: Identity,
+        producer: ProducerIdentity,
         number: u64,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let reply = self.change_transactions(&[TransactionChange::Open { by, number }], deadline).await?;
+        let reply = self
+            .propose_transaction_changes(&[TransactionChange::Open { producer, number }], deadline)
+            .await?;
         reply.iter().find_map(BatchOutcome::error).map_or(Ok(()), Err)
     }
 
@@ -57,10 +59,10 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let changes: Vec<TransactionChange> = ends.into_iter().map(TransactionChange::End).collect();
-        self.change_transactions(&changes, deadline).await.map(drop)
+        self.propose_transaction_changes(&changes, deadline).await.map(drop)
     }
 
-    async fn change_transactions(
+    async fn propose_transaction_changes(
         &self,
         changes: &[TransactionChange],
         deadline: Instant,
@@ -68,6 +70,6 @@ impl Replica {
         let changes =
             encode_changes(changes).map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
         let body = Command::Transactions { time_ms: self.core().now_ms(), changes: changes.into() }.encode();
-        self.write_entry(&body, deadline).await.map(|reply| reply.outcomes)
+        self.propose_entry(&body, deadline).await.map(|reply| reply.outcomes)
     }
 }

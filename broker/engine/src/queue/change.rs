@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::settings::QueueId;
 
 /// Envelope kind of the ack changes in a log entry.
-const CHANGES: u8 = 20;
+const ENVELOPE_KIND: u8 = 20;
 /// Format version of the envelope's payload.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// Retry state of a record that was delivered but is not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Tried {
+pub struct RetryState {
     /// Number of times the record was delivered.
     pub attempts: u32,
     /// Number of deliveries that failed, because the worker reported a failure or the lease expired.
@@ -28,18 +28,18 @@ pub struct Tried {
 
 /// A change to a queue's ack state in one partition. Offsets refer to that partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum AckChange {
     /// Initializes the queue's ack state. Has no effect if the state already exists.
     Open {
         /// A metadata version in which the queue exists.
-        born: u64,
+        metadata_version: u64,
         /// Offset of the first record that the queue delivers.
-        first: u64,
+        start_offset: u64,
     },
     /// Acknowledges these offset ranges, given as (inclusive start, exclusive end).
     Done(Vec<(u64, u64)>),
     /// Stores the retry state of these delivered but unacknowledged records.
-    PutBack(Vec<(u64, Tried)>),
+    Retry(Vec<(u64, RetryState)>),
     /// Resets the queue to this offset: all earlier records count as acknowledged, and all others as
     /// unacknowledged.
     Seek(u64),
@@ -51,14 +51,14 @@ pub enum Change {
 ///
 /// # Errors
 /// Fails if the encoded changes exceed 16 MiB.
-pub fn encode_changes(changes: &[(QueueId, Change)]) -> Result<Vec<u8>, CodecError> {
-    codec::encode(CHANGES, VERSION, &changes)
+pub fn encode_changes(changes: &[(QueueId, AckChange)]) -> Result<Vec<u8>, CodecError> {
+    codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &changes)
 }
 
 /// Decodes the ack changes of one log entry.
 ///
 /// # Errors
 /// Fails if the bytes are corrupt or were written by a newer version.
-pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(QueueId, Change)>, CodecError> {
-    codec::open(bytes, CHANGES)?.of_version(VERSION)?.decode()
+pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(QueueId, AckChange)>, CodecError> {
+    codec::open(bytes, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()
 }

@@ -14,7 +14,7 @@ use std::fmt;
 use super::field;
 
 /// Maximum length of a filter, in bytes.
-const TEXT_BYTES_MAX: usize = 4_096;
+const MAX_FILTER_BYTES: usize = 4_096;
 /// Maximum nesting depth of parentheses and `not`.
 const DEPTH_MAX: usize = 64;
 
@@ -22,7 +22,7 @@ const DEPTH_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
     text: String,
-    node: Node,
+    expr: Expr,
 }
 
 /// A syntax error in a filter expression.
@@ -36,11 +36,11 @@ pub struct FilterError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Node {
-    Any(Vec<Node>),
-    All(Vec<Node>),
-    Not(Box<Node>),
-    Test(Field, Option<Pattern>),
+enum Expr {
+    Or(Vec<Expr>),
+    And(Vec<Expr>),
+    Not(Box<Expr>),
+    Match(Field, Option<WildcardPattern>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ enum Field {
 }
 
 /// The parts of a record that a filter is evaluated against.
-struct Looked<'a, N, V> {
+struct FilterInput<'a, N, V> {
     key: Option<&'a [u8]>,
     headers: &'a [(N, V)],
     value: Option<&'a [u8]>,
@@ -60,7 +60,7 @@ struct Looked<'a, N, V> {
 
 /// A wildcard pattern, stored as the literal segments between the `*` wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Pattern(Vec<String>);
+struct WildcardPattern(Vec<String>);
 
 impl Filter {
     /// Parses a stored filter. Unlike [`Filter::from_input`], it accepts unquoted `<` and `>` as part of a name or value, because stored
@@ -69,7 +69,7 @@ impl Filter {
     /// # Errors
     /// The syntax error and its position.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
-        Self::read(text, false)
+        Self::parse_with(text, false)
     }
 
     /// Parses a filter that a client supplies for a queue or a reader.
@@ -78,7 +78,7 @@ impl Filter {
     /// The syntax error and its position.
     pub fn from_input(text: &str) -> Result<Self, FilterError> {
         reject_comparisons(text)?;
-        Self::read(text, false)
+        Self::parse_with(text, false)
     }
 
     /// Parses a search filter, which may also refer to record values. Queue filters cannot, because every
@@ -86,20 +86,21 @@ impl Filter {
     ///
     /// # Errors
     /// The syntax error and its position.
-    pub fn of_search(text: &str) -> Result<Self, FilterError> {
+    pub fn from_search(text: &str) -> Result<Self, FilterError> {
         reject_comparisons(text)?;
-        Self::read(text, true)
+        Self::parse_with(text, true)
     }
 
-    fn read(text: &str, knows_values: bool) -> Result<Self, FilterError> {
-        if text.len() > TEXT_BYTES_MAX {
-            let what = format!("filter exceeds the limit of {TEXT_BYTES_MAX} bytes");
-            return Err(FilterError { what, at: TEXT_BYTES_MAX + 1 });
+    fn parse_with(text: &str, allows_values: bool) -> Result<Self, FilterError> {
+        if text.len() > MAX_FILTER_BYTES {
+            let what = format!("filter exceeds the limit of {MAX_FILTER_BYTES} bytes");
+            return Err(FilterError { what, at: MAX_FILTER_BYTES + 1 });
         }
-        let mut parser = Parser { words: words(text)?, at: 0, end: text.chars().count() + 1, knows_values };
-        let node = parser.any(0)?;
+        let mut parser =
+            Parser { tokens: tokenize(text)?, cursor: 0, end: text.chars().count() + 1, allows_values };
+        let expr = parser.parse_or(0)?;
         match parser.peek() {
-            None => Ok(Self { text: text.to_owned(), node }),
+            None => Ok(Self { text: text.to_owned(), expr }),
             Some(_) => Err(parser.expected("\"and\", \"or\" or the end of the filter")),
         }
     }
@@ -112,123 +113,127 @@ impl Filter {
 
     /// True if a record with this key and these headers matches the filter.
     #[must_use]
-    pub fn passes<N: AsRef<str>, V: AsRef<[u8]>>(&self, key: Option<&[u8]>, headers: &[(N, V)]) -> bool {
-        self.node.holds(&Looked { key, headers, value: None })
+    pub fn matches<N: AsRef<str>, V: AsRef<[u8]>>(&self, key: Option<&[u8]>, headers: &[(N, V)]) -> bool {
+        self.expr.evaluate(&FilterInput { key, headers, value: None })
     }
 
     /// Like [`Filter::matches`], for a search filter that may also refer to the value.
     #[must_use]
-    pub fn finds<N: AsRef<str>, V: AsRef<[u8]>>(
+    pub fn matches_with_value<N: AsRef<str>, V: AsRef<[u8]>>(
         &self,
         key: Option<&[u8]>,
         headers: &[(N, V)],
         value: Option<&[u8]>,
     ) -> bool {
-        self.node.holds(&Looked { key, headers, value })
+        self.expr.evaluate(&FilterInput { key, headers, value })
     }
 }
 
-impl Node {
-    fn holds<N: AsRef<str>, V: AsRef<[u8]>>(&self, record: &Looked<'_, N, V>) -> bool {
-        let fits =
-            |wanted: &Option<Pattern>, text: &[u8]| wanted.as_ref().is_none_or(|wanted| wanted.fits(text));
+impl Expr {
+    fn evaluate<N: AsRef<str>, V: AsRef<[u8]>>(&self, record: &FilterInput<'_, N, V>) -> bool {
+        let is_match = |pattern: &Option<WildcardPattern>, text: &[u8]| {
+            pattern.as_ref().is_none_or(|pattern| pattern.is_match(text))
+        };
         match self {
-            Self::Any(nodes) => nodes.iter().any(|node| node.holds(record)),
-            Self::All(nodes) => nodes.iter().all(|node| node.holds(record)),
-            Self::Not(node) => !node.holds(record),
-            Self::Test(Field::Key, wanted) => record.key.is_some_and(|key| fits(wanted, key)),
-            Self::Test(Field::Header(name), wanted) => {
-                record.headers.iter().any(|(key, value)| key.as_ref() == name && fits(wanted, value.as_ref()))
+            Self::Or(operands) => operands.iter().any(|expr| expr.evaluate(record)),
+            Self::And(operands) => operands.iter().all(|expr| expr.evaluate(record)),
+            Self::Not(expr) => !expr.evaluate(record),
+            Self::Match(Field::Key, pattern) => record.key.is_some_and(|key| is_match(pattern, key)),
+            Self::Match(Field::Header(name), pattern) => record
+                .headers
+                .iter()
+                .any(|(key, value)| key.as_ref() == name && is_match(pattern, value.as_ref())),
+            Self::Match(Field::Value(path), pattern) if path.is_empty() => {
+                record.value.is_some_and(|value| is_match(pattern, value))
             }
-            Self::Test(Field::Value(path), wanted) if path.is_empty() => {
-                record.value.is_some_and(|value| fits(wanted, value))
-            }
-            Self::Test(Field::Value(path), wanted) => record
-                .value
-                .is_some_and(|value| field::any(value, path, &mut |text| fits(wanted, text.as_bytes()))),
+            Self::Match(Field::Value(path), pattern) => record.value.is_some_and(|value| {
+                field::any_matches(value, path, &mut |text| is_match(pattern, text.as_bytes()))
+            }),
         }
     }
 }
 
-impl Pattern {
-    fn fits(&self, text: &[u8]) -> bool {
+impl WildcardPattern {
+    fn is_match(&self, text: &[u8]) -> bool {
         let Some((first, others)) = self.0.split_first() else { return text.is_empty() };
         let Some(mut rest) = text.strip_prefix(first.as_bytes()) else { return false };
         let Some((last, middle)) = others.split_last() else { return rest.is_empty() };
-        for piece in middle.iter().filter(|piece| !piece.is_empty()) {
-            let Some(at) = rest.windows(piece.len()).position(|part| part == piece.as_bytes()) else {
+        for segment in middle.iter().filter(|segment| !segment.is_empty()) {
+            let Some(index) = rest.windows(segment.len()).position(|part| part == segment.as_bytes()) else {
                 return false;
             };
-            rest = &rest[at + piece.len()..];
+            rest = &rest[index + segment.len()..];
         }
         rest.ends_with(last.as_bytes())
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Word {
+enum Token {
     /// An unquoted keyword, name or value.
-    Plain(String),
+    Bare(String),
     Quoted(String),
     /// One of `( ) = ~`, or `!=`.
-    Sign(&'static str),
+    Symbol(&'static str),
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Plain(text) => write!(f, "{text:?}"),
+            Self::Bare(text) => write!(f, "{text:?}"),
             Self::Quoted(text) => write!(f, "string {text:?}"),
-            Self::Sign(sign) => write!(f, "{sign:?}"),
+            Self::Symbol(symbol) => write!(f, "{symbol:?}"),
         }
     }
 }
 
 /// Splits a filter into tokens, each with the position of its first character.
-fn words(text: &str) -> Result<Vec<(usize, Word)>, FilterError> {
-    let mut words = Vec::new();
+fn tokenize(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
+    let mut tokens = Vec::new();
     let mut rest = (1..).zip(text.chars()).peekable();
-    while let Some((at, c)) = rest.next() {
-        let word = match c {
+    while let Some((position, c)) = rest.next() {
+        let token = match c {
             c if c.is_whitespace() => continue,
-            '(' => Word::Sign("("),
-            ')' => Word::Sign(")"),
-            '~' => Word::Sign("~"),
+            '(' => Token::Symbol("("),
+            ')' => Token::Symbol(")"),
+            '~' => Token::Symbol("~"),
             '=' => {
                 // Accept `==` as a synonym for `=`.
                 rest.next_if(|(_, c)| *c == '=');
-                Word::Sign("=")
+                Token::Symbol("=")
             }
-            '!' if rest.next_if(|(_, c)| *c == '=').is_some() => Word::Sign("!="),
-            '!' => return Err(FilterError { what: "expected \"not\", found \"!\"".to_owned(), at }),
-            '"' | '\'' => Word::Quoted(quoted(c, at, &mut rest)?),
+            '!' if rest.next_if(|(_, c)| *c == '=').is_some() => Token::Symbol("!="),
+            '!' => {
+                return Err(FilterError { what: "expected \"not\", found \"!\"".to_owned(), at: position });
+            }
+            '"' | '\'' => Token::Quoted(read_quoted(c, position, &mut rest)?),
             first => {
-                let mut plain = String::from(first);
-                let goes_on = |c: char| !c.is_whitespace() && !"()=~!\"'".contains(c);
-                while let Some((_, c)) = rest.next_if(|(_, c)| goes_on(*c)) {
-                    plain.push(c);
+                let mut bare = String::from(first);
+                let is_token_char = |c: char| !c.is_whitespace() && !"()=~!\"'".contains(c);
+                while let Some((_, c)) = rest.next_if(|(_, c)| is_token_char(*c)) {
+                    bare.push(c);
                 }
-                Word::Plain(plain)
+                Token::Bare(bare)
             }
         };
-        words.push((at, word));
+        tokens.push((position, token));
     }
-    Ok(words)
+    Ok(tokens)
 }
 
 /// Rejects unquoted `<` and `>`. Otherwise `header.n>=5` would test a header named `n>` and match nothing.
 fn reject_comparisons(text: &str) -> Result<(), FilterError> {
-    let mut rest = (1..).zip(text.chars().take(TEXT_BYTES_MAX));
-    while let Some((at, c)) = rest.next() {
+    let mut rest = (1..).zip(text.chars().take(MAX_FILTER_BYTES));
+    while let Some((position, c)) = rest.next() {
         match c {
             // The parser reports an unterminated string.
-            '"' | '\'' => drop(quoted(c, at, &mut rest)),
+            '"' | '\'' => drop(read_quoted(c, position, &mut rest)),
             '<' | '>' => {
                 let what = format!(
                     "the supported operators are =, != and ~ (pattern), and a value that contains < or > must be quoted: \
                     found \"{c}\""
                 );
-                return Err(FilterError { what, at });
+                return Err(FilterError { what, at: position });
             }
             _ => {}
         }
@@ -237,9 +242,9 @@ fn reject_comparisons(text: &str) -> Result<(), FilterError> {
 }
 
 /// Reads a quoted string up to the closing quote. A backslash escapes the next character.
-fn quoted(
+fn read_quoted(
     quote: char,
-    at: usize,
+    position: usize,
     rest: &mut impl Iterator<Item = (usize, char)>,
 ) -> Result<String, FilterError> {
     let mut text = String::new();
@@ -250,100 +255,108 @@ fn quoted(
             c => text.push(c),
         }
     }
-    Err(FilterError { what: "unterminated string".to_owned(), at })
+    Err(FilterError { what: "unterminated string".to_owned(), at: position })
 }
 
 struct Parser {
-    words: Vec<(usize, Word)>,
-    at: usize,
+    tokens: Vec<(usize, Token)>,
+    cursor: usize,
     /// The position just past the last character, reported for errors at the end of the filter.
     end: usize,
     /// True if the filter may refer to record values.
-    knows_values: bool,
+    allows_values: bool,
 }
 
 impl Parser {
-    fn peek(&self) -> Option<&Word> {
-        self.words.get(self.at).map(|(_, word)| word)
+    fn peek(&self) -> Option<&Token> {
+        self.tokens.get(self.cursor).map(|(_, token)| token)
     }
 
-    fn take(&mut self, wanted: &str) -> bool {
-        let is_it = match self.peek() {
-            Some(Word::Plain(word)) => word.eq_ignore_ascii_case(wanted),
-            Some(Word::Sign(sign)) => *sign == wanted,
-            Some(Word::Quoted(_)) | None => false,
+    fn accept(&mut self, token_text: &str) -> bool {
+        let is_match = match self.peek() {
+            Some(Token::Bare(token)) => token.eq_ignore_ascii_case(token_text),
+            Some(Token::Symbol(symbol)) => *symbol == token_text,
+            Some(Token::Quoted(_)) | None => false,
         };
-        self.at += usize::from(is_it);
-        is_it
+        self.cursor += usize::from(is_match);
+        is_match
     }
 
-    fn expected(&self, what: &str) -> FilterError {
-        match self.words.get(self.at) {
-            Some((at, word)) => FilterError { what: format!("expected {what}, found {word}"), at: *at },
-            None => {
-                FilterError { what: format!("expected {what}, found the end of the filter"), at: self.end }
+    fn expected(&self, expected: &str) -> FilterError {
+        match self.tokens.get(self.cursor) {
+            Some((position, token)) => {
+                FilterError { what: format!("expected {expected}, found {token}"), at: *position }
             }
+            None => FilterError {
+                what: format!("expected {expected}, found the end of the filter"),
+                at: self.end,
+            },
         }
     }
 
-    fn any(&mut self, depth: usize) -> Result<Node, FilterError> {
-        let mut nodes = vec![self.all(depth)?];
-        while self.take("or") {
-            nodes.push(self.all(depth)?);
+    fn parse_or(&mut self, depth: usize) -> Result<Expr, FilterError> {
+        let mut operands = vec![self.parse_and(depth)?];
+        while self.accept("or") {
+            operands.push(self.parse_and(depth)?);
         }
-        Ok(if nodes.len() == 1 { nodes.remove(0) } else { Node::Any(nodes) })
+        Ok(if operands.len() == 1 { operands.remove(0) } else { Expr::Or(operands) })
     }
 
-    fn all(&mut self, depth: usize) -> Result<Node, FilterError> {
-        let mut nodes = vec![self.one(depth)?];
-        while self.take("and") {
-            nodes.push(self.one(depth)?);
+    fn parse_and(&mut self, depth: usize) -> Result<Expr, FilterError> {
+        let mut operands = vec![self.parse_term(depth)?];
+        while self.accept("and") {
+            operands.push(self.parse_term(depth)?);
         }
-        Ok(if nodes.len() == 1 { nodes.remove(0) } else { Node::All(nodes) })
+        Ok(if operands.len() == 1 { operands.remove(0) } else { Expr::And(operands) })
     }
 
-    fn one(&mut self, depth: usize) -> Result<Node, FilterError> {
+    fn parse_term(&mut self, depth: usize) -> Result<Expr, FilterError> {
         if depth > DEPTH_MAX {
             return Err(self.expected("a less deeply nested expression"));
         }
-        if self.take("not") {
-            return Ok(Node::Not(Box::new(self.one(depth + 1)?)));
+        if self.accept("not") {
+            return Ok(Expr::Not(Box::new(self.parse_term(depth + 1)?)));
         }
-        if self.take("(") {
-            let node = self.any(depth + 1)?;
-            return if self.take(")") { Ok(node) } else { Err(self.expected("\")\"")) };
+        if self.accept("(") {
+            let expr = self.parse_or(depth + 1)?;
+            return if self.accept(")") { Ok(expr) } else { Err(self.expected("\")\"")) };
         }
-        let field = self.field()?;
-        if self.take("=") {
-            return Ok(Node::Test(field, Some(Pattern(vec![self.value()?]))));
+        let field = self.parse_field()?;
+        if self.accept("=") {
+            return Ok(Expr::Match(field, Some(WildcardPattern(vec![self.parse_value()?]))));
         }
-        if self.take("!=") {
-            return Ok(Node::Not(Box::new(Node::Test(field, Some(Pattern(vec![self.value()?]))))));
+        if self.accept("!=") {
+            return Ok(Expr::Not(Box::new(Expr::Match(
+                field,
+                Some(WildcardPattern(vec![self.parse_value()?])),
+            ))));
         }
-        if self.take("~") {
-            let pieces = self.value()?.split('*').map(str::to_owned).collect();
-            return Ok(Node::Test(field, Some(Pattern(pieces))));
+        if self.accept("~") {
+            let segments = self.parse_value()?.split('*').map(str::to_owned).collect();
+            return Ok(Expr::Match(field, Some(WildcardPattern(segments))));
         }
-        Ok(Node::Test(field, None))
+        Ok(Expr::Match(field, None))
     }
 
-    fn field(&mut self) -> Result<Field, FilterError> {
+    fn parse_field(&mut self) -> Result<Field, FilterError> {
         let field = match self.peek() {
-            Some(Word::Plain(word)) if word == "key" => Some(Field::Key),
-            Some(Word::Plain(word)) if self.knows_values && word == "value" => Some(Field::Value(Vec::new())),
-            Some(Word::Plain(word)) if self.knows_values && word.starts_with("value.") => {
-                let path: Vec<String> = word.split('.').skip(1).map(str::to_owned).collect();
+            Some(Token::Bare(token)) if token == "key" => Some(Field::Key),
+            Some(Token::Bare(token)) if self.allows_values && token == "value" => {
+                Some(Field::Value(Vec::new()))
+            }
+            Some(Token::Bare(token)) if self.allows_values && token.starts_with("value.") => {
+                let path: Vec<String> = token.split('.').skip(1).map(str::to_owned).collect();
                 path.iter().all(|name| !name.is_empty()).then_some(Field::Value(path))
             }
-            Some(Word::Plain(word)) => {
-                let name = word.strip_prefix("header.").or_else(|| word.strip_prefix("headers."));
+            Some(Token::Bare(token)) => {
+                let name = token.strip_prefix("header.").or_else(|| token.strip_prefix("headers."));
                 name.filter(|name| !name.is_empty()).map(|name| Field::Header(name.to_owned()))
             }
             _ => None,
         };
-        self.at += usize::from(field.is_some());
+        self.cursor += usize::from(field.is_some());
         field.ok_or_else(|| {
-            self.expected(if self.knows_values {
+            self.expected(if self.allows_values {
                 "\"key\", \"header.NAME\" or \"value.FIELD\""
             } else {
                 "\"key\" or \"header.NAME\""
@@ -351,12 +364,12 @@ impl Parser {
         })
     }
 
-    fn value(&mut self) -> Result<String, FilterError> {
+    fn parse_value(&mut self) -> Result<String, FilterError> {
         let value = match self.peek() {
-            Some(Word::Plain(text) | Word::Quoted(text)) => text.clone(),
+            Some(Token::Bare(text) | Token::Quoted(text)) => text.clone(),
             _ => return Err(self.expected("a value")),
         };
-        self.at += 1;
+        self.cursor += 1;
         Ok(value)
     }
 }
@@ -368,11 +381,11 @@ mod tests {
     use super::*;
 
     fn passes(filter: &str, key: Option<&str>, headers: &[(&str, &str)]) -> bool {
-        Filter::parse(filter).unwrap().passes(key.map(str::as_bytes), headers)
+        Filter::parse(filter).unwrap().matches(key.map(str::as_bytes), headers)
     }
 
     #[test]
-    fn records_pass_by_key_and_headers() {
+    fn filter_matches_on_key_and_headers() {
         let headers = [("type", "created"), ("region", "eu-west"), ("n", "1"), ("n", "2")];
         for (filter, expected) in [
             ("key = 7", true),
@@ -397,10 +410,10 @@ mod tests {
     }
 
     #[test]
-    fn a_search_finds_fields_of_json_as_they_were_written() {
+    fn search_matches_raw_json_fields() {
         let value = r#"{"order":4711,"id":12345678901234567891,"who":{"name":"Ann \"A\""},"items":[{"sku":"a"},{"sku":"b"}],"none":null}"#;
         let finds = |filter: &str, value: &str| {
-            Filter::of_search(filter).unwrap().finds(None, &[("", "")], Some(value.as_bytes()))
+            Filter::from_search(filter).unwrap().matches_with_value(None, &[("", "")], Some(value.as_bytes()))
         };
         for (filter, expected) in [
             ("value.order = 4711", true),
@@ -426,14 +439,14 @@ mod tests {
             "a numeric string should match the same number"
         );
         assert!(!finds("value.order = 4711", "no JSON") && !finds("value.a", r#"{"a":"#));
-        assert!(!Filter::of_search("value").unwrap().finds(None, &[("", "")], None));
-        assert!(Filter::of_search("value. = 1").is_err());
+        assert!(!Filter::from_search("value").unwrap().matches_with_value(None, &[("", "")], None));
+        assert!(Filter::from_search("value. = 1").is_err());
     }
 
     #[test]
-    fn what_is_no_filter_is_told_with_its_place() {
+    fn syntax_error_reports_its_position() {
         let deep = "(".repeat(200) + "key" + &")".repeat(200);
-        for (text, told) in [
+        for (text, message) in [
             ("", "expected \"key\" or \"header.NAME\", found the end of the filter at character 1"),
             ("key =", "expected a value, found the end of the filter at character 6"),
             ("value = 7", "expected \"key\" or \"header.NAME\", found \"value\" at character 1"),
@@ -446,9 +459,9 @@ mod tests {
             ("!key", "expected \"not\", found \"!\" at character 1"),
             (&deep, "expected a less deeply nested expression, found \"(\" at character 66"),
         ] {
-            assert_eq!(Filter::parse(text).unwrap_err().to_string(), told, "{text}");
+            assert_eq!(Filter::parse(text).unwrap_err().to_string(), message, "{text}");
         }
-        assert!(Filter::parse(&"x".repeat(TEXT_BYTES_MAX + 1)).is_err());
+        assert!(Filter::parse(&"x".repeat(MAX_FILTER_BYTES + 1)).is_err());
     }
 
     #[test]
@@ -456,27 +469,29 @@ mod tests {
         for text in
             ["header.n>=5", "header.n >= 5", "header.n<5", "header.n<>5", "header.n=>5", "key = 'a' or key>1"]
         {
-            for parsed in [Filter::from_input(text), Filter::of_search(text)] {
+            for parsed in [Filter::from_input(text), Filter::from_search(text)] {
                 assert!(parsed.unwrap_err().to_string().contains("=, != and ~"), "{text}");
             }
         }
-        assert!(Filter::of_search("value.total > 290").unwrap_err().to_string().ends_with("at character 13"));
+        assert!(
+            Filter::from_search("value.total > 290").unwrap_err().to_string().ends_with("at character 13")
+        );
         let quoted = Filter::from_input(r#"key = "a\">b" or key = '<'"#).unwrap();
-        assert!(quoted.passes(Some(b"a\">b"), &[("", "")]));
+        assert!(quoted.matches(Some(b"a\">b"), &[("", "")]));
         assert!(passes("key = a->b", Some("a->b"), &[]) && passes("header.n>=5", None, &[("n>", "5")]));
     }
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "[kheyadr.=!~()\"' *notrx]{0,60}|\\PC{0,40}") {
-            if let Ok(filter) = Filter::of_search(&text) {
-                let _ = filter.finds(Some(b"key"), &[("a", b"b")], Some(b"{}"));
+        fn filter_never_panics_on_arbitrary_text(text in "[kheyadr.=!~()\"' *notrx]{0,60}|\\PC{0,40}") {
+            if let Ok(filter) = Filter::from_search(&text) {
+                let _ = filter.matches_with_value(Some(b"key"), &[("a", b"b")], Some(b"{}"));
             }
         }
 
         #[test]
-        fn a_pattern_fits_what_it_was_made_from(pieces in proptest::collection::vec("[ab]{0,3}", 1..5), fill in "[abc]{0,3}") {
-            prop_assert!(Pattern(pieces.clone()).fits(pieces.join(&fill).as_bytes()));
+        fn pattern_matches_its_segments_joined_by_any_text(segments in proptest::collection::vec("[ab]{0,3}", 1..5), fill in "[abc]{0,3}") {
+            prop_assert!(WildcardPattern(segments.clone()).is_match(segments.join(&fill).as_bytes()));
         }
     }
 }

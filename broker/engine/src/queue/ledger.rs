@@ -7,52 +7,53 @@ use disk::mutant::{self, Mutant};
 use raft_store::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::change::{Change, Tried};
-use super::ranges::Ranges;
+use super::change::{AckChange, RetryState};
+use super::ranges::OffsetRanges;
 use super::settings::QueueId;
 
 /// Envelope kind of an ack state in a replica's state file.
-const LEDGER: u8 = 21;
+const ENVELOPE_KIND: u8 = 21;
 /// Format version of the envelope's payload.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The acknowledgement state of one queue in one partition. Field order is part of the storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct AckState {
     /// A metadata version in which the queue exists. A broker with older metadata must not treat the queue as
     /// deleted.
-    pub born: u64,
+    pub metadata_version: u64,
     /// Number of seeks on this queue. After a seek, a record can be dead-lettered a second time.
     pub seeks: u32,
     /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
     /// Acknowledged offsets above the ack floor.
-    pub done: Ranges,
+    pub done: OffsetRanges,
     /// Retry state of delivered but unacknowledged records, by offset.
-    pub tried: BTreeMap<u64, Tried>,
+    pub retries: BTreeMap<u64, RetryState>,
 }
 
-impl Ledger {
+impl AckState {
     /// True if the record is acknowledged.
     #[must_use]
-    pub fn is_done(&self, offset: u64) -> bool {
+    pub fn is_acked(&self, offset: u64) -> bool {
         offset < self.floor || self.done.contains(offset)
     }
 
     /// Number of unacknowledged records in a partition whose end offset is `end`.
     #[must_use]
-    pub fn open_until(&self, end: u64) -> u64 {
+    pub fn backlog_until(&self, end: u64) -> u64 {
         end.saturating_sub(self.floor).saturating_sub(self.done.count())
     }
 
-    fn settle(&mut self, ranges: &[(u64, u64)]) {
+    fn acknowledge(&mut self, ranges: &[(u64, u64)]) {
         for &(first, end) in ranges {
-            let end = end + u64::from(mutant::on(Mutant::DoneOneTooFar));
+            let end = end + u64::from(mutant::is_active(Mutant::AckOneTooFar));
             self.done.add(first.max(self.floor), end);
             // Iterate over the retry entries rather than the range: retries are few, and a range may be long.
-            while let Some(offset) = self.tried.range(first..end.max(first)).next().map(|(offset, _)| *offset)
+            while let Some(offset) =
+                self.retries.range(first..end.max(first)).next().map(|(offset, _)| *offset)
             {
-                self.tried.remove(&offset);
+                self.retries.remove(&offset);
             }
         }
         self.raise_floor(self.floor);
@@ -62,54 +63,61 @@ impl Ledger {
     /// that follows.
     fn raise_floor(&mut self, floor: u64) {
         let floor = self.floor.max(floor);
-        self.floor = self.done.end_of(floor).unwrap_or(floor);
+        self.floor = self.done.range_end(floor).unwrap_or(floor);
         self.done.remove_below(self.floor);
-        self.tried = self.tried.split_off(&self.floor);
+        self.retries = self.retries.split_off(&self.floor);
     }
 }
 
 /// Size budget for ack states in a peer message, which is limited to 16 MiB and also carries other data.
-const MESSAGE_BYTES: usize = 8 << 20;
+const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// Maximum number of ranges, and of retry entries, in one envelope. Keeps an envelope below its limit of 16
 /// MiB.
-const PIECE: usize = 250_000;
+const MAX_CHUNK_ENTRIES: usize = 250_000;
 
-impl Ledger {
-    fn pieces(&self) -> Vec<Self> {
-        if self.done.len() <= PIECE && self.tried.len() <= PIECE {
+impl AckState {
+    fn split_into_chunks(&self) -> Vec<Self> {
+        if self.done.len() <= MAX_CHUNK_ENTRIES && self.retries.len() <= MAX_CHUNK_ENTRIES {
             return vec![self.clone()];
         }
-        let empty = Self { born: self.born, seeks: self.seeks, floor: self.floor, ..Self::default() };
+        let empty = Self {
+            metadata_version: self.metadata_version,
+            seeks: self.seeks,
+            floor: self.floor,
+            ..Self::default()
+        };
         let ranges: Vec<_> = self.done.iter().collect();
-        let tried: Vec<_> = self.tried.iter().map(|(offset, tried)| (*offset, *tried)).collect();
-        let done =
-            ranges.chunks(PIECE).map(|part| Self { done: part.iter().copied().collect(), ..empty.clone() });
-        let tried =
-            tried.chunks(PIECE).map(|part| Self { tried: part.iter().copied().collect(), ..empty.clone() });
-        done.chain(tried).collect()
+        let retries: Vec<_> = self.retries.iter().map(|(offset, retries)| (*offset, *retries)).collect();
+        let done = ranges
+            .chunks(MAX_CHUNK_ENTRIES)
+            .map(|part| Self { done: part.iter().copied().collect(), ..empty.clone() });
+        let retries = retries
+            .chunks(MAX_CHUNK_ENTRIES)
+            .map(|part| Self { retries: part.iter().copied().collect(), ..empty.clone() });
+        done.chain(retries).collect()
     }
 
     /// Merges another chunk of the same ack state into this one.
-    fn add(&mut self, piece: Self) {
-        piece.done.iter().for_each(|(first, end)| self.done.add(first, end));
-        self.tried.extend(piece.tried);
+    fn merge_chunk(&mut self, chunk: Self) {
+        chunk.done.iter().for_each(|(first, end)| self.done.add(first, end));
+        self.retries.extend(chunk.retries);
     }
 }
 
 /// The ack states of all queues that read one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Ledgers(BTreeMap<QueueId, Ledger>);
+pub struct QueueAckStates(BTreeMap<QueueId, AckState>);
 
-impl Ledgers {
+impl QueueAckStates {
     /// The ack state of a queue, or `None` if it has not been initialized in this partition.
     #[must_use]
-    pub fn get(&self, queue: QueueId) -> Option<&Ledger> {
+    pub fn get(&self, queue: QueueId) -> Option<&AckState> {
         self.0.get(&queue)
     }
 
     /// Iterates over the ack states of all queues.
-    pub fn iter(&self) -> impl Iterator<Item = (QueueId, &Ledger)> {
-        self.0.iter().map(|(id, ledger)| (*id, ledger))
+    pub fn iter(&self) -> impl Iterator<Item = (QueueId, &AckState)> {
+        self.0.iter().map(|(id, state)| (*id, state))
     }
 
     /// True if no queue reads the partition.
@@ -119,53 +127,62 @@ impl Ledgers {
     }
 
     /// Applies a change. A duplicate change, or a change for a queue without an ack state, has no effect.
-    pub fn apply(&mut self, queue: QueueId, change: &Change) {
-        if let Change::Open { born, first } = change {
-            let begin = || Ledger { born: *born, floor: *first, ..Ledger::default() };
-            self.0.entry(queue).or_insert_with(begin);
+    pub fn apply(&mut self, queue: QueueId, change: &AckChange) {
+        if let AckChange::Open { metadata_version, start_offset } = change {
+            let initial = || AckState {
+                metadata_version: *metadata_version,
+                floor: *start_offset,
+                ..AckState::default()
+            };
+            self.0.entry(queue).or_insert_with(initial);
             return;
         }
-        let Some(ledger) = self.0.get_mut(&queue) else { return };
+        let Some(state) = self.0.get_mut(&queue) else { return };
         match change {
-            Change::Open { .. } => {}
-            Change::Done(ranges) => ledger.settle(ranges),
-            Change::PutBack(records) => {
-                for (offset, tried) in records {
-                    if !ledger.is_done(*offset) {
-                        ledger.tried.insert(*offset, *tried);
+            AckChange::Open { .. } => {}
+            AckChange::Done(ranges) => state.acknowledge(ranges),
+            AckChange::Retry(records) => {
+                for (offset, retry) in records {
+                    if !state.is_acked(*offset) {
+                        state.retries.insert(*offset, *retry);
                     }
                 }
             }
-            Change::Seek(first) => {
-                let seeks = ledger.seeks.saturating_add(1);
-                *ledger = Ledger { born: ledger.born, seeks, floor: *first, ..Ledger::default() };
+            AckChange::Seek(start_offset) => {
+                let seeks = state.seeks.saturating_add(1);
+                *state = AckState {
+                    metadata_version: state.metadata_version,
+                    seeks,
+                    floor: *start_offset,
+                    ..AckState::default()
+                };
             }
-            Change::Close => {
+            AckChange::Close => {
                 self.0.remove(&queue);
             }
         }
     }
 
     /// Raises every ack floor to at least `log_start`, the new log start offset.
-    pub fn cut(&mut self, log_start: u64) {
-        self.0.values_mut().for_each(|ledger| ledger.raise_floor(log_start));
+    pub fn truncate_before(&mut self, log_start: u64) {
+        self.0.values_mut().for_each(|state| state.raise_floor(log_start));
     }
 
     /// The lowest offset that some queue still needs; `None` without queues.
     #[must_use]
     pub fn floor(&self) -> Option<u64> {
-        self.0.values().map(|ledger| ledger.floor).min()
+        self.0.values().map(|state| state.floor).min()
     }
 
     /// Encodes the ack states for a state file. Each takes one envelope, or several if it is large.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for (queue, ledger) in &self.0 {
-            for piece in ledger.pieces() {
-                let piece = codec::encode(LEDGER, VERSION, &(queue, piece));
-                assert!(piece.is_ok(), "an ack state chunk must fit into one envelope");
-                out.extend(piece.unwrap_or_default());
+        for (queue, state) in &self.0 {
+            for chunk in state.split_into_chunks() {
+                let chunk = codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &(queue, chunk));
+                assert!(chunk.is_ok(), "an ack state chunk must fit into one envelope");
+                out.extend(chunk.unwrap_or_default());
             }
         }
         out
@@ -175,12 +192,12 @@ impl Ledgers {
     /// state is omitted; the only effect is that the receiver treats those records as never delivered.
     #[must_use]
     pub fn encode_for_message(&self) -> Vec<u8> {
-        let whole = self.encode();
-        if whole.len() <= MESSAGE_BYTES {
-            return whole;
+        let encoded = self.encode();
+        if encoded.len() <= MAX_MESSAGE_BYTES {
+            return encoded;
         }
-        let without_tried = |ledger: &Ledger| Ledger { tried: BTreeMap::new(), ..ledger.clone() };
-        Self(self.0.iter().map(|(queue, ledger)| (*queue, without_tried(ledger))).collect()).encode()
+        let without_retries = |state: &AckState| AckState { retries: BTreeMap::new(), ..state.clone() };
+        Self(self.0.iter().map(|(queue, state)| (*queue, without_retries(state))).collect()).encode()
     }
 
     /// Decodes the ack states from a state file.
@@ -188,19 +205,19 @@ impl Ledgers {
     /// # Errors
     /// Fails if the bytes are corrupt or were written by a newer version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
-        let mut ledgers = BTreeMap::new();
+        let mut states = BTreeMap::new();
         while !bytes.is_empty() {
-            let (one, rest) = codec::split_first(bytes)?;
-            let (queue, ledger): (QueueId, Ledger) =
-                codec::open(one, LEDGER)?.of_version(VERSION)?.decode()?;
-            match ledgers.entry(queue) {
-                Entry::Vacant(place) => {
-                    place.insert(ledger);
+            let (envelope, rest) = codec::split_first(bytes)?;
+            let (queue, state): (QueueId, AckState) =
+                codec::open(envelope, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()?;
+            match states.entry(queue) {
+                Entry::Vacant(slot) => {
+                    slot.insert(state);
                 }
-                Entry::Occupied(mut known) => known.get_mut().add(ledger),
+                Entry::Occupied(mut existing) => existing.get_mut().merge_chunk(state),
             }
             bytes = rest;
         }
-        Ok(Self(ledgers))
+        Ok(Self(states))
     }
 }

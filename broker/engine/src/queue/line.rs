@@ -4,60 +4,60 @@ use std::collections::{BTreeSet, HashMap};
 
 /// The unacknowledged records that share one key.
 #[derive(Debug, Default)]
-struct Line {
+struct KeyQueue {
     /// The unblocked records: usually one, or several that were leased to a worker together.
-    turn: BTreeSet<u64>,
-    behind: BTreeSet<u64>,
+    active: BTreeSet<u64>,
+    blocked: BTreeSet<u64>,
 }
 
 /// The FIFO queues of all keys that have unacknowledged records.
 ///
 /// **Invariant:** every key queue has at least one active record.
 #[derive(Debug, Default)]
-pub(super) struct Lines(HashMap<u64, Line>);
+pub(super) struct KeyQueues(HashMap<u64, KeyQueue>);
 
-impl Lines {
+impl KeyQueues {
     /// Appends a record to the queue of its key. Returns true if it is active immediately.
-    pub(super) fn join(&mut self, key: u64, offset: u64) -> bool {
-        let line = self.0.entry(key).or_default();
-        let is_first = line.turn.is_empty();
+    pub(super) fn push(&mut self, key: u64, offset: u64) -> bool {
+        let queue = self.0.entry(key).or_default();
+        let is_first = queue.active.is_empty();
         if is_first {
-            line.turn.insert(offset)
+            queue.active.insert(offset)
         } else {
-            line.behind.insert(offset)
+            queue.blocked.insert(offset)
         };
         is_first
     }
 
     /// The offsets of the active records with this key.
-    pub(super) fn turn(&self, key: Option<u64>) -> impl DoubleEndedIterator<Item = u64> + '_ {
-        key.and_then(|key| self.0.get(&key)).into_iter().flat_map(|line| line.turn.iter().copied())
+    pub(super) fn active(&self, key: Option<u64>) -> impl DoubleEndedIterator<Item = u64> + '_ {
+        key.and_then(|key| self.0.get(&key)).into_iter().flat_map(|queue| queue.active.iter().copied())
     }
 
     /// The offset of the first blocked record with this key.
-    pub(super) fn next(&self, key: u64) -> Option<u64> {
-        self.0.get(&key)?.behind.first().copied()
+    pub(super) fn first_blocked(&self, key: u64) -> Option<u64> {
+        self.0.get(&key)?.blocked.first().copied()
     }
 
     /// Moves the first blocked record with this key into the active set.
     pub(super) fn admit_next(&mut self, key: u64) {
-        if let Some(line) = self.0.get_mut(&key) {
-            line.turn.extend(line.behind.pop_first());
+        if let Some(queue) = self.0.get_mut(&key) {
+            queue.active.extend(queue.blocked.pop_first());
         }
     }
 
     /// Removes a record from the active set and, if `requeue` is set, blocks it again. Returns true if only
     /// blocked records remain, in which case the caller must admit the next one.
-    pub(super) fn step_back(&mut self, key: u64, offset: u64, comes_again: bool) -> bool {
-        let Some(line) = self.0.get_mut(&key) else { return false };
-        line.turn.remove(&offset);
-        if comes_again {
-            line.behind.insert(offset);
+    pub(super) fn deactivate(&mut self, key: u64, offset: u64, requeue: bool) -> bool {
+        let Some(queue) = self.0.get_mut(&key) else { return false };
+        queue.active.remove(&offset);
+        if requeue {
+            queue.blocked.insert(offset);
         }
-        if line.turn.is_empty() && line.behind.is_empty() {
+        if queue.active.is_empty() && queue.blocked.is_empty() {
             self.0.remove(&key);
             return false;
         }
-        line.turn.is_empty()
+        queue.active.is_empty()
     }
 }

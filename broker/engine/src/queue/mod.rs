@@ -25,18 +25,21 @@ mod settings;
 mod tests;
 mod work;
 
-pub use change::{Change, Tried, decode_changes, encode_changes};
+pub use change::{AckChange, RetryState, decode_changes, encode_changes};
 pub use cycle::{find_cycle, has_same_edges};
-pub use desk::Desk;
+pub use desk::Dispatcher;
 pub use filter::Filter;
 pub use key::key_hash;
-pub use ledger::{Ledger, Ledgers};
-pub use ranges::Ranges;
+pub use ledger::{AckState, QueueAckStates};
+pub use ranges::OffsetRanges;
 pub use settings::{
-    Backoff, Mode, Paused, PushSettings, PushTerms, Queue, QueueId, QueueSettings, Secret, SigningSecret,
-    Start, TO_TOPIC,
+    Backoff, PauseInfo, PushConnectionOptions, PushSettings, Queue, QueueId, QueueMode, QueueSettings,
+    QueueStart, Secret, SigningSecret, TOPIC_URL_PREFIX,
 };
-pub use work::{Arrival, Cause, Dead, HandedOut, LeaseFault, Terms, Wanted};
+pub use work::{
+    DeadLetterReason, DeliveryPolicy, DispatchedRecord, IncomingRecord, LeaseError, LeaseOptions,
+    PendingDeadLetter,
+};
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.
 pub const QUEUES_MAX: usize = 10_000;

@@ -10,46 +10,48 @@ use serde::{Deserialize, Serialize};
 /// small, a range takes two bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
-pub struct Ranges(BTreeMap<u64, u64>);
+pub struct OffsetRanges(BTreeMap<u64, u64>);
 
-impl FromIterator<(u64, u64)> for Ranges {
+impl FromIterator<(u64, u64)> for OffsetRanges {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(ranges: I) -> Self {
-        let mut all = Self::default();
-        ranges.into_iter().for_each(|(first, end)| all.add(first, end));
-        all
+        let mut set = Self::default();
+        ranges.into_iter().for_each(|(first, end)| set.add(first, end));
+        set
     }
 }
 
-impl From<Ranges> for Vec<(u64, u64)> {
-    fn from(ranges: Ranges) -> Self {
-        let mut before = 0;
-        let pair = |(first, end): (u64, u64)| (first - std::mem::replace(&mut before, end), end - first);
+impl From<OffsetRanges> for Vec<(u64, u64)> {
+    fn from(ranges: OffsetRanges) -> Self {
+        let mut previous_end = 0;
+        let pair =
+            |(first, end): (u64, u64)| (first - std::mem::replace(&mut previous_end, end), end - first);
         ranges.0.into_iter().map(pair).collect()
     }
 }
 
-impl From<Vec<(u64, u64)>> for Ranges {
+impl From<Vec<(u64, u64)>> for OffsetRanges {
     /// Decodes (gap, length) pairs. Invalid input is tolerated: offsets saturate, and empty ranges are
     /// skipped.
     fn from(pairs: Vec<(u64, u64)>) -> Self {
-        let (mut ranges, mut before) = (Self::default(), 0u64);
+        let (mut ranges, mut previous_end) = (Self::default(), 0u64);
         for (distance, length) in pairs {
-            let first = before.saturating_add(distance);
-            before = first.saturating_add(length);
-            ranges.add(first, before);
+            let first = previous_end.saturating_add(distance);
+            previous_end = first.saturating_add(length);
+            ranges.add(first, previous_end);
         }
         ranges
     }
 }
 
-impl Ranges {
+impl OffsetRanges {
     /// Adds the offsets in `first..end`.
     pub fn add(&mut self, first: u64, end: u64) {
         if first >= end {
             return;
         }
-        let before = self.0.range(..=first).next_back();
-        let first = before.filter(|(_, before_end)| **before_end >= first).map_or(first, |(start, _)| *start);
+        let previous = self.0.range(..=first).next_back();
+        let first =
+            previous.filter(|(_, previous_end)| **previous_end >= first).map_or(first, |(start, _)| *start);
         let mut end = end;
         while let Some((start, other_end)) =
             self.0.range(first..=end).next().map(|(start, end)| (*start, *end))
@@ -62,21 +64,21 @@ impl Ranges {
 
     /// The exclusive end of the range that contains `offset`, or `None` if the offset is not in the set.
     #[must_use]
-    pub fn end_of(&self, offset: u64) -> Option<u64> {
+    pub fn range_end(&self, offset: u64) -> Option<u64> {
         self.0.range(..=offset).next_back().map(|(_, end)| *end).filter(|end| *end > offset)
     }
 
     /// True if the offset is in the set.
     #[must_use]
     pub fn contains(&self, offset: u64) -> bool {
-        self.end_of(offset).is_some()
+        self.range_end(offset).is_some()
     }
 
     /// Removes all offsets below `floor`.
     pub fn remove_below(&mut self, floor: u64) {
-        let kept = self.end_of(floor);
+        let straddling_end = self.range_end(floor);
         self.0 = self.0.split_off(&floor);
-        if let Some(end) = kept {
+        if let Some(end) = straddling_end {
             self.0.insert(floor, end);
         }
     }
@@ -114,35 +116,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_that_touch_become_one() {
-        let mut ranges = Ranges::default();
+    fn adjacent_ranges_are_merged() {
+        let mut ranges = OffsetRanges::default();
         ranges.add(5, 6);
         ranges.add(8, 9);
         assert_eq!((ranges.len(), ranges.count()), (2, 2));
         ranges.add(6, 8);
         assert_eq!(ranges.iter().collect::<Vec<_>>(), [(5, 9)]);
-        assert_eq!((ranges.end_of(4), ranges.end_of(5), ranges.end_of(9)), (None, Some(9), None));
+        assert_eq!((ranges.range_end(4), ranges.range_end(5), ranges.range_end(9)), (None, Some(9), None));
     }
 
     proptest! {
         #[test]
-        fn a_set_of_ranges_is_a_set(
+        fn offset_ranges_behave_like_a_set(
             added in proptest::collection::vec((0u64..60, 0u64..12), 0..40),
             floor in 0u64..60,
         ) {
-            let (mut ranges, mut plain) = (Ranges::default(), BTreeSet::new());
+            let (mut ranges, mut model) = (OffsetRanges::default(), BTreeSet::new());
             for (first, length) in added {
                 ranges.add(first, first + length);
-                plain.extend(first..first + length);
+                model.extend(first..first + length);
             }
             ranges.remove_below(floor);
-            plain.retain(|offset| *offset >= floor);
-            prop_assert_eq!(ranges.count(), plain.len() as u64);
-            prop_assert!((0..80).all(|offset| ranges.contains(offset) == plain.contains(&offset)));
+            model.retain(|offset| *offset >= floor);
+            prop_assert_eq!(ranges.count(), model.len() as u64);
+            prop_assert!((0..80).all(|offset| ranges.contains(offset) == model.contains(&offset)));
             let list: Vec<_> = ranges.iter().collect();
             prop_assert!(list.windows(2).all(|pair| pair[0].1 < pair[1].0), "{:?}", list);
             let stored: Vec<(u64, u64)> = ranges.clone().into();
-            prop_assert_eq!(Ranges::from(stored), ranges);
+            prop_assert_eq!(OffsetRanges::from(stored), ranges);
         }
     }
 }

@@ -14,7 +14,7 @@ use wire::ids::GroupId;
 use crate::group::Subscription;
 
 /// URL prefix of a push destination that is a topic in this cluster, as in `topic:orders.eu`.
-pub const TO_TOPIC: &str = "topic:";
+pub const TOPIC_URL_PREFIX: &str = "topic:";
 
 /// Unique id of a queue. Unlike the name, it is never reused after the queue is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct Queue {
 /// How a queue distributes records among workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mode {
+pub enum QueueMode {
     /// Any worker can receive any record.
     #[default]
     Queue,
@@ -53,7 +53,7 @@ pub enum Mode {
     KeyedQueue,
 }
 
-impl Mode {
+impl QueueMode {
     /// The user-facing name of the mode.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -68,7 +68,7 @@ impl Mode {
 /// first record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Start {
+pub enum QueueStart {
     /// At the log start offset.
     #[default]
     Earliest,
@@ -83,12 +83,13 @@ pub struct Backoff {
     /// Backoff after the first attempt, in milliseconds.
     pub first_ms: u64,
     /// Maximum backoff, in milliseconds.
-    pub most_ms: u64,
+    #[serde(rename = "most_ms")]
+    pub max_ms: u64,
 }
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { first_ms: 1_000, most_ms: 600_000 }
+        Self { first_ms: 1_000, max_ms: 600_000 }
     }
 }
 
@@ -96,17 +97,17 @@ impl Backoff {
     /// The backoff after this many attempts, in milliseconds. `jitter` selects a value between half and all
     /// of the nominal backoff, so that records that failed together are not retried together.
     #[must_use]
-    pub fn pause_ms(&self, attempts: u32, chance: u64) -> u64 {
-        let doubled = attempts.saturating_sub(1).min(40);
-        let whole = self.first_ms.saturating_mul(1 << doubled).min(self.most_ms.max(self.first_ms));
-        let half = whole / 2;
-        whole - half + chance % (half + 1)
+    pub fn delay_ms(&self, attempts: u32, jitter: u64) -> u64 {
+        let doublings = attempts.saturating_sub(1).min(40);
+        let nominal = self.first_ms.saturating_mul(1 << doublings).min(self.max_ms.max(self.first_ms));
+        let half = nominal / 2;
+        nominal - half + jitter % (half + 1)
     }
 }
 
 /// Why and since when a queue is paused. A paused queue delivers no records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused {
+pub struct PauseInfo {
     /// Human-readable reason for the pause.
     pub reason: String,
     /// When the queue was paused, in Unix milliseconds.
@@ -120,9 +121,9 @@ pub struct QueueSettings {
     /// The topics that the queue reads.
     pub topics: Subscription,
     /// How records are distributed among workers.
-    pub mode: Mode,
+    pub mode: QueueMode,
     /// Where the queue starts in partitions that existed when it was created.
-    pub start: Start,
+    pub start: QueueStart,
     /// Partitions whose Raft group id is at least this value were created after the queue. Set by the
     /// cluster.
     pub next_group: u64,
@@ -139,7 +140,7 @@ pub struct QueueSettings {
     /// A [`super::Filter`] expression. Only matching records are delivered; the others count as acknowledged.
     pub filter: Option<String>,
     /// Set while the queue is paused.
-    pub paused: Option<Paused>,
+    pub paused: Option<PauseInfo>,
     /// If set, the broker acts as the worker and pushes records to a webhook endpoint or another topic.
     pub push: Option<PushSettings>,
 }
@@ -148,8 +149,8 @@ impl QueueSettings {
     /// The topic that this queue routes its records to, or `None` if they go to a webhook endpoint or to
     /// workers.
     #[must_use]
-    pub fn to_topic(&self) -> Option<&str> {
-        self.push.as_ref()?.url.strip_prefix(TO_TOPIC)
+    pub fn target_topic(&self) -> Option<&str> {
+        self.push.as_ref()?.url.strip_prefix(TOPIC_URL_PREFIX)
     }
 }
 
@@ -157,8 +158,8 @@ impl Default for QueueSettings {
     fn default() -> Self {
         Self {
             topics: Subscription::default(),
-            mode: Mode::default(),
-            start: Start::default(),
+            mode: QueueMode::default(),
+            start: QueueStart::default(),
             next_group: 0,
             lease_ms: 30_000,
             max_attempts: 0,
@@ -189,16 +190,16 @@ pub struct PushSettings {
     pub rate: u32,
     /// Response timeout, in milliseconds.
     pub timeout_ms: u32,
-    /// Connection options, which brokers below the feature level `PUSH_TERMS` would drop. Not serialized if
-    /// all have their defaults.
+    /// Connection options, which brokers below the feature level `PUSH_CONNECTION_OPTIONS` would drop. Not
+    /// serialized if all have their defaults.
     #[serde(skip_serializing_if = "PushConnectionOptions::is_default")]
-    pub terms: PushTerms,
+    pub terms: PushConnectionOptions,
 }
 
 /// Options for connections to a webhook endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PushTerms {
+pub struct PushConnectionOptions {
     /// Cluster-wide limit on concurrent requests; 0 lets the brokers choose.
     pub max_in_flight: u32,
     /// Timeout for DNS resolution, connecting and the TLS handshake, in milliseconds.
@@ -207,16 +208,16 @@ pub struct PushTerms {
     pub probe_every_ms: u32,
 }
 
-impl Default for PushTerms {
+impl Default for PushConnectionOptions {
     fn default() -> Self {
         Self { max_in_flight: 0, connect_timeout_ms: 3_000, probe_every_ms: 15_000 }
     }
 }
 
-impl PushTerms {
+impl PushConnectionOptions {
     /// True if all options have their default values.
     #[must_use]
-    pub fn is_usual(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -230,7 +231,7 @@ impl Default for PushSettings {
             batch: 1,
             rate: 0,
             timeout_ms: 15_000,
-            terms: PushTerms::default(),
+            terms: PushConnectionOptions::default(),
         }
     }
 }
@@ -260,20 +261,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_and_are_spread_over_their_upper_half() {
-        let backoff = Backoff { first_ms: 1_000, most_ms: 10_000 };
+    fn backoff_doubles_and_jitters_within_its_upper_half() {
+        let backoff = Backoff { first_ms: 1_000, max_ms: 10_000 };
         assert_eq!(
-            [1, 2, 3, 4, 5, 1_000].map(|tried| backoff.pause_ms(tried, 0)),
+            [1, 2, 3, 4, 5, 1_000].map(|attempts| backoff.delay_ms(attempts, 0)),
             [500, 1_000, 2_000, 4_000, 5_000, 5_000]
         );
-        assert_eq!([0, 500, 501].map(|chance| backoff.pause_ms(1, chance)), [500, 1_000, 500]);
-        assert_eq!(Backoff { first_ms: 0, most_ms: 0 }.pause_ms(3, 7), 0);
+        assert_eq!([0, 500, 501].map(|jitter| backoff.delay_ms(1, jitter)), [500, 1_000, 500]);
+        assert_eq!(Backoff { first_ms: 0, max_ms: 0 }.delay_ms(3, 7), 0);
     }
 
     #[test]
-    fn settings_without_a_field_have_its_default_and_secrets_are_not_shown() {
+    fn missing_fields_use_defaults_and_secrets_are_redacted() {
         let settings: QueueSettings = serde_json::from_str(r#"{"mode":"keyed-queue","later":1}"#).unwrap();
-        assert_eq!((settings.mode, settings.lease_ms), (Mode::KeyedQueue, 30_000));
+        assert_eq!((settings.mode, settings.lease_ms), (QueueMode::KeyedQueue, 30_000));
         let secret = SigningSecret { secret: Secret("whsec_planted".into()), until_ms: None };
         let push = PushSettings { secrets: vec![secret], ..PushSettings::default() };
         assert!(!format!("{push:?}").contains("planted"));
@@ -284,14 +285,17 @@ mod tests {
     }
 
     #[test]
-    fn terms_that_older_brokers_do_not_know_are_written_only_where_they_say_something() {
-        let usual = serde_json::to_string(&PushSettings::default()).unwrap();
-        assert_eq!(usual, r#"{"url":"","secrets":[],"headers":{},"batch":1,"rate":0,"timeout_ms":15000}"#);
-        let terms = PushTerms { max_in_flight: 8, ..PushTerms::default() };
+    fn default_connection_options_are_not_serialized() {
+        let default_json = serde_json::to_string(&PushSettings::default()).unwrap();
+        assert_eq!(
+            default_json,
+            r#"{"url":"","secrets":[],"headers":{},"batch":1,"rate":0,"timeout_ms":15000}"#
+        );
+        let terms = PushConnectionOptions { max_in_flight: 8, ..PushConnectionOptions::default() };
         let push = PushSettings { terms, ..PushSettings::default() };
-        let written = serde_json::to_string(&push).unwrap();
+        let json = serde_json::to_string(&push).unwrap();
         let terms = r#""terms":{"max_in_flight":8,"connect_timeout_ms":3000,"probe_every_ms":15000}}"#;
-        assert!(written.ends_with(terms), "{written}");
-        assert_eq!(serde_json::from_str::<PushSettings>(&written).unwrap(), push);
+        assert!(json.ends_with(terms), "{json}");
+        assert_eq!(serde_json::from_str::<PushSettings>(&json).unwrap(), push);
     }
 }

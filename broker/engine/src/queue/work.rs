@@ -6,7 +6,7 @@ use wire::record::OwnedRecord;
 
 /// The queue settings that control how the dispatcher delivers records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct DeliveryPolicy {
     /// True if records with the same key are delivered in FIFO order.
     pub keyed: bool,
     /// Number of failed deliveries after which a record is dead-lettered; 0 means unlimited.
@@ -15,7 +15,7 @@ pub struct Terms {
 
 /// A record read from the log, to be added to the dispatcher.
 #[derive(Debug, Clone)]
-pub struct Arrival {
+pub struct IncomingRecord {
     /// The record's offset.
     pub offset: u64,
     /// Hash of the record's key, if it has one.
@@ -30,26 +30,27 @@ pub struct Arrival {
     pub record: Option<Arc<OwnedRecord>>,
 }
 
-impl Arrival {
+impl IncomingRecord {
     /// Estimated memory overhead of a record, and of each header, in bytes.
-    pub(super) const BYTES_MIN: usize = 64;
+    pub(super) const OVERHEAD_BYTES: usize = 64;
 
     /// Estimated memory that a cached record uses, in bytes.
     #[must_use]
     pub fn size(record: &OwnedRecord) -> usize {
-        let text = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
-        let headers = record.headers.iter().map(|(name, value)| name.len() + value.len() + Self::BYTES_MIN);
-        Self::BYTES_MIN + text(&record.key) + text(&record.value) + headers.sum::<usize>()
+        let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
+        let headers =
+            record.headers.iter().map(|(name, value)| name.len() + value.len() + Self::OVERHEAD_BYTES);
+        Self::OVERHEAD_BYTES + len(&record.key) + len(&record.value) + headers.sum::<usize>()
     }
 }
 
 /// The limits and options of a worker's request for records.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted {
+pub struct LeaseOptions {
     /// Maximum number of records.
-    pub most: usize,
+    pub max_records: usize,
     /// Size limit in bytes. No more records are added once it is reached.
-    pub bytes: usize,
+    pub max_bytes: usize,
     /// Lease duration, in milliseconds.
     pub lease_ms: u32,
     /// True if the worker accepts several records with the same key and processes them in order.
@@ -58,7 +59,7 @@ pub struct Wanted {
 
 /// A record that the dispatcher has leased and that is about to be sent to a worker.
 #[derive(Debug, Clone)]
-pub struct HandedOut {
+pub struct DispatchedRecord {
     /// The record's offset.
     pub offset: u64,
     /// Number of this delivery attempt, starting at 1.
@@ -77,7 +78,7 @@ pub struct HandedOut {
 
 /// Why a record was dead-lettered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cause {
+pub enum DeadLetterReason {
     /// The record failed `max_attempts` times.
     Attempts,
     /// The record's time to live elapsed before it was acknowledged.
@@ -86,7 +87,7 @@ pub enum Cause {
     Rejected,
 }
 
-impl Cause {
+impl DeadLetterReason {
     /// The user-facing name of the reason.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -100,26 +101,26 @@ impl Cause {
 
 /// A record that must be dead-lettered. It counts as acknowledged once its dead letter is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dead {
+pub struct PendingDeadLetter {
     /// The record's offset.
     pub offset: u64,
     /// Number of times the record was delivered.
     pub attempts: u32,
     /// Why the record is dead-lettered.
-    pub cause: Cause,
+    pub cause: DeadLetterReason,
     /// The last error that a worker reported for the record.
     pub error: Option<Arc<str>>,
 }
 
 /// Why a lease is not valid for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaseFault {
+pub enum LeaseError {
     /// The record is already acknowledged.
-    Done,
+    AlreadyAcked,
     /// The lease expired. The record awaits redelivery or is leased to another worker.
-    RanOut,
+    Expired,
     /// The lease was revoked because an earlier record with the same key was requeued.
-    Behind,
+    Revoked,
     /// The lease was never issued.
     Unknown,
 }

@@ -32,213 +32,212 @@ use wire::ids::BrokerId;
 use crate::runtime::Clock;
 
 /// Maximum tolerated skew. Two clocks that differ by more cannot both be correct.
-const APART_MS: u64 = 60 * 1000;
+const MAX_SKEW_MS: u64 = 60 * 1000;
 /// Largest time jump that is accepted without confirmation by another broker. Large enough to cover a
 /// restart.
-const LEAP_MS: u64 = 10 * 60 * 1000;
+const MAX_JUMP_MS: u64 = 10 * 60 * 1000;
 /// An unconfirmed time jump is accepted after this long.
-const BELIEVED_AFTER: Duration = Duration::from_secs(60 * 60);
+const JUMP_GRACE_PERIOD: Duration = Duration::from_secs(60 * 60);
 /// A machine without a battery-backed clock is expected to synchronize its clock within this long after
 /// startup.
-const SET_WITHIN: Duration = Duration::from_secs(10 * 60);
+const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// After this much silence, a peer's clock is discarded if it disagrees with the locally trusted time. A
 /// clock that agrees is kept, so that a wrong local clock does not become trusted just because the peer is
 /// unreachable.
-const HAS_SAY: Duration = Duration::from_secs(5 * 60);
+const PEER_CLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A peer's clock is considered set back once all of its heartbeats have reported a slower time for this
 /// long.
-const SLOWER_AFTER: Duration = Duration::from_secs(30);
+const SLOW_CLOCK_PERIOD: Duration = Duration::from_secs(30);
 /// A longer gap between heartbeats resets a [`SlowClockStreak`], because the heartbeats that follow may have
 /// been sent before the gap.
-const SILENCE: Duration = Duration::from_secs(1);
+const MAX_HEARTBEAT_GAP: Duration = Duration::from_secs(1);
 /// Clock skew is reported only for peers that sent a heartbeat within this window.
-const HEARD_WITHIN: Duration = Duration::from_secs(60);
+const SKEW_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
 /// A wall-clock time, and the monotonic instant at which it was read.
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct TimeSample {
     ms: i64,
     at: Instant,
 }
 
-impl Mark {
+impl TimeSample {
     /// Extrapolates the wall-clock time to `now`, assuming that the clock advanced steadily.
-    fn on(self, now: Instant) -> i64 {
-        let gone = now.saturating_duration_since(self.at).as_millis();
-        self.ms.saturating_add(i64::try_from(gone).unwrap_or(i64::MAX))
+    fn extrapolate(self, now: Instant) -> i64 {
+        let elapsed_ms = now.saturating_duration_since(self.at).as_millis();
+        self.ms.saturating_add(i64::try_from(elapsed_ms).unwrap_or(i64::MAX))
     }
 }
 
 /// The estimate of a peer's clock, built from its heartbeats.
 #[derive(Debug, Clone, Copy)]
 struct PeerClock {
-    clock: Mark,
-    verdict: ClockVerdict,
+    clock: TimeSample,
+    status: ClockStatus,
     /// Arrival time of the last heartbeat that was consistent with `clock`.
-    heard: Instant,
+    last_heartbeat: Instant,
     /// Set while heartbeats report a time behind `clock`.
-    slower: Option<Slower>,
+    slow_streak: Option<SlowClockStreak>,
 }
 
 /// Consecutive heartbeats that report a time behind the current estimate of the peer's clock.
 #[derive(Debug, Clone, Copy)]
-struct Slower {
-    first: Instant,
-    last: Instant,
+struct SlowClockStreak {
+    first_at: Instant,
+    last_at: Instant,
     /// The time reported by the least delayed heartbeat of the streak.
-    clock: Mark,
+    clock: TimeSample,
 }
 
 /// A broker's assessment of its own clock. The discriminants are sent in heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClockVerdict {
+enum ClockStatus {
     /// The broker cannot tell whether its clock is correct.
     Unknown = 0,
     /// The clock agrees with the cluster time.
-    Right = 1,
+    Correct = 1,
     /// The clock differs both from the other brokers' clocks and from the previously trusted time.
     Wrong = 2,
 }
 
-impl ClockVerdict {
-    fn of(doubt: Option<Doubt>) -> Self {
-        match doubt {
-            None => Self::Right,
-            Some(Doubt::Apart(_)) => Self::Wrong,
-            Some(Doubt::Divided | Doubt::New(_)) => Self::Unknown,
+impl ClockStatus {
+    fn from_uncertainty(uncertainty: Option<ClockUncertainty>) -> Self {
+        match uncertainty {
+            None => Self::Correct,
+            Some(ClockUncertainty::LocalSkew(_)) => Self::Wrong,
+            Some(ClockUncertainty::NoMajority | ClockUncertainty::UnconfirmedJump(_)) => Self::Unknown,
         }
     }
 
     fn from_byte(byte: u8) -> Self {
-        [Self::Right, Self::Wrong].into_iter().find(|one| *one as u8 == byte).unwrap_or(Self::Unknown)
+        [Self::Correct, Self::Wrong].into_iter().find(|status| *status as u8 == byte).unwrap_or(Self::Unknown)
     }
 }
 
 impl PeerClock {
-    fn new(clock: Mark, verdict: ClockVerdict) -> Self {
-        Self { clock, verdict, heard: clock.at, slower: None }
+    fn new(clock: TimeSample, status: ClockStatus) -> Self {
+        Self { clock, status, last_heartbeat: clock.at, slow_streak: None }
     }
 
     /// Updates the estimate with the time from a heartbeat that has just arrived.
-    fn hear(&mut self, heard: Mark, verdict: ClockVerdict) {
-        let (now, shown) = (heard.at, self.clock.on(heard.at));
-        if heard.ms >= shown {
-            *self = Self::new(heard, verdict);
+    fn observe(&mut self, sample: TimeSample, status: ClockStatus) {
+        let (now, estimate_ms) = (sample.at, self.clock.extrapolate(sample.at));
+        if sample.ms >= estimate_ms {
+            *self = Self::new(sample, status);
             return;
         }
-        let mut slower = self.slower.filter(|slower| now - slower.last <= SILENCE).unwrap_or(Slower {
-            first: now,
-            last: now,
-            clock: heard,
-        });
-        slower.last = now;
-        if heard.ms > slower.clock.on(now) {
-            slower.clock = heard;
+        let mut streak = self
+            .slow_streak
+            .filter(|streak| now - streak.last_at <= MAX_HEARTBEAT_GAP)
+            .unwrap_or(SlowClockStreak { first_at: now, last_at: now, clock: sample });
+        streak.last_at = now;
+        if sample.ms > streak.clock.extrapolate(now) {
+            streak.clock = sample;
         }
-        if now - slower.first >= SLOWER_AFTER {
-            *self = Self { heard: now, ..Self::new(slower.clock, verdict) };
+        if now - streak.first_at >= SLOW_CLOCK_PERIOD {
+            *self = Self { last_heartbeat: now, ..Self::new(streak.clock, status) };
             return;
         }
-        self.slower = Some(slower);
+        self.slow_streak = Some(streak);
         // A status reported after the clock was set back does not apply to the old estimate.
-        if shown.abs_diff(heard.ms) <= APART_MS {
-            (self.heard, self.verdict) = (now, verdict);
+        if estimate_ms.abs_diff(sample.ms) <= MAX_SKEW_MS {
+            (self.last_heartbeat, self.status) = (now, status);
         }
     }
 
-    fn is_at(&self, median: Median, now: Instant) -> bool {
-        self.clock.on(now).abs_diff(median.later) <= APART_MS
+    fn agrees_with(&self, median: MedianTime, now: Instant) -> bool {
+        self.clock.extrapolate(now).abs_diff(median.later) <= MAX_SKEW_MS
     }
 }
 
 /// The median of several clocks. The two middle values can differ if the number of clocks is even.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Median {
+struct MedianTime {
     earlier: i64,
     later: i64,
 }
 
-impl Median {
-    fn of(mut clocks: Vec<i64>, own: i64) -> Self {
+impl MedianTime {
+    fn from_clocks(mut clocks: Vec<i64>, local_ms: i64) -> Self {
         clocks.sort_unstable();
-        let at = |place: usize| clocks.get(place).copied().unwrap_or(own);
-        Self { earlier: at(clocks.len().saturating_sub(1) / 2), later: at(clocks.len() / 2) }
+        let clock_at = |index: usize| clocks.get(index).copied().unwrap_or(local_ms);
+        Self { earlier: clock_at(clocks.len().saturating_sub(1) / 2), later: clock_at(clocks.len() / 2) }
     }
 
-    fn is_one(self) -> bool {
-        self.earlier.abs_diff(self.later) <= APART_MS
+    fn is_unambiguous(self) -> bool {
+        self.earlier.abs_diff(self.later) <= MAX_SKEW_MS
     }
 }
 
 /// Why the cluster time is uncertain. Age-based deletion is suspended while it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
+pub enum ClockUncertainty {
     /// The local clock differs from the other brokers' clocks by this many milliseconds (positive if it is
     /// ahead).
-    Apart(i64),
+    LocalSkew(i64),
     /// No majority agrees on a time.
-    Divided,
+    NoMajority,
     /// The time jumped, or there is no earlier time to compare it with. The new time will be accepted after
     /// this duration.
-    New(Duration),
+    UnconfirmedJump(Duration),
 }
 
 /// Formats a clock skew, rounded to minutes, as a sentence fragment such as "5m ahead of" or "2h behind".
 #[must_use]
-pub fn away(by_ms: i64) -> String {
-    let minutes = by_ms.unsigned_abs().saturating_add(30_000) / 60_000;
-    let by = humantime::format_duration(Duration::from_secs(minutes * 60));
-    if by_ms > 0 { format!("{by} ahead of") } else { format!("{by} behind") }
+pub fn format_skew(skew_ms: i64) -> String {
+    let minutes = skew_ms.unsigned_abs().saturating_add(30_000) / 60_000;
+    let skew = humantime::format_duration(Duration::from_secs(minutes * 60));
+    if skew_ms > 0 { format!("{skew} ahead of") } else { format!("{skew} behind") }
 }
 
 /// The wall-clock time that the brokers agree on. Cheap to clone.
 #[derive(Clone)]
-pub struct AgreedTime {
+pub struct ClusterTime {
     clock: Clock,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<ClockTable>>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct ClockTable {
     peers: BTreeMap<BrokerId, PeerClock>,
     /// The last trusted time. On a broker without a persisted time, it is `None` until the clocks are first
     /// read.
-    known: Option<Mark>,
+    trusted: Option<TimeSample>,
     /// The unconfirmed time, sampled when the uncertainty began.
-    doubted: Option<Mark>,
+    unconfirmed: Option<TimeSample>,
     /// The time at broker startup.
-    began: Option<Mark>,
+    startup: Option<TimeSample>,
     /// Range of timestamps that may have been assigned before the clock was synchronized.
-    early: Option<RangeInclusive<i64>>,
+    unsynced_range: Option<RangeInclusive<i64>>,
 }
 
 /// The result of reading all clocks at one moment.
 #[derive(Debug, Clone, Copy)]
-struct Reading {
-    own: i64,
-    median: Median,
-    doubt: Option<Doubt>,
+struct ClockReading {
+    local_ms: i64,
+    median: MedianTime,
+    uncertainty: Option<ClockUncertainty>,
 }
 
-impl Reading {
+impl ClockReading {
     fn release_ms(self) -> i64 {
-        match self.doubt {
+        match self.uncertainty {
             // All clocks agree on a jump, as after a long outage. Overdue records must not be delayed for
             // another hour.
-            Some(Doubt::New(_)) => self.median.later,
-            None | Some(Doubt::Apart(_) | Doubt::Divided) => self.median.earlier,
+            Some(ClockUncertainty::UnconfirmedJump(_)) => self.median.later,
+            None | Some(ClockUncertainty::LocalSkew(_) | ClockUncertainty::NoMajority) => self.median.earlier,
         }
     }
 }
 
-impl AgreedTime {
+impl ClusterTime {
     pub(crate) fn new(clock: Clock) -> Self {
         Self { clock, table: Arc::default() }
     }
 
     /// Restores the last trusted time that was persisted before a restart.
-    pub fn remember(&self, ms: i64) {
-        locked(&self.table).known = Some(Mark { ms, at: Instant::now() });
+    pub fn restore(&self, ms: i64) {
+        locked(&self.table).trusted = Some(TimeSample { ms, at: Instant::now() });
     }
 
     /// Returns the timestamp for an event that happens now, as Unix time in milliseconds.
@@ -251,9 +250,9 @@ impl AgreedTime {
     ///
     /// # Errors
     /// [`ClockUncertainty`] if the time is uncertain. Nothing may be deleted by age in that case.
-    pub fn for_removal(&self) -> Result<i64, Doubt> {
+    pub fn for_removal(&self) -> Result<i64, ClockUncertainty> {
         let reading = self.reading();
-        reading.doubt.map_or(Ok(reading.median.earlier), Err)
+        reading.uncertainty.map_or(Ok(reading.median.earlier), Err)
     }
 
     /// The time that decides whether a delayed record is due, as Unix time in milliseconds. Of two candidate
@@ -266,330 +265,365 @@ impl AgreedTime {
     /// Returns the range of timestamps that may be too old, because this broker assigned them after startup
     /// but before its clock was synchronized.
     #[must_use]
-    pub fn noted_early(&self) -> Option<RangeInclusive<i64>> {
-        locked(&self.table).early.clone()
+    pub fn unsynced_range(&self) -> Option<RangeInclusive<i64>> {
+        locked(&self.table).unsynced_range.clone()
     }
 
     /// Returns the clock skew, in milliseconds (positive if ahead), of each recently seen peer whose clock
     /// differs from the cluster time by more than the tolerance.
     #[must_use]
-    pub fn apart(&self) -> BTreeMap<BrokerId, i64> {
+    pub fn skewed_peers(&self) -> BTreeMap<BrokerId, i64> {
         let (reading, now) = (self.reading(), Instant::now());
         let table = locked(&self.table);
-        let heard = table.peers.iter().filter(|(_, peer)| now - peer.heard <= HEARD_WITHIN);
-        let away =
-            heard.map(|(broker, peer)| (*broker, peer.clock.on(now).saturating_sub(reading.median.later)));
-        away.filter(|(_, by)| by.unsigned_abs() > APART_MS).collect()
+        let recent = table.peers.iter().filter(|(_, peer)| now - peer.last_heartbeat <= SKEW_REPORT_WINDOW);
+        let skews = recent.map(|(broker, peer)| {
+            (*broker, peer.clock.extrapolate(now).saturating_sub(reading.median.later))
+        });
+        skews.filter(|(_, skew_ms)| skew_ms.unsigned_abs() > MAX_SKEW_MS).collect()
     }
 
     /// Encodes the payload of a heartbeat: the local clock (Unix time in milliseconds, little-endian `i64`),
     /// followed by one status byte (1 if the clock is known to be correct, 2 if it is known to be wrong,
     /// otherwise 0).
-    pub(crate) fn word(&self) -> Bytes {
+    pub(crate) fn heartbeat_payload(&self) -> Bytes {
         let reading = self.reading();
-        let mut word = BytesMut::with_capacity(9);
-        word.put_i64_le(reading.own);
-        word.put_u8(ClockVerdict::of(reading.doubt) as u8);
-        word.freeze()
+        let mut payload = BytesMut::with_capacity(9);
+        payload.put_i64_le(reading.local_ms);
+        payload.put_u8(ClockStatus::from_uncertainty(reading.uncertainty) as u8);
+        payload.freeze()
     }
 
     /// Records the clock from a peer's heartbeat payload. Older brokers send an empty payload, which is
     /// ignored.
-    pub(crate) fn hear(&self, broker: BrokerId, word: &[u8]) {
-        let Some((ms, [verdict, ..])) = word.split_first_chunk::<8>() else { return };
-        let heard = Mark { ms: i64::from_le_bytes(*ms), at: Instant::now() };
-        locked(&self.table).hear(broker, heard, ClockVerdict::from_byte(*verdict));
+    pub(crate) fn observe(&self, broker: BrokerId, payload: &[u8]) {
+        let Some((ms, [status, ..])) = payload.split_first_chunk::<8>() else { return };
+        let sample = TimeSample { ms: i64::from_le_bytes(*ms), at: Instant::now() };
+        locked(&self.table).observe(broker, sample, ClockStatus::from_byte(*status));
     }
 
     /// Discards the clock of a broker that left the cluster.
-    pub(crate) fn forget(&self, broker: BrokerId) {
+    pub(crate) fn remove_peer(&self, broker: BrokerId) {
         locked(&self.table).peers.remove(&broker);
     }
 
-    fn reading(&self) -> Reading {
+    fn reading(&self) -> ClockReading {
         locked(&self.table).reading(self.clock.now_ms(), Instant::now())
     }
 }
 
-impl Table {
-    fn hear(&mut self, broker: BrokerId, heard: Mark, verdict: ClockVerdict) {
-        let fresh = PeerClock::new(heard, verdict);
-        self.peers.entry(broker).or_insert(fresh).hear(heard, verdict);
+impl ClockTable {
+    fn observe(&mut self, broker: BrokerId, sample: TimeSample, status: ClockStatus) {
+        let initial = PeerClock::new(sample, status);
+        self.peers.entry(broker).or_insert(initial).observe(sample, status);
     }
 
-    fn reading(&mut self, own: i64, now: Instant) -> Reading {
-        let expected = self.known.get_or_insert(Mark { ms: own, at: now }).on(now);
+    fn reading(&mut self, local_ms: i64, now: Instant) -> ClockReading {
+        let expected = self.trusted.get_or_insert(TimeSample { ms: local_ms, at: now }).extrapolate(now);
         self.peers.retain(|_, peer| {
-            now - peer.heard <= HAS_SAY || peer.clock.on(now).abs_diff(expected) <= APART_MS
+            now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT
+                || peer.clock.extrapolate(now).abs_diff(expected) <= MAX_SKEW_MS
         });
-        let mut clocks: Vec<i64> = self.peers.values().map(|peer| peer.clock.on(now)).collect();
-        clocks.push(own);
-        let present = Median::of(clocks.clone(), own);
+        let mut clocks: Vec<i64> = self.peers.values().map(|peer| peer.clock.extrapolate(now)).collect();
+        clocks.push(local_ms);
+        let current = MedianTime::from_clocks(clocks.clone(), local_ms);
         clocks.push(expected);
-        let with_past = Median::of(clocks, own);
-        self.notice_setting(present, expected, now);
-        let by_past = Some(with_past).filter(|median| self.is_undisputed(*median, now));
-        let believed = [Some(present), by_past]
+        let with_tiebreaker = MedianTime::from_clocks(clocks, local_ms);
+        self.detect_startup_sync(current, expected, now);
+        let fallback = Some(with_tiebreaker).filter(|median| self.is_undisputed(*median, now));
+        let accepted = [Some(current), fallback]
             .into_iter()
             .flatten()
-            .find(|median| self.is_believed(*median, expected, now));
-        if let Some(median) = believed.or_else(|| self.outlasted(present, now)) {
-            self.known = Some(Mark { ms: median.later, at: now });
-            self.doubted = None;
-            let by = own.saturating_sub(median.later);
-            let doubt = (by.unsigned_abs() > APART_MS).then_some(Doubt::Apart(by));
-            return Reading { own, median, doubt };
+            .find(|median| self.is_trusted(*median, expected, now));
+        if let Some(median) = accepted.or_else(|| self.accept_after_grace_period(current, now)) {
+            self.trusted = Some(TimeSample { ms: median.later, at: now });
+            self.unconfirmed = None;
+            let skew_ms = local_ms.saturating_sub(median.later);
+            let uncertainty =
+                (skew_ms.unsigned_abs() > MAX_SKEW_MS).then_some(ClockUncertainty::LocalSkew(skew_ms));
+            return ClockReading { local_ms, median, uncertainty };
         }
-        let since = self.doubted.map_or(Duration::ZERO, |doubted| now - doubted.at);
-        let doubt =
-            if present.is_one() { Doubt::New(BELIEVED_AFTER.saturating_sub(since)) } else { Doubt::Divided };
-        Reading { own, median: with_past, doubt: Some(doubt) }
+        let since = self.unconfirmed.map_or(Duration::ZERO, |unconfirmed| now - unconfirmed.at);
+        let uncertainty = if current.is_unambiguous() {
+            ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD.saturating_sub(since))
+        } else {
+            ClockUncertainty::NoMajority
+        };
+        ClockReading { local_ms, median: with_tiebreaker, uncertainty: Some(uncertainty) }
     }
 
     /// Detects that the clock was set forward shortly after startup. Timestamps assigned before that are too
     /// old by the size of the jump.
-    fn notice_setting(&mut self, present: Median, expected: i64, now: Instant) {
-        let began = *self.began.get_or_insert(Mark { ms: expected, at: now });
-        let leapt = present.earlier.saturating_sub(expected) > LEAP_MS.cast_signed();
-        if leapt && self.early.is_none() && now - began.at <= SET_WITHIN {
-            self.early = Some(began.ms..=expected);
+    fn detect_startup_sync(&mut self, current: MedianTime, expected: i64, now: Instant) {
+        let startup = *self.startup.get_or_insert(TimeSample { ms: expected, at: now });
+        let jumped = current.earlier.saturating_sub(expected) > MAX_JUMP_MS.cast_signed();
+        if jumped && self.unsynced_range.is_none() && now - startup.at <= STARTUP_SYNC_WINDOW {
+            self.unsynced_range = Some(startup.ms..=expected);
         }
     }
 
     /// Returns true if the time advanced as expected, or if a peer that knows its clock to be correct
     /// confirms it.
-    fn is_believed(&self, median: Median, expected: i64, now: Instant) -> bool {
-        let confirms = |peer: &PeerClock| peer.verdict == ClockVerdict::Right && peer.is_at(median, now);
-        median.is_one() && (expected.abs_diff(median.later) <= LEAP_MS || self.peers.values().any(confirms))
+    fn is_trusted(&self, median: MedianTime, expected: i64, now: Instant) -> bool {
+        let confirms =
+            |peer: &PeerClock| peer.status == ClockStatus::Correct && peer.agrees_with(median, now);
+        median.is_unambiguous()
+            && (expected.abs_diff(median.later) <= MAX_JUMP_MS || self.peers.values().any(confirms))
     }
 
     /// Returns true if every peer either agrees with `median` or knows that its own clock is wrong.
-    fn is_undisputed(&self, median: Median, now: Instant) -> bool {
-        self.peers.values().all(|peer| peer.verdict == ClockVerdict::Wrong || peer.is_at(median, now))
+    fn is_undisputed(&self, median: MedianTime, now: Instant) -> bool {
+        self.peers.values().all(|peer| peer.status == ClockStatus::Wrong || peer.agrees_with(median, now))
     }
 
     /// Tracks the unconfirmed time, and returns it once it has advanced steadily for [`JUMP_GRACE_PERIOD`].
-    fn outlasted(&mut self, present: Median, now: Instant) -> Option<Median> {
-        let goes_on = |doubted: &Mark| doubted.on(now).abs_diff(present.later) <= APART_MS;
-        let since = self.doubted.filter(goes_on).unwrap_or(Mark { ms: present.later, at: now });
-        self.doubted = Some(since);
-        (present.is_one() && now - since.at >= BELIEVED_AFTER).then_some(present)
+    fn accept_after_grace_period(&mut self, current: MedianTime, now: Instant) -> Option<MedianTime> {
+        let is_steady =
+            |unconfirmed: &TimeSample| unconfirmed.extrapolate(now).abs_diff(current.later) <= MAX_SKEW_MS;
+        let since = self.unconfirmed.filter(is_steady).unwrap_or(TimeSample { ms: current.later, at: now });
+        self.unconfirmed = Some(since);
+        (current.is_unambiguous() && now - since.at >= JUMP_GRACE_PERIOD).then_some(current)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ClockVerdict::{Right, Unknown, Wrong};
+    use super::ClockStatus::{Correct, Unknown, Wrong};
     use super::*;
 
-    const T: i64 = 1_800_000_000_000;
-    const DAY: i64 = 24 * 3600 * 1000;
+    const BASE_MS: i64 = 1_800_000_000_000;
+    const DAY_MS: i64 = 24 * 3600 * 1000;
 
     /// One broker's clock table, with a simulated monotonic clock that the test advances.
-    struct View {
-        table: Table,
+    struct TestBroker {
+        table: ClockTable,
         now: Instant,
-        began: Instant,
+        started_at: Instant,
     }
 
-    impl View {
+    impl TestBroker {
         /// Creates a broker whose last trusted time is `trusted`.
-        fn new(known: Option<i64>) -> Self {
-            let began = Instant::now();
-            let known = known.map(|ms| Mark { ms, at: began });
-            Self { table: Table { known, ..Table::default() }, now: began, began }
+        fn new(trusted: Option<i64>) -> Self {
+            let started_at = Instant::now();
+            let trusted = trusted.map(|ms| TimeSample { ms, at: started_at });
+            Self { table: ClockTable { trusted, ..ClockTable::default() }, now: started_at, started_at }
         }
 
         /// Returns the current reading of a clock that showed `ms` at the start of the test.
         fn clock(&self, ms: i64) -> i64 {
-            Mark { ms, at: self.began }.on(self.now)
+            TimeSample { ms, at: self.started_at }.extrapolate(self.now)
         }
 
-        fn tell(&mut self, broker: u32, ms: i64, verdict: ClockVerdict) {
-            let clock = Mark { ms: self.clock(ms), at: self.now };
-            self.table.peers.insert(BrokerId(broker), PeerClock::new(clock, verdict));
+        fn set_peer_clock(&mut self, broker: u32, ms: i64, status: ClockStatus) {
+            let clock = TimeSample { ms: self.clock(ms), at: self.now };
+            self.table.peers.insert(BrokerId(broker), PeerClock::new(clock, status));
         }
 
         /// Returns the time for timestamps and the time for deletion, both minus the time elapsed in the
         /// test.
-        fn reading(&mut self, own: i64) -> (i64, Result<i64, Doubt>) {
-            let reading = self.table.reading(self.clock(own), self.now);
-            let gone = self.clock(0);
-            (reading.median.later - gone, reading.doubt.map_or(Ok(reading.median.earlier - gone), Err))
+        fn reading(&mut self, local_ms: i64) -> (i64, Result<i64, ClockUncertainty>) {
+            let reading = self.table.reading(self.clock(local_ms), self.now);
+            let elapsed_ms = self.clock(0);
+            (
+                reading.median.later - elapsed_ms,
+                reading.uncertainty.map_or(Ok(reading.median.earlier - elapsed_ms), Err),
+            )
         }
 
         /// Delivers a heartbeat that was delayed by `delay_ms`.
-        fn hear_late(&mut self, broker: u32, ms: i64, late_ms: i64) {
-            let heard = Mark { ms: self.clock(ms) - late_ms, at: self.now };
-            self.table.hear(BrokerId(broker), heard, Right);
+        fn observe_delayed(&mut self, broker: u32, ms: i64, delay_ms: i64) {
+            let sample = TimeSample { ms: self.clock(ms) - delay_ms, at: self.now };
+            self.table.observe(BrokerId(broker), sample, Correct);
         }
 
-        fn pass(&mut self, minutes: u64) {
+        fn advance_minutes(&mut self, minutes: u64) {
             self.now += Duration::from_secs(60 * minutes);
         }
     }
 
     #[test]
-    fn one_wrong_clock_of_three_changes_nothing_and_removes_nothing() {
-        for wrong in [T + 8 * DAY, T - 8 * DAY, i64::MAX, i64::MIN] {
-            let mut right = View::new(Some(T));
-            right.tell(2, T, Right);
-            right.tell(3, wrong, Unknown);
-            assert_eq!(right.reading(T), (T, Ok(T)));
-            let mut own = View::new(Some(T));
-            own.tell(1, T, Right);
-            own.tell(2, T, Unknown);
-            assert_eq!(own.reading(wrong), (T, Err(Doubt::Apart(wrong.saturating_sub(T)))));
+    fn one_wrong_clock_of_three_is_outvoted_and_suspends_local_deletion() {
+        for wrong in [BASE_MS + 8 * DAY_MS, BASE_MS - 8 * DAY_MS, i64::MAX, i64::MIN] {
+            let mut correct = TestBroker::new(Some(BASE_MS));
+            correct.set_peer_clock(2, BASE_MS, Correct);
+            correct.set_peer_clock(3, wrong, Unknown);
+            assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
+            let mut skewed = TestBroker::new(Some(BASE_MS));
+            skewed.set_peer_clock(1, BASE_MS, Correct);
+            skewed.set_peer_clock(2, BASE_MS, Unknown);
+            assert_eq!(
+                skewed.reading(wrong),
+                (BASE_MS, Err(ClockUncertainty::LocalSkew(wrong.saturating_sub(BASE_MS))))
+            );
         }
     }
 
     #[test]
-    fn of_two_clocks_the_one_is_right_that_went_on() {
-        let mut right = View::new(Some(T));
-        right.tell(2, T + 8 * DAY, Wrong);
-        assert_eq!(right.reading(T), (T, Ok(T)));
-        let mut wrong = View::new(Some(T));
-        wrong.tell(1, T, Right);
-        assert_eq!(wrong.reading(T + 8 * DAY), (T, Err(Doubt::Apart(8 * DAY))));
+    fn clock_that_advanced_steadily_wins_between_two_brokers() {
+        let mut correct = TestBroker::new(Some(BASE_MS));
+        correct.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Wrong);
+        assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
+        let mut wrong = TestBroker::new(Some(BASE_MS));
+        wrong.set_peer_clock(1, BASE_MS, Correct);
+        assert_eq!(
+            wrong.reading(BASE_MS + 8 * DAY_MS),
+            (BASE_MS, Err(ClockUncertainty::LocalSkew(8 * DAY_MS)))
+        );
         // The two brokers have always disagreed.
-        for own in [T, T + 8 * DAY] {
-            let mut one = View::new(None);
-            one.tell(2, 2 * T + 8 * DAY - own, Right);
-            assert_eq!(one.reading(own).1, Err(Doubt::Divided));
+        for local_ms in [BASE_MS, BASE_MS + 8 * DAY_MS] {
+            let mut view = TestBroker::new(None);
+            view.set_peer_clock(2, 2 * BASE_MS + 8 * DAY_MS - local_ms, Correct);
+            assert_eq!(view.reading(local_ms).1, Err(ClockUncertainty::NoMajority));
         }
     }
 
     #[test]
     fn one_fast_clock_releases_no_delayed_record_early() {
-        let release_ms = |view: &mut View, own| view.table.reading(own, view.now).release_ms();
-        for fast in [T + 1_000, T + 60_000, T + 8 * DAY] {
+        let release_ms =
+            |view: &mut TestBroker, local_ms| view.table.reading(local_ms, view.now).release_ms();
+        for fast in [BASE_MS + 1_000, BASE_MS + 60_000, BASE_MS + 8 * DAY_MS] {
             // The third broker has been down since this one started.
-            for (own, peer) in [(T, fast), (fast, T)] {
-                let mut view = View::new(Some(T));
-                view.tell(2, peer, Right);
-                assert_eq!(release_ms(&mut view, own), T, "own clock {own}, peer's {peer}");
+            for (local_ms, peer) in [(BASE_MS, fast), (fast, BASE_MS)] {
+                let mut view = TestBroker::new(Some(BASE_MS));
+                view.set_peer_clock(2, peer, Correct);
+                assert_eq!(release_ms(&mut view, local_ms), BASE_MS, "own clock {local_ms}, peer's {peer}");
             }
         }
-        let mut after_outage = View::new(Some(T - DAY));
-        assert_eq!(release_ms(&mut after_outage, T), T, "overdue records are released at once");
+        let mut after_outage = TestBroker::new(Some(BASE_MS - DAY_MS));
+        assert_eq!(release_ms(&mut after_outage, BASE_MS), BASE_MS, "overdue records are released at once");
     }
 
     #[test]
-    fn a_beat_that_is_held_up_does_not_make_its_senders_clock_slow() {
-        let mut view = View::new(Some(T));
-        for beat in 0..600_i64 {
+    fn delayed_heartbeat_does_not_slow_the_peer_clock_estimate() {
+        let mut view = TestBroker::new(Some(BASE_MS));
+        for heartbeat in 0..600_i64 {
             // Every tenth heartbeat is on time. The others are up to 4 s late, for all peers at once.
-            let late_ms = if beat % 10 == 0 { 0 } else { beat % 10 * 450 };
+            let delay_ms = if heartbeat % 10 == 0 { 0 } else { heartbeat % 10 * 450 };
             for peer in 2..=5 {
-                view.hear_late(peer, T, late_ms);
+                view.observe_delayed(peer, BASE_MS, delay_ms);
             }
-            assert_eq!(view.reading(T), (T, Ok(T)), "heartbeat {beat}");
+            assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)), "heartbeat {heartbeat}");
             view.now += Duration::from_millis(100);
         }
         // A broker that was paused first reads heartbeats that arrived long ago.
-        view.pass(2);
-        view.hear_late(2, T, 120_000);
-        view.hear_late(3, T, 120_000);
-        view.hear_late(4, T, 120_000);
-        assert_eq!(view.reading(T), (T, Ok(T)));
+        view.advance_minutes(2);
+        view.observe_delayed(2, BASE_MS, 120_000);
+        view.observe_delayed(3, BASE_MS, 120_000);
+        view.observe_delayed(4, BASE_MS, 120_000);
+        assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
     }
 
     #[test]
-    fn a_clock_that_is_set_back_is_believed_after_a_while() {
-        let mut view = View::new(Some(T));
-        let of_two = |view: &View| view.clock(0) - view.table.peers[&BrokerId(2)].clock.on(view.now);
-        for back_ms in [5_000, DAY] {
-            let began = view.now;
-            view.tell(2, T, Right);
-            while view.now - began < SLOWER_AFTER {
-                view.hear_late(2, T - back_ms, i64::from(view.now != began) * 70);
-                assert_eq!(of_two(&view), -T);
+    fn clock_set_back_is_accepted_after_the_slow_clock_period() {
+        let mut view = TestBroker::new(Some(BASE_MS));
+        let peer_offset =
+            |view: &TestBroker| view.clock(0) - view.table.peers[&BrokerId(2)].clock.extrapolate(view.now);
+        for back_ms in [5_000, DAY_MS] {
+            let started_at = view.now;
+            view.set_peer_clock(2, BASE_MS, Correct);
+            while view.now - started_at < SLOW_CLOCK_PERIOD {
+                view.observe_delayed(2, BASE_MS - back_ms, i64::from(view.now != started_at) * 70);
+                assert_eq!(peer_offset(&view), -BASE_MS);
                 view.now += Duration::from_millis(100);
             }
-            view.hear_late(2, T - back_ms, 70);
-            assert_eq!(of_two(&view), back_ms - T, "the least delayed heartbeat is used");
+            view.observe_delayed(2, BASE_MS - back_ms, 70);
+            assert_eq!(peer_offset(&view), back_ms - BASE_MS, "the least delayed heartbeat is used");
         }
     }
 
     #[test]
-    fn a_leap_that_nobody_confirms_is_believed_after_a_while() {
-        let mut alone = View::new(Some(T));
-        assert_eq!(alone.reading(T + 8 * DAY), (T + 8 * DAY, Err(Doubt::New(BELIEVED_AFTER))));
-        alone.pass(30);
-        assert_eq!(alone.reading(T + 8 * DAY), (T + 8 * DAY, Err(Doubt::New(BELIEVED_AFTER / 2))));
+    fn unconfirmed_jump_is_accepted_after_the_grace_period() {
+        let mut alone = TestBroker::new(Some(BASE_MS));
+        assert_eq!(
+            alone.reading(BASE_MS + 8 * DAY_MS),
+            (BASE_MS + 8 * DAY_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD)))
+        );
+        alone.advance_minutes(30);
+        assert_eq!(
+            alone.reading(BASE_MS + 8 * DAY_MS),
+            (BASE_MS + 8 * DAY_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD / 2)))
+        );
         // Once the clock is corrected, the uncertainty ends immediately.
-        assert_eq!(alone.reading(T), (T, Ok(T)));
-        assert_eq!(alone.reading(T + 9 * DAY).1, Err(Doubt::New(BELIEVED_AFTER)));
-        alone.pass(59);
-        assert!(alone.reading(T + 9 * DAY).1.is_err());
-        alone.pass(1);
-        assert_eq!(alone.reading(T + 9 * DAY), (T + 9 * DAY, Ok(T + 9 * DAY)));
+        assert_eq!(alone.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
+        assert_eq!(
+            alone.reading(BASE_MS + 9 * DAY_MS).1,
+            Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))
+        );
+        alone.advance_minutes(59);
+        assert!(alone.reading(BASE_MS + 9 * DAY_MS).1.is_err());
+        alone.advance_minutes(1);
+        assert_eq!(alone.reading(BASE_MS + 9 * DAY_MS), (BASE_MS + 9 * DAY_MS, Ok(BASE_MS + 9 * DAY_MS)));
     }
 
     #[test]
-    fn a_broker_that_is_gone_keeps_no_other_from_removing_and_makes_no_wrong_clock_right() {
-        let mut left = View::new(Some(T));
-        left.tell(2, T + 8 * DAY, Right);
-        assert_eq!(left.reading(T).1, Err(Doubt::Divided));
-        left.pass(5);
-        assert_eq!(left.reading(T).1, Err(Doubt::Divided));
-        left.pass(1);
-        assert_eq!(left.reading(T), (T, Ok(T)));
-        let mut cut_off = View::new(Some(T));
-        cut_off.tell(2, T, Right);
-        cut_off.tell(3, T, Right);
+    fn silent_peer_neither_blocks_deletion_nor_validates_a_wrong_clock() {
+        let mut survivor = TestBroker::new(Some(BASE_MS));
+        survivor.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Correct);
+        assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
+        survivor.advance_minutes(5);
+        assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
+        survivor.advance_minutes(1);
+        assert_eq!(survivor.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
+        let mut isolated = TestBroker::new(Some(BASE_MS));
+        isolated.set_peer_clock(2, BASE_MS, Correct);
+        isolated.set_peer_clock(3, BASE_MS, Correct);
         for _ in 0..3 {
-            assert_eq!(cut_off.reading(T + 8 * DAY), (T, Err(Doubt::Apart(8 * DAY))));
-            cut_off.pass(90);
+            assert_eq!(
+                isolated.reading(BASE_MS + 8 * DAY_MS),
+                (BASE_MS, Err(ClockUncertainty::LocalSkew(8 * DAY_MS)))
+            );
+            isolated.advance_minutes(90);
         }
     }
 
     #[test]
-    fn a_whole_cluster_waits_after_a_long_stop_and_one_broker_does_not() {
-        let mut one = View::new(Some(T - 8 * DAY));
-        one.tell(2, T, Unknown);
-        one.tell(3, T, Unknown);
-        assert_eq!(one.reading(T), (T, Err(Doubt::New(BELIEVED_AFTER))));
-        one.tell(3, T, Right);
-        assert_eq!(one.reading(T), (T, Ok(T)));
+    fn jump_after_long_shutdown_is_uncertain_until_a_peer_confirms_it() {
+        let mut view = TestBroker::new(Some(BASE_MS - 8 * DAY_MS));
+        view.set_peer_clock(2, BASE_MS, Unknown);
+        view.set_peer_clock(3, BASE_MS, Unknown);
+        assert_eq!(
+            view.reading(BASE_MS),
+            (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD)))
+        );
+        view.set_peer_clock(3, BASE_MS, Correct);
+        assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
     }
 
     #[test]
-    fn a_clock_that_stands_before_what_is_known_is_not_noted() {
-        let mut alone = View::new(Some(T));
-        assert_eq!(alone.reading(5), (T, Err(Doubt::New(BELIEVED_AFTER))));
-        assert_eq!(View::new(None).reading(5), (5, Ok(5)), "a broker without data has nothing to lose");
+    fn clock_behind_the_trusted_time_is_not_used_for_timestamps() {
+        let mut alone = TestBroker::new(Some(BASE_MS));
+        assert_eq!(alone.reading(5), (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))));
+        assert_eq!(TestBroker::new(None).reading(5), (5, Ok(5)), "a broker without data has nothing to lose");
     }
 
     #[test]
-    fn what_was_noted_before_the_clock_was_set_is_known() {
-        let mut machine = View::new(Some(T));
-        assert_eq!(machine.reading(5).0, T);
-        machine.pass(1);
-        assert_eq!((machine.reading(5).0, machine.table.early.clone()), (T, None));
-        assert_eq!(machine.reading(T + 30 * DAY).0, T + 30 * DAY);
-        assert_eq!(machine.table.early, Some(T..=T + 60_000));
+    fn timestamps_assigned_before_clock_sync_are_tracked() {
+        let mut machine = TestBroker::new(Some(BASE_MS));
+        assert_eq!(machine.reading(5).0, BASE_MS);
+        machine.advance_minutes(1);
+        assert_eq!((machine.reading(5).0, machine.table.unsynced_range.clone()), (BASE_MS, None));
+        assert_eq!(machine.reading(BASE_MS + 30 * DAY_MS).0, BASE_MS + 30 * DAY_MS);
+        assert_eq!(machine.table.unsynced_range, Some(BASE_MS..=BASE_MS + 60_000));
         // A machine that was suspended is different: the timestamps that it assigned were correct.
-        let mut sleeper = View::new(Some(T));
-        assert!(sleeper.reading(T).1.is_ok());
-        sleeper.pass(11);
-        assert!(sleeper.reading(T).1.is_ok());
-        assert!(sleeper.reading(T + 30 * DAY).1.is_err());
-        assert_eq!(sleeper.table.early, None);
+        let mut suspended = TestBroker::new(Some(BASE_MS));
+        assert!(suspended.reading(BASE_MS).1.is_ok());
+        suspended.advance_minutes(11);
+        assert!(suspended.reading(BASE_MS).1.is_ok());
+        assert!(suspended.reading(BASE_MS + 30 * DAY_MS).1.is_err());
+        assert_eq!(suspended.table.unsynced_range, None);
     }
 
     #[test]
-    fn a_beat_carries_the_clock_and_whether_it_removes() {
-        let time = AgreedTime::new(Clock::simulated(|| 258));
-        assert_eq!(time.word(), &[2, 1, 0, 0, 0, 0, 0, 0, 1][..]);
-        time.remember(T);
-        assert_eq!(time.word(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
-        let other = AgreedTime::new(Clock::simulated(|| T));
-        for word in [&[][..], &[1; 8], &[2, 1, 0, 0, 0, 0, 0, 0, 0, 77]] {
-            other.hear(BrokerId(2), word);
+    fn heartbeat_payload_carries_the_clock_and_its_status() {
+        let time = ClusterTime::new(Clock::simulated(|| 258));
+        assert_eq!(time.heartbeat_payload(), &[2, 1, 0, 0, 0, 0, 0, 0, 1][..]);
+        time.restore(BASE_MS);
+        assert_eq!(time.heartbeat_payload(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
+        let other = ClusterTime::new(Clock::simulated(|| BASE_MS));
+        for payload in [&[][..], &[1; 8], &[2, 1, 0, 0, 0, 0, 0, 0, 0, 77]] {
+            other.observe(BrokerId(2), payload);
         }
-        assert_eq!(other.apart().into_keys().collect::<Vec<_>>(), [BrokerId(2)]);
-        other.forget(BrokerId(2));
-        assert!(other.apart().is_empty());
+        assert_eq!(other.skewed_peers().into_keys().collect::<Vec<_>>(), [BrokerId(2)]);
+        other.remove_peer(BrokerId(2));
+        assert!(other.skewed_peers().is_empty());
     }
 }

@@ -11,18 +11,19 @@ use wire::ids::ReplicaId;
 /// The fenced replicas of a group. An upper bound is enough to describe them, because replica IDs are
 /// assigned in increasing order and never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Barred {
+pub struct FencedReplicas {
     /// All replicas with a lower ID are fenced, apart from `except`.
     pub below: ReplicaId,
     /// The surviving replica from which the group was recovered.
-    pub but: ReplicaId,
+    #[serde(rename = "but")]
+    pub except: ReplicaId,
 }
 
-impl Barred {
+impl FencedReplicas {
     /// Returns true if the replica is fenced.
     #[must_use]
-    pub fn has(self, replica: ReplicaId) -> bool {
-        replica < self.below && replica != self.but
+    pub fn contains(self, replica: ReplicaId) -> bool {
+        replica < self.below && replica != self.except
     }
 
     /// Checks that messages from `replica` may be accepted.
@@ -30,7 +31,7 @@ impl Barred {
     /// # Errors
     /// Returns the rejection reason if the replica is fenced.
     pub(crate) fn check(self, replica: u64) -> Result<(), String> {
-        if self.has(ReplicaId(replica)) {
+        if self.contains(ReplicaId(replica)) {
             return Err(format!("replica {replica} was fenced by an unclean recovery of its group"));
         }
         Ok(())

@@ -7,19 +7,19 @@ use wire::ids::BrokerId;
 
 /// A claim to be the leader, and the voters that can confirm it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct LeaderClaim {
     /// The vote with which the leader was elected.
     pub(crate) vote: Vote,
     /// The voter sets. During a membership change (joint consensus) there are two, and each needs a majority.
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The broker that hosts each voter.
-    pub(crate) places: Vec<(u64, BrokerId)>,
+    pub(crate) voter_brokers: Vec<(u64, BrokerId)>,
 }
 
-impl Claim {
+impl LeaderClaim {
     /// Returns true if `confirmed` includes a majority of every voter set.
-    pub(crate) fn is_proven(&self, by: &BTreeSet<u64>) -> bool {
-        self.voters.iter().all(|voters| voters.intersection(by).count() > voters.len() / 2)
+    pub(crate) fn is_confirmed_by(&self, confirmed: &BTreeSet<u64>) -> bool {
+        self.voters.iter().all(|voters| voters.intersection(confirmed).count() > voters.len() / 2)
     }
 }
 
@@ -28,10 +28,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_members_needs_a_majority_of_the_old_and_of_the_new() {
+    fn joint_membership_needs_a_majority_of_both_voter_sets() {
         let voters = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])];
-        let claim = Claim { vote: Vote::new_committed(1, 1), voters, places: Vec::new() };
-        assert!(!claim.is_proven(&BTreeSet::from([1, 2, 3])));
-        assert!(claim.is_proven(&BTreeSet::from([1, 2, 4])));
+        let claim = LeaderClaim { vote: Vote::new_committed(1, 1), voters, voter_brokers: Vec::new() };
+        assert!(!claim.is_confirmed_by(&BTreeSet::from([1, 2, 3])));
+        assert!(claim.is_confirmed_by(&BTreeSet::from([1, 2, 4])));
     }
 }

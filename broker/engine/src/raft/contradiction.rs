@@ -7,35 +7,35 @@
 
 use raft_store::{LogId, Vote};
 
-use super::transport::message::Append;
+use super::transport::message::AppendRequestBody;
 
 /// The local replica's committed log ID and vote, against which incoming appends are checked.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct KnownState {
+pub(crate) struct CommittedState {
     pub(crate) committed: Option<LogId>,
     pub(crate) vote: Vote,
 }
 
-impl KnownState {
+impl CommittedState {
     /// Returns a description of the safety violation if `append` cannot come from the leader of a healthy
     /// cluster.
-    pub(crate) fn contradicted_by(&self, append: &Append) -> Option<String> {
-        let (ours, theirs) = (self.vote.leader_id, append.vote.leader_id);
-        let both_lead = self.vote.committed && append.vote.committed;
-        if both_lead && ours.term == theirs.term && ours.voted_for != theirs.voted_for {
-            let (one, other, term) = (ours.voted_for, theirs.voted_for, ours.term);
-            return Some(format!("replicas {one} and {other} were both elected in term {term}"));
+    pub(crate) fn find_violation(&self, append: &AppendRequestBody) -> Option<String> {
+        let (local, remote) = (self.vote.leader_id, append.vote.leader_id);
+        let both_elected = self.vote.committed && append.vote.committed;
+        if both_elected && local.term == remote.term && local.voted_for != remote.voted_for {
+            let (first, second, term) = (local.voted_for, remote.voted_for, local.term);
+            return Some(format!("replicas {first} and {second} were both elected in term {term}"));
         }
         let entries = append.entries.iter().map(|entry| &entry.log_id);
-        append.prev.iter().chain(entries).find_map(|id| self.contradicted_by_entry(id))
+        append.prev_log_id.iter().chain(entries).find_map(|id| self.find_entry_violation(id))
     }
 
     /// Returns a description of the safety violation if the entry `id` cannot be in a valid leader's log.
     /// Terms never decrease within a log, so no entry at or before a committed entry can have a later term.
-    pub(crate) fn contradicted_by_entry(&self, id: &LogId) -> Option<String> {
+    pub(crate) fn find_entry_violation(&self, id: &LogId) -> Option<String> {
         let committed = self.committed.as_ref()?;
-        let contradicts = id.index <= committed.index && id.leader_id.term > committed.leader_id.term;
-        contradicts.then(|| {
+        let conflicts = id.index <= committed.index && id.leader_id.term > committed.leader_id.term;
+        conflicts.then(|| {
             format!(
                 "the leader has entry {} in term {}, but the local log is committed up to entry {} in \
                      term {}",
@@ -46,12 +46,12 @@ impl KnownState {
 }
 
 /// Builds the fatal error message for a safety violation.
-pub(crate) fn stop_reason(group: u64, why: &str) -> String {
+pub(crate) fn violation_message(group: u64, reason: &str) -> String {
     format!(
-        "raft group {group} conflicts with entries committed on this broker: {why}. A majority of its \
-             brokers has lost acknowledged records, possibly because an old copy of a data directory was \
-             restored. No data was deleted on this broker. Stop the brokers that run on an old copy, and \
-             restart them with empty data directories once this broker and the others are running"
+        "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of \
+             its brokers has lost acknowledged records, possibly because an old copy of a data directory \
+             was restored. No data was deleted on this broker. Stop the brokers that run on an old copy, \
+             and restart them with empty data directories once this broker and the others are running"
     )
 }
 
@@ -62,40 +62,40 @@ mod tests {
 
     use super::*;
 
-    fn at(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogId::new(CommittedLeaderId { term }, index)
     }
 
-    fn append(vote: Vote, prev: Option<LogId>, entries: &[LogId]) -> Append {
+    fn append(vote: Vote, prev: Option<LogId>, entries: &[LogId]) -> AppendRequestBody {
         let entries = entries.iter().map(|id| Entry { log_id: *id, payload: EntryPayload::Blank }).collect();
-        Append { vote, prev, commit: None, entries }
+        AppendRequestBody { vote, prev_log_id: prev, leader_commit: None, entries }
     }
 
     #[test]
-    fn a_leader_with_other_entries_in_the_place_of_committed_ones_is_found_out() {
-        let known = KnownState { committed: Some(at(3, 10)), vote: Vote::new_committed(3, 1) };
-        let says = |prev, entries: &[LogId]| {
-            known.contradicted_by(&append(Vote::new_committed(5, 2), Some(prev), entries)).is_some()
+    fn leader_that_overwrites_committed_entries_is_detected() {
+        let state = CommittedState { committed: Some(log_id(3, 10)), vote: Vote::new_committed(3, 1) };
+        let violates = |prev, entries: &[LogId]| {
+            state.find_violation(&append(Vote::new_committed(5, 2), Some(prev), entries)).is_some()
         };
-        assert!(says(at(3, 6), &[at(5, 7)]), "a new entry replaces a committed one");
-        assert!(says(at(5, 9), &[]));
-        assert!(says(at(5, 10), &[at(5, 11)]));
-        assert!(!says(at(3, 10), &[at(5, 11)]), "the append starts after the committed entries");
-        assert!(!says(at(2, 6), &[at(3, 7), at(3, 8)]), "existing entries are resent");
-        assert!(!says(at(4, 11), &[at(5, 12)]));
+        assert!(violates(log_id(3, 6), &[log_id(5, 7)]), "a new entry replaces a committed one");
+        assert!(violates(log_id(5, 9), &[]));
+        assert!(violates(log_id(5, 10), &[log_id(5, 11)]));
+        assert!(!violates(log_id(3, 10), &[log_id(5, 11)]), "the append starts after the committed entries");
+        assert!(!violates(log_id(2, 6), &[log_id(3, 7), log_id(3, 8)]), "existing entries are resent");
+        assert!(!violates(log_id(4, 11), &[log_id(5, 12)]));
     }
 
     #[test]
-    fn a_term_has_one_leader() {
-        let known = |vote| KnownState { committed: None, vote };
-        let from = |vote| append(vote, None, &[]);
-        let leads = |id| Vote::new_committed(4, id);
-        assert!(known(leads(1)).contradicted_by(&from(leads(2))).is_some());
-        assert!(known(leads(1)).contradicted_by(&from(leads(1))).is_none());
+    fn two_leaders_in_one_term_are_detected() {
+        let state = |vote| CommittedState { committed: None, vote };
+        let append_from = |vote| append(vote, None, &[]);
+        let leader_vote = |id| Vote::new_committed(4, id);
+        assert!(state(leader_vote(1)).find_violation(&append_from(leader_vote(2))).is_some());
+        assert!(state(leader_vote(1)).find_violation(&append_from(leader_vote(1))).is_none());
         assert!(
-            known(Vote::new(4, 1)).contradicted_by(&from(leads(2))).is_none(),
+            state(Vote::new(4, 1)).find_violation(&append_from(leader_vote(2))).is_none(),
             "replica 1 was a candidate and lost"
         );
-        assert!(known(leads(1)).contradicted_by(&from(Vote::new_committed(5, 2))).is_none());
+        assert!(state(leader_vote(1)).find_violation(&append_from(Vote::new_committed(5, 2))).is_none());
     }
 }

@@ -14,61 +14,61 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::liveness::Verdict;
-use super::peer_links::{Nudge, PeerLinks};
-use super::running_group::{GroupSummary, RunningGroup};
+use super::liveness::PeerLiveness;
+use super::peer_links::{ElectionTrigger, PeerLinks};
+use super::running_group::{RaftGroupSummary, RunningGroup};
 
 /// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a group that opens without a leader waits for one before it starts an election. An existing
 /// leader sends a heartbeat as soon as its link is up.
-const WAIT_FOR_LEADER: Duration = Duration::from_millis(700);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(700);
 /// A restarted broker rejects heartbeats for groups that it has not opened yet, so leaders repeat them. They stop
 /// when no further replica there has responded for this long: the remaining ones are probably lost.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Election delay in milliseconds, indexed by candidate rank. Even the first candidate waits briefly, because
 /// a voter that has not detected the leader's failure yet would reject the vote request.
-const STAGGER: [u64; 4] = [10, 300, 900, 1_500];
+const STAGGER_MS: [u64; 4] = [10, 300, 900, 1_500];
 /// Initial backoff between election attempts. It doubles with each attempt, up to sixteen times this value.
-const RETRY_MS: u64 = 120;
+const RETRY_BACKOFF_MS: u64 = 120;
 /// Additional retry delay per candidate rank.
-const BEHIND_MS: u64 = 150;
+const RANK_DELAY_MS: u64 = 150;
 /// Number of election attempts that skip the pre-vote after the leader has died. Later attempts start with a
 /// pre-vote, so that the term does not grow needlessly.
 const ATTEMPTS_WITHOUT_PRE_VOTE: u32 = 4;
 /// How long a candidate holds off after a voter reported a longer log, so that it does not disrupt that
 /// voter's election.
-const STAND_BACK: Duration = Duration::from_millis(1_000);
+const OUTRANKED_BACKOFF: Duration = Duration::from_millis(1_000);
 /// Number of groups that start an election or send heartbeats at once, with a delay between batches. Limits
 /// the burst of votes that must be fsynced.
-const BATCH: usize = 500;
-const BATCH_PAUSE: Duration = Duration::from_millis(10);
+const BATCH_SIZE: usize = 500;
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Timeout for submitting a batch of commands to the groups. Only a stuck group takes this long.
-const ENQUEUE_DEADLINE: Duration = Duration::from_millis(100);
+const ENQUEUE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Delay before a fast retry, which follows a rejection by a voter that had not detected the leader's failure
 /// yet.
-const ASK_AGAIN_MS: u64 = 20;
-const ASKED_AGAIN_MAX: u32 = 5;
+const FAST_RETRY_MS: u64 = 20;
+const MAX_FAST_RETRIES: u32 = 5;
 
 /// Election state of a group that needs a leader.
-struct Watched {
+struct PendingElection {
     due: Instant,
     attempts: u32,
     /// Number of fast retries after a rejected vote request. They do not count towards `attempts`.
-    asked_again: u32,
+    fast_retries: u32,
     /// The leader is known to be gone, so no pre-vote is needed.
     skips_pre_vote: bool,
     /// The previous leader, which determines the order of the candidates.
-    lost: Option<ReplicaId>,
+    old_leader: Option<ReplicaId>,
 }
 
-impl Watched {
+impl PendingElection {
     /// Brings the next attempt forward to `at`, unless the fast retries are used up or a pre-vote is
     /// required.
-    fn ask_again(&mut self, at: Instant) {
-        if self.skips_pre_vote && self.attempts > 0 && self.asked_again < ASKED_AGAIN_MAX {
-            self.asked_again += 1;
+    fn schedule_fast_retry(&mut self, at: Instant) {
+        if self.skips_pre_vote && self.attempts > 0 && self.fast_retries < MAX_FAST_RETRIES {
+            self.fast_retries += 1;
             self.attempts -= 1;
             self.due = self.due.min(at);
         }
@@ -77,43 +77,43 @@ impl Watched {
 
 /// Last known state of a peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct LastSeen {
-    verdict: Verdict,
-    starts: u64,
-    links: u64,
+struct ObservedPeer {
+    liveness: PeerLiveness,
+    process_count: u64,
+    link_count: u64,
 }
 
 /// A newly connected broker whose replicas have not all responded to their local leaders yet.
 struct NewLink {
-    opened: Instant,
+    opened_at: Instant,
     /// Number of groups in which the broker has not responded.
     unacked: usize,
     /// When `unacked` last decreased.
-    progressed: Instant,
+    last_progress: Instant,
 }
 
 /// The background task that starts elections.
-pub(crate) struct Elections {
+pub(crate) struct ElectionScheduler {
     links: Arc<PeerLinks>,
-    nudged: mpsc::Receiver<(u64, Nudge)>,
-    watched: BTreeMap<u64, Watched>,
-    peers: BTreeMap<BrokerId, LastSeen>,
+    triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
+    pending: BTreeMap<u64, PendingElection>,
+    peers: BTreeMap<BrokerId, ObservedPeer>,
     new_links: BTreeMap<BrokerId, NewLink>,
 }
 
-impl Elections {
+impl ElectionScheduler {
     /// Creates the scheduler. `triggers` delivers the groups that may need a leader.
-    pub(crate) fn new(links: Arc<PeerLinks>, nudged: mpsc::Receiver<(u64, Nudge)>) -> Self {
-        Self { links, nudged, watched: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
+    pub(crate) fn new(links: Arc<PeerLinks>, triggers: mpsc::Receiver<(u64, ElectionTrigger)>) -> Self {
+        Self { links, triggers, pending: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
     }
 
     /// Runs until the task scope is cancelled.
     pub(crate) async fn run(mut self) {
         let stop = self.links.tasks.token();
-        let mut changes = self.links.liveness.subscribe();
-        let mut sweep_at = Instant::now() + SWEEP;
+        let mut changes = self.links.failure_detector.subscribe();
+        let mut sweep_at = Instant::now() + SWEEP_INTERVAL;
         loop {
-            let next = self.watched.values().map(|watched| watched.due).min();
+            let next = self.pending.values().map(|election| election.due).min();
             let wake = next.map_or(sweep_at, |due| due.min(sweep_at));
             tokio::select! {
                 biased;
@@ -122,57 +122,63 @@ impl Elections {
                     if changed.is_err() {
                         return;
                     }
-                    self.peers_changed().await;
+                    self.on_peers_changed().await;
                 }
-                Some((group, why)) = self.nudged.recv() => match why {
-                    Nudge::NoLeader => self.nudged(group),
-                    Nudge::Refused => self.refused(group),
+                Some((group, trigger)) = self.triggers.recv() => match trigger {
+                    ElectionTrigger::NoLeader => self.on_no_leader(group),
+                    ElectionTrigger::VoteRejected => self.on_vote_rejected(group),
                 },
                 () = tokio::time::sleep_until(wake) => {
                     self.elect_due().await;
                     if Instant::now() >= sweep_at {
                         self.sweep().await;
                         self.repeat_announcements().await;
-                        sweep_at = Instant::now() + SWEEP;
+                        sweep_at = Instant::now() + SWEEP_INTERVAL;
                     }
                 }
             }
         }
     }
 
-    async fn peers_changed(&mut self) {
-        for (broker, health) in self.links.liveness.all() {
-            let now = LastSeen { verdict: health.verdict, starts: health.starts, links: health.links };
-            let before = self.peers.insert(broker, now);
-            let died = now.verdict == Verdict::Dead && before.is_none_or(|b| b.verdict != Verdict::Dead);
-            let restarted = before.is_some_and(|b| b.starts > 0 && now.starts > b.starts);
-            let linked = before.is_none_or(|b| now.links > b.links) && now.links > 0;
+    async fn on_peers_changed(&mut self) {
+        for (broker, health) in self.links.failure_detector.health() {
+            let current = ObservedPeer {
+                liveness: health.liveness,
+                process_count: health.process_count,
+                link_count: health.link_count,
+            };
+            let previous = self.peers.insert(broker, current);
+            let died = current.liveness == PeerLiveness::Dead
+                && previous.is_none_or(|b| b.liveness != PeerLiveness::Dead);
+            let restarted =
+                previous.is_some_and(|b| b.process_count > 0 && current.process_count > b.process_count);
+            let linked = previous.is_none_or(|b| current.link_count > b.link_count) && current.link_count > 0;
             if died || restarted {
-                self.broker_lost(broker, restarted);
+                self.on_broker_lost(broker, restarted);
             }
             if linked {
-                let opened = Instant::now();
+                let opened_at = Instant::now();
                 let unacked = self.announce_leaders(broker, Duration::ZERO).await;
-                self.new_links.insert(broker, NewLink { opened, unacked, progressed: opened });
+                self.new_links.insert(broker, NewLink { opened_at, unacked, last_progress: opened_at });
             }
         }
         self.elect_due().await;
     }
 
     /// Schedules elections for the groups that were led by a broker that died or restarted.
-    fn broker_lost(&mut self, broker: BrokerId, restarted: bool) {
+    fn on_broker_lost(&mut self, broker: BrokerId, restarted: bool) {
         let mut count = 0_u32;
-        for (group, port) in self.links.ports.all() {
-            let summary = port.summary();
-            if summary.leading || summary.leader.is_none_or(|(_, at)| at != broker) {
+        for (group, running) in self.links.groups.all() {
+            let summary = running.summary();
+            if summary.is_leader || summary.leader.is_none_or(|(_, host)| host != broker) {
                 continue;
             }
             if restarted {
-                self.links.note_lost_leader(group, summary.term);
+                self.links.mark_leader_lost(group, summary.term);
             }
             if self.needs_leader(group, &summary) {
-                self.watched.remove(&group);
-                self.watch(group, &summary);
+                self.pending.remove(&group);
+                self.schedule_election(group, &summary);
                 count += 1;
             }
         }
@@ -185,23 +191,23 @@ impl Elections {
     /// responded within `window`. Returns the number of such groups.
     async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> usize {
         let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
-        for (_, port) in self.links.ports.all() {
-            let summary = port.summary();
-            let there: Vec<u64> = summary
+        for (_, running) in self.links.groups.all() {
+            let summary = running.summary();
+            let replicas: Vec<u64> = summary
                 .members
                 .iter()
-                .filter(|(_, at, _)| *at == broker)
+                .filter(|(_, host, _)| *host == broker)
                 .map(|(replica, _, _)| replica.0)
-                .filter(|replica| window.is_zero() || !port.acked_within(*replica, window))
+                .filter(|replica| window.is_zero() || !running.acked_within(*replica, window))
                 .collect();
-            if summary.leading && !there.is_empty() {
-                led.push((port, there));
+            if summary.is_leader && !replicas.is_empty() {
+                led.push((running, replicas));
             }
         }
         let announced = led.len();
-        in_batches(led, |(port, there)| async move {
-            port.reset_backoff(there).await;
-            port.beat().await;
+        run_in_batches(led, |(running, replicas)| async move {
+            running.reset_backoff(replicas).await;
+            running.send_heartbeat().await;
         })
         .await;
         announced
@@ -210,52 +216,60 @@ impl Elections {
     /// Repeats the heartbeats that newly connected brokers have not acknowledged.
     async fn repeat_announcements(&mut self) {
         for (broker, link) in std::mem::take(&mut self.new_links) {
-            if link.unacked == 0 || link.progressed.elapsed() > ANNOUNCE_TIMEOUT || self.links.is_dead(broker)
+            if link.unacked == 0
+                || link.last_progress.elapsed() > ANNOUNCE_TIMEOUT
+                || self.links.is_dead(broker)
             {
                 continue;
             }
-            let unacked = self.announce_leaders(broker, link.opened.elapsed()).await;
-            let progressed = if unacked < link.unacked { Instant::now() } else { link.progressed };
-            self.new_links.insert(broker, NewLink { unacked, progressed, ..link });
+            let unacked = self.announce_leaders(broker, link.opened_at.elapsed()).await;
+            let last_progress = if unacked < link.unacked { Instant::now() } else { link.last_progress };
+            self.new_links.insert(broker, NewLink { unacked, last_progress, ..link });
         }
     }
 
     /// Schedules a fast retry if the only other live voter rejected the vote request.
-    fn refused(&mut self, group: u64) {
-        let summary = self.links.ports.get(group).map(|port| port.summary());
-        let Some((summary, lost)) = summary.zip(self.watched.get(&group).map(|watched| watched.lost)) else {
+    fn on_vote_rejected(&mut self, group: u64) {
+        let summary = self.links.groups.get(group).map(|running| running.summary());
+        let Some((summary, old_leader)) =
+            summary.zip(self.pending.get(&group).map(|election| election.old_leader))
+        else {
             return;
         };
         // With more voters, one rejection is not decisive, and a new attempt would abort the current one.
-        if self.candidates(&summary, lost).len() > 2 {
+        if self.candidates(&summary, old_leader).len() > 2 {
             return;
         }
-        let wait = ASK_AGAIN_MS + self.links.seams.random.range(0..ASK_AGAIN_MS);
-        if let Some(watched) = self.watched.get_mut(&group) {
-            watched.ask_again(Instant::now() + Duration::from_millis(wait));
+        let delay_ms = FAST_RETRY_MS + self.links.env.random.range(0..FAST_RETRY_MS);
+        if let Some(election) = self.pending.get_mut(&group) {
+            election.schedule_fast_retry(Instant::now() + Duration::from_millis(delay_ms));
         }
     }
 
-    fn nudged(&mut self, group: u64) {
-        let Some(port) = self.links.ports.get(group) else { return };
-        let summary = port.summary();
+    fn on_no_leader(&mut self, group: u64) {
+        let Some(running) = self.links.groups.get(group) else { return };
+        let summary = running.summary();
         if !self.needs_leader(group, &summary) {
             return;
         }
-        let Some(lost) = self.watched.get(&group).map(|watched| watched.lost) else {
-            self.watch(group, &summary);
+        let Some(old_leader) = self.pending.get(&group).map(|election| election.old_leader) else {
+            self.schedule_election(group, &summary);
             return;
         };
         // The group is known to have been leaderless for a while, so this replica tries now. A candidate
         // triggers all voters with a longer log at the same time, so the highest-ranked one gets a head
         // start; otherwise they would split the vote every time. With at most two live voters, no delay is
         // needed.
-        let wait = match self.candidates(&summary, lost).len() {
+        let delay_ms = match self.candidates(&summary, old_leader).len() {
             0..=2 => 0,
-            _ => RETRY_MS / 8 + self.behind(&summary, lost) + self.links.seams.random.range(0..RETRY_MS / 8),
+            _ => {
+                RETRY_BACKOFF_MS / 8
+                    + self.rank_delay_ms(&summary, old_leader)
+                    + self.links.env.random.range(0..RETRY_BACKOFF_MS / 8)
+            }
         };
-        if let Some(watched) = self.watched.get_mut(&group) {
-            watched.due = watched.due.min(Instant::now() + Duration::from_millis(wait));
+        if let Some(election) = self.pending.get_mut(&group) {
+            election.due = election.due.min(Instant::now() + Duration::from_millis(delay_ms));
         }
     }
 
@@ -263,155 +277,168 @@ impl Elections {
     /// reported.
     async fn sweep(&mut self) {
         let mut stuck = Vec::new();
-        for (group, port) in self.links.ports.all() {
-            let summary = port.summary();
+        for (group, running) in self.links.groups.all() {
+            let summary = running.summary();
             if let Some(reason) = &summary.fatal {
                 let stopped = format!("raft group {} stopped: {reason}", RaftGroupId(group));
-                self.links.seams.fatal.stop(stopped);
+                self.links.env.fatal.stop(stopped);
             }
-            if summary.stuck {
+            if summary.transfer_stuck {
                 let group = RaftGroupId(group);
                 tracing::warn!(group = %group, "leadership transfer is stuck; stepping down");
-                stuck.push(port);
+                stuck.push(running);
             } else if self.needs_leader(group, &summary) {
-                self.watch(group, &summary);
+                self.schedule_election(group, &summary);
             }
         }
-        in_batches(stuck, |port| async move { port.step_down().await }).await;
+        run_in_batches(stuck, |running| async move { running.step_down().await }).await;
     }
 
-    fn needs_leader(&self, group: u64, summary: &GroupSummary) -> bool {
-        if summary.leading
+    fn needs_leader(&self, group: u64, summary: &RaftGroupSummary) -> bool {
+        if summary.is_leader
             || summary.fatal.is_some()
-            || !summary.voters().any(|(replica, _)| replica == summary.me)
+            || !summary.voters().any(|(replica, _)| replica == summary.replica_id)
         {
             return false;
         }
         match summary.leader {
             None => true,
-            Some((_, broker)) => self.links.is_dead(broker) || self.links.lost_leader(group, summary.term),
+            Some((_, broker)) => self.links.is_dead(broker) || self.links.is_leader_lost(group, summary.term),
         }
     }
 
-    fn watch(&mut self, group: u64, summary: &GroupSummary) {
-        if self.watched.contains_key(&group) {
+    fn schedule_election(&mut self, group: u64, summary: &RaftGroupSummary) {
+        if self.pending.contains_key(&group) {
             return;
         }
-        let lost = summary.leader.map(|(replica, _)| replica);
-        let rank = self.rank(summary, lost);
-        let newborn = summary.term == 0;
-        let wait = match (newborn, lost) {
+        let old_leader = summary.leader.map(|(replica, _)| replica);
+        let rank = self.rank(summary, old_leader);
+        let is_new_group = summary.term == 0;
+        let delay = match (is_new_group, old_leader) {
             // In term 0, only the replica that initialized the group has a membership, so it need not wait.
             (true, _) => Duration::ZERO,
             (false, Some(_)) => self.stagger(rank),
-            (false, None) => WAIT_FOR_LEADER + self.stagger(rank),
+            (false, None) => LEADER_WAIT_TIMEOUT + self.stagger(rank),
         };
-        let skips_pre_vote = newborn || lost.is_some();
-        self.watched.insert(
+        let skips_pre_vote = is_new_group || old_leader.is_some();
+        self.pending.insert(
             group,
-            Watched { due: Instant::now() + wait, attempts: 0, asked_again: 0, skips_pre_vote, lost },
+            PendingElection {
+                due: Instant::now() + delay,
+                attempts: 0,
+                fast_retries: 0,
+                skips_pre_vote,
+                old_leader,
+            },
         );
     }
 
     /// Returns the live voters in rank order. The order starts at the previous leader's ID and wraps around,
     /// so that the groups of a dead broker are spread over the remaining brokers.
-    fn candidates(&self, summary: &GroupSummary, lost: Option<ReplicaId>) -> Vec<ReplicaId> {
-        let mut line: Vec<ReplicaId> = summary
+    fn candidates(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> Vec<ReplicaId> {
+        let mut ranked: Vec<ReplicaId> = summary
             .voters()
-            .filter(|(replica, broker)| *replica == summary.me || self.links.is_alive(*broker))
+            .filter(|(replica, broker)| *replica == summary.replica_id || self.links.is_alive(*broker))
             .map(|(replica, _)| replica)
             .collect();
-        line.sort_by_key(|replica| (lost.is_some_and(|lost| *replica < lost), *replica));
-        line
+        ranked.sort_by_key(|replica| (old_leader.is_some_and(|old_leader| *replica < old_leader), *replica));
+        ranked
     }
 
     /// Position of this replica among the live candidates.
-    fn rank(&self, summary: &GroupSummary, lost: Option<ReplicaId>) -> usize {
-        let line = self.candidates(summary, lost);
-        line.iter().position(|replica| *replica == summary.me).unwrap_or(0)
+    fn rank(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> usize {
+        let ranked = self.candidates(summary, old_leader);
+        ranked.iter().position(|replica| *replica == summary.replica_id).unwrap_or(0)
     }
 
     /// Returns how long this replica waits for higher-ranked candidates, in milliseconds.
-    fn behind(&self, summary: &GroupSummary, lost: Option<ReplicaId>) -> u64 {
-        u64::try_from(self.rank(summary, lost)).unwrap_or(0) * BEHIND_MS
+    fn rank_delay_ms(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> u64 {
+        u64::try_from(self.rank(summary, old_leader)).unwrap_or(0) * RANK_DELAY_MS
     }
 
     fn stagger(&self, rank: usize) -> Duration {
-        let base = STAGGER.get(rank).or(STAGGER.last()).copied().unwrap_or(0);
-        let jitter = if rank == 0 { 0 } else { self.links.seams.random.range(0..100) };
+        let base = STAGGER_MS.get(rank).or(STAGGER_MS.last()).copied().unwrap_or(0);
+        let jitter = if rank == 0 { 0 } else { self.links.env.random.range(0..100) };
         Duration::from_millis(base + jitter)
     }
 
     /// Starts the elections that are due.
     async fn elect_due(&mut self) {
         let now = Instant::now();
-        let due: Vec<u64> =
-            self.watched.iter().filter(|(_, watched)| watched.due <= now).map(|(group, _)| *group).collect();
+        let due: Vec<u64> = self
+            .pending
+            .iter()
+            .filter(|(_, election)| election.due <= now)
+            .map(|(group, _)| *group)
+            .collect();
         let mut elections: Vec<(Arc<RunningGroup>, bool)> = Vec::new();
         for group in due {
-            elections.extend(self.consider(group, now));
+            elections.extend(self.try_start_election(group, now));
         }
-        in_batches(elections, |(port, pre)| async move { port.elect(pre).await }).await;
+        run_in_batches(elections, |(running, pre_vote)| async move { running.elect(pre_vote).await }).await;
     }
 
     /// Decides whether a pending group starts an election now. If so, returns the group and whether to run a
     /// pre-vote first.
-    fn consider(&mut self, group: u64, now: Instant) -> Option<(Arc<RunningGroup>, bool)> {
-        let port = self.links.ports.get(group);
-        let summary = port.as_ref().map(|port| port.summary());
-        let (Some(port), Some(summary)) = (port, summary.filter(|summary| self.needs_leader(group, summary)))
+    fn try_start_election(&mut self, group: u64, now: Instant) -> Option<(Arc<RunningGroup>, bool)> {
+        let running = self.links.groups.get(group);
+        let summary = running.as_ref().map(|running| running.summary());
+        let (Some(running), Some(summary)) =
+            (running, summary.filter(|summary| self.needs_leader(group, summary)))
         else {
-            self.watched.remove(&group);
-            self.links.adopted(group);
+            self.pending.remove(&group);
+            self.links.clear_election_state(group);
             return None;
         };
-        let behind = self.watched.get(&group).map_or(0, |watched| self.behind(&summary, watched.lost));
-        let jitter = self.links.seams.random.range(0..80);
+        let rank_delay_ms =
+            self.pending.get(&group).map_or(0, |election| self.rank_delay_ms(&summary, election.old_leader));
+        let jitter = self.links.env.random.range(0..80);
         let quorum = self.has_quorum(&summary);
-        let outranked = self.links.is_outranked(group, STAND_BACK);
-        let watched = self.watched.get_mut(&group)?;
+        let outranked = self.links.is_outranked(group, OUTRANKED_BACKOFF);
+        let election = self.pending.get_mut(&group)?;
         if outranked {
-            watched.due = now + STAND_BACK / 2;
+            election.due = now + OUTRANKED_BACKOFF / 2;
             return None;
         }
         // Two replicas that restart together could elect one of themselves even though they were fenced in
         // the meantime, so wait for current metadata.
-        if group != RaftGroupId::METADATA.0 && self.links.awaits_news() {
-            watched.due = now + Duration::from_millis(RETRY_MS / 2);
+        if group != RaftGroupId::METADATA.0 && self.links.is_awaiting_metadata() {
+            election.due = now + Duration::from_millis(RETRY_BACKOFF_MS / 2);
             return None;
         }
         if !quorum {
             // Without a quorum, an election only increases the term. Once a quorum is reachable again, it may
             // already follow a leader that this broker does not know about. That leader must not be deposed
             // without a pre-vote.
-            watched.skips_pre_vote = false;
-            watched.due = now + Duration::from_millis(RETRY_MS + jitter);
+            election.skips_pre_vote = false;
+            election.due = now + Duration::from_millis(RETRY_BACKOFF_MS + jitter);
             return None;
         }
-        let pre = !watched.skips_pre_vote || watched.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE;
-        watched.due = now + Duration::from_millis((RETRY_MS << watched.attempts.min(4)) + behind + jitter);
-        watched.attempts += 1;
-        tracing::debug!(group = %RaftGroupId(group), attempt = watched.attempts, pre, "starting election");
-        Some((port, pre))
+        let pre_vote = !election.skips_pre_vote || election.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE;
+        election.due = now
+            + Duration::from_millis((RETRY_BACKOFF_MS << election.attempts.min(4)) + rank_delay_ms + jitter);
+        election.attempts += 1;
+        tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, pre = pre_vote, "starting election");
+        Some((running, pre_vote))
     }
 
-    fn has_quorum(&self, summary: &GroupSummary) -> bool {
-        let all = summary.voters().count();
+    fn has_quorum(&self, summary: &RaftGroupSummary) -> bool {
+        let total = summary.voters().count();
         let alive = summary
             .voters()
-            .filter(|(replica, broker)| *replica == summary.me || self.links.is_alive(*broker))
+            .filter(|(replica, broker)| *replica == summary.replica_id || self.links.is_alive(*broker))
             .count();
-        alive > all / 2
+        alive > total / 2
     }
 }
 
-async fn in_batches<T, F: Future<Output = ()>>(work: Vec<T>, begin: impl Fn(T) -> F) {
+async fn run_in_batches<T, F: Future<Output = ()>>(work: Vec<T>, start: impl Fn(T) -> F) {
     let mut work = work.into_iter().peekable();
     while work.peek().is_some() {
-        let batch = join_all(work.by_ref().take(BATCH).map(&begin));
-        let _ = tokio::time::timeout(ENQUEUE_DEADLINE, batch).await;
+        let batch = join_all(work.by_ref().take(BATCH_SIZE).map(&start));
+        let _ = tokio::time::timeout(ENQUEUE_TIMEOUT, batch).await;
         if work.peek().is_some() {
-            tokio::time::sleep(BATCH_PAUSE).await;
+            tokio::time::sleep(BATCH_DELAY).await;
         }
     }
 }
@@ -421,20 +448,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_candidate_asks_again_soon_and_not_for_ever() {
+    fn rejected_candidate_gets_a_limited_number_of_fast_retries() {
         let now = Instant::now();
         let late = now + Duration::from_secs(1);
-        let mut watched =
-            Watched { due: late, attempts: 1, asked_again: 0, skips_pre_vote: true, lost: None };
-        for _ in 0..ASKED_AGAIN_MAX {
-            watched.ask_again(now);
-            assert_eq!((watched.due, watched.attempts), (now, 0));
-            (watched.due, watched.attempts) = (late, 1);
+        let mut election = PendingElection {
+            due: late,
+            attempts: 1,
+            fast_retries: 0,
+            skips_pre_vote: true,
+            old_leader: None,
+        };
+        for _ in 0..MAX_FAST_RETRIES {
+            election.schedule_fast_retry(now);
+            assert_eq!((election.due, election.attempts), (now, 0));
+            (election.due, election.attempts) = (late, 1);
         }
-        watched.ask_again(now);
-        assert_eq!((watched.due, watched.attempts), (late, 1));
-        let mut careful = Watched { asked_again: 0, skips_pre_vote: false, ..watched };
-        careful.ask_again(now);
-        assert_eq!(careful.due, late, "the leader may still be alive");
+        election.schedule_fast_retry(now);
+        assert_eq!((election.due, election.attempts), (late, 1));
+        let mut with_pre_vote = PendingElection { fast_retries: 0, skips_pre_vote: false, ..election };
+        with_pre_vote.schedule_fast_retry(now);
+        assert_eq!(with_pre_vote.due, late, "the leader may still be alive");
     }
 }

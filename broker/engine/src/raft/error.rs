@@ -13,7 +13,7 @@ pub enum PeerError {
     Timeout(String),
     /// The peer rejected the request.
     #[error("peer rejected the request: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// Why an operation on a Raft group failed.
@@ -21,10 +21,10 @@ pub enum PeerError {
 pub enum GroupError {
     /// The group is not running on this broker.
     #[error("raft group {0} is not running on this broker")]
-    NotHere(RaftGroupId),
+    NotRunning(RaftGroupId),
     /// The group is already running on this broker.
     #[error("raft group {0} is already running on this broker")]
-    Open(RaftGroupId),
+    AlreadyOpen(RaftGroupId),
     /// A WAL operation for the group failed.
     #[error("WAL operation failed for raft group {group}")]
     Wal {
@@ -48,7 +48,7 @@ pub enum GroupError {
     /// The target of a leadership transfer is not eligible, for example because it is not a voter, its broker
     /// is not alive, or it lags.
     #[error("cannot transfer leadership of raft group {group} to replica {to}: {reason}")]
-    Unfit {
+    IneligibleTarget {
         /// The affected group.
         group: RaftGroupId,
         /// The transfer target.

@@ -1,11 +1,11 @@
 //! The peer handshake: the [`Hello`] message with which a broker identifies itself on every connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raft_store::{Era, Start, Starts};
+use raft_store::{BrokerStart, RecoveryEpoch, StartHistory};
 use uuid::Uuid;
 use wire::ids::{BrokerId, ReplicaId};
 
-use super::listeners::{GRPC, HTTP, Listeners};
+use super::listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 
 /// The identity and state that a broker advertises to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,32 +13,32 @@ pub struct LocalIdentity {
     /// `node.id`.
     pub broker_id: BrokerId,
     /// ID of the data directory. A broker that lost its disk returns with a new one.
-    pub incarnation: Uuid,
+    pub directory_id: Uuid,
     /// The cluster that the data directory belongs to; `None` until it has joined one.
     pub cluster_id: Option<Uuid>,
     /// The metadata group replica of this data directory.
     pub metadata_replica: ReplicaId,
     /// Advertised addresses for clients.
-    pub listeners: Listeners,
+    pub listeners: AdvertisedListeners,
     /// Address for peers, `host:port`.
-    pub peer: String,
+    pub peer_addr: String,
     /// Failure domain; empty if not configured.
     pub rack: String,
     /// Software version.
     pub version: String,
     /// Highest feature level that it supports.
-    pub level: u32,
+    pub feature_level: u32,
     /// `cluster.name`; empty if not reported.
     pub cluster_name: String,
     /// The incarnations (broker starts) recorded in the data directory.
-    pub starts: Starts,
+    pub incarnations: StartHistory,
     /// The disk is low on space: deleted data may be removed early.
-    pub short_of_room: bool,
+    pub low_on_disk: bool,
     /// The broker rejects writes because it is out of disk space or file descriptors, so other replicas
     /// should lead.
-    pub refuses_records: bool,
+    pub rejects_writes: bool,
     /// The cluster's recovery epoch, as known to this broker.
-    pub era: Era,
+    pub recovery_epoch: RecoveryEpoch,
 }
 
 /// The handshake message, sent first on every connection. It identifies the sending broker and its process.
@@ -72,18 +72,18 @@ pub struct Hello {
     /// The sender's identity.
     pub identity: LocalIdentity,
     /// Random ID chosen at process startup. A different value means that the broker restarted.
-    pub process: u64,
+    pub process_id: u64,
     /// The receiver's last registered incarnation, as known to the sender.
-    pub your_start: Option<KnownStart>,
+    pub receiver_incarnation: Option<RegisteredIncarnation>,
 }
 
 /// A registered incarnation (broker start) of a specific data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KnownStart {
+pub struct RegisteredIncarnation {
     /// ID of the data directory.
-    pub incarnation: Uuid,
+    pub directory_id: Uuid,
     /// The incarnation's number and token.
-    pub start: Start,
+    pub start: BrokerStart,
 }
 
 impl std::ops::Deref for Hello {
@@ -97,11 +97,11 @@ impl std::ops::Deref for Hello {
 const MAGIC: [u8; 4] = *b"ALTP";
 /// Version of the peer protocol that this broker speaks.
 pub const PROTOCOL_VERSION: u16 = 1;
-const TEXT_MAX: usize = 1024;
+const MAX_STRING_LEN: usize = 1024;
 /// Maximum number of listeners in a [`Hello`].
-const LISTENERS_MAX: usize = 16;
+const MAX_LISTENERS: usize = 16;
 /// Feature level of builds that do not report one.
-const LEVEL_UNSAID: u32 = 1;
+const DEFAULT_FEATURE_LEVEL: u32 = 1;
 const FIXED_LEN: usize = 59;
 
 /// Why a [`Hello`] could not be decoded.
@@ -112,12 +112,12 @@ pub enum HelloError {
     Malformed(&'static str),
     /// The peer uses a different protocol version.
     #[error(
-        "peer protocol version mismatch: the peer uses version {theirs}, this broker uses version \
+        "peer protocol version mismatch: the peer uses version {peer_version}, this broker uses version \
          {PROTOCOL_VERSION}"
     )]
     Version {
         /// The peer's version.
-        theirs: u16,
+        peer_version: u16,
     },
 }
 
@@ -129,35 +129,37 @@ impl Hello {
         out.put_slice(&MAGIC);
         out.put_u16_le(PROTOCOL_VERSION);
         out.put_u32_le(self.broker_id.0);
-        out.put_u64_le(self.process);
-        out.put_slice(self.incarnation.as_bytes());
+        out.put_u64_le(self.process_id);
+        out.put_slice(self.directory_id.as_bytes());
         out.put_u8(u8::from(self.cluster_id.is_some()));
         out.put_slice(self.cluster_id.unwrap_or_default().as_bytes());
         out.put_u64_le(self.metadata_replica.0);
-        let [grpc, http] = [GRPC, HTTP].map(|name| self.listeners.address(name).unwrap_or_default());
-        for text in [grpc, http, &self.peer, &self.rack, &self.version] {
-            put_text(&mut out, text);
+        let [grpc, http] =
+            [GRPC_LISTENER, HTTP_LISTENER].map(|name| self.listeners.address(name).unwrap_or_default());
+        for text in [grpc, http, &self.peer_addr, &self.rack, &self.version] {
+            put_string(&mut out, text);
         }
-        out.put_u32_le(self.level);
-        put_text(&mut out, &self.cluster_name);
-        out.put_u64_le(self.starts.first());
-        out.put_u16_le(u16::try_from(self.starts.tokens().len()).unwrap_or_default());
-        self.starts.tokens().for_each(|token| out.put_u64_le(token));
-        let none = KnownStart { incarnation: Uuid::nil(), start: Start { number: 0, token: 0 } };
-        let KnownStart { incarnation, start } = self.your_start.unwrap_or(none);
-        out.put_slice(incarnation.as_bytes());
+        out.put_u32_le(self.feature_level);
+        put_string(&mut out, &self.cluster_name);
+        out.put_u64_le(self.incarnations.first());
+        out.put_u16_le(u16::try_from(self.incarnations.tokens().len()).unwrap_or_default());
+        self.incarnations.tokens().for_each(|token| out.put_u64_le(token));
+        let none =
+            RegisteredIncarnation { directory_id: Uuid::nil(), start: BrokerStart { number: 0, token: 0 } };
+        let RegisteredIncarnation { directory_id, start } = self.receiver_incarnation.unwrap_or(none);
+        out.put_slice(directory_id.as_bytes());
         out.put_u64_le(start.number);
         out.put_u64_le(start.token);
-        out.put_u8(u8::from(self.short_of_room));
-        let listeners = self.listeners.iter().take(LISTENERS_MAX);
+        out.put_u8(u8::from(self.low_on_disk));
+        let listeners = self.listeners.iter().take(MAX_LISTENERS);
         out.put_u16_le(u16::try_from(listeners.len()).unwrap_or_default());
         for (name, address) in listeners {
-            put_text(&mut out, name);
-            put_text(&mut out, address);
+            put_string(&mut out, name);
+            put_string(&mut out, address);
         }
-        out.put_u8(u8::from(self.refuses_records));
-        out.put_u64_le(self.era.number);
-        out.put_u64_le(self.era.token);
+        out.put_u8(u8::from(self.rejects_writes));
+        out.put_u64_le(self.recovery_epoch.number);
+        out.put_u64_le(self.recovery_epoch.token);
         out.freeze()
     }
 
@@ -174,13 +176,13 @@ impl Hello {
         if magic != MAGIC {
             return Err(HelloError::Malformed("invalid magic bytes"));
         }
-        let theirs = bytes.get_u16_le();
-        if theirs != PROTOCOL_VERSION {
-            return Err(HelloError::Version { theirs });
+        let peer_version = bytes.get_u16_le();
+        if peer_version != PROTOCOL_VERSION {
+            return Err(HelloError::Version { peer_version });
         }
         let broker_id = BrokerId(bytes.get_u32_le());
-        let process = bytes.get_u64_le();
-        let incarnation = get_uuid(&mut bytes);
+        let process_id = bytes.get_u64_le();
+        let directory_id = get_uuid(&mut bytes);
         let cluster_known = bytes.get_u8();
         let cluster = get_uuid(&mut bytes);
         let cluster_id = match cluster_known {
@@ -191,55 +193,61 @@ impl Hello {
         let metadata_replica = ReplicaId(bytes.get_u64_le());
         let mut identity = LocalIdentity {
             broker_id,
-            incarnation,
+            directory_id,
             cluster_id,
             metadata_replica,
-            listeners: [(GRPC, get_text(&mut bytes)?), (HTTP, get_text(&mut bytes)?)].into_iter().collect(),
-            peer: get_text(&mut bytes)?,
-            rack: get_text(&mut bytes)?,
-            version: get_text(&mut bytes)?,
-            level: LEVEL_UNSAID,
+            listeners: [(GRPC_LISTENER, get_string(&mut bytes)?), (HTTP_LISTENER, get_string(&mut bytes)?)]
+                .into_iter()
+                .collect(),
+            peer_addr: get_string(&mut bytes)?,
+            rack: get_string(&mut bytes)?,
+            version: get_string(&mut bytes)?,
+            feature_level: DEFAULT_FEATURE_LEVEL,
             cluster_name: String::new(),
-            starts: Starts::default(),
-            short_of_room: false,
-            refuses_records: false,
-            era: Era::default(),
+            incarnations: StartHistory::default(),
+            low_on_disk: false,
+            rejects_writes: false,
+            recovery_epoch: RecoveryEpoch::default(),
         };
-        let your_start = if bytes.is_empty() { None } else { get_rest(&mut identity, bytes)? };
-        Ok(Self { identity, process, your_start })
+        let receiver_incarnation =
+            if bytes.is_empty() { None } else { decode_extended_fields(&mut identity, bytes)? };
+        Ok(Self { identity, process_id, receiver_incarnation })
     }
 }
 
 /// Decodes the feature level and all later fields into `identity`. Returns the receiver's last known
 /// incarnation.
-fn get_rest(identity: &mut LocalIdentity, mut bytes: &[u8]) -> Result<Option<KnownStart>, HelloError> {
-    let cut = |_| HelloError::Malformed("truncated message");
-    identity.level = bytes.try_get_u32_le().map_err(cut)?;
-    identity.cluster_name = get_text(&mut bytes)?;
-    let first = bytes.try_get_u64_le().map_err(cut)?;
-    let count = bytes.try_get_u16_le().map_err(cut)?;
+fn decode_extended_fields(
+    identity: &mut LocalIdentity,
+    mut bytes: &[u8],
+) -> Result<Option<RegisteredIncarnation>, HelloError> {
+    let truncated = |_| HelloError::Malformed("truncated message");
+    identity.feature_level = bytes.try_get_u32_le().map_err(truncated)?;
+    identity.cluster_name = get_string(&mut bytes)?;
+    let first = bytes.try_get_u64_le().map_err(truncated)?;
+    let count = bytes.try_get_u16_le().map_err(truncated)?;
     let tokens: Result<Vec<u64>, _> = (0..count).map(|_| bytes.try_get_u64_le()).collect();
-    identity.starts =
-        Starts::new(first, tokens.map_err(cut)?).ok_or(HelloError::Malformed("invalid incarnation list"))?;
-    let incarnation = Uuid::from_u128(bytes.try_get_u128().map_err(cut)?);
-    let number = bytes.try_get_u64_le().map_err(cut)?;
-    let start = Start { number, token: bytes.try_get_u64_le().map_err(cut)? };
-    identity.short_of_room = bytes.try_get_u8().map_err(cut)? == 1;
+    identity.incarnations = StartHistory::new(first, tokens.map_err(truncated)?)
+        .ok_or(HelloError::Malformed("invalid incarnation list"))?;
+    let directory_id = Uuid::from_u128(bytes.try_get_u128().map_err(truncated)?);
+    let number = bytes.try_get_u64_le().map_err(truncated)?;
+    let start = BrokerStart { number, token: bytes.try_get_u64_le().map_err(truncated)? };
+    identity.low_on_disk = bytes.try_get_u8().map_err(truncated)? == 1;
     let mut listeners = Vec::new();
-    for _ in 0..bytes.try_get_u16_le().map_err(cut)? {
-        listeners.push((get_text(&mut bytes)?, get_text(&mut bytes)?));
+    for _ in 0..bytes.try_get_u16_le().map_err(truncated)? {
+        listeners.push((get_string(&mut bytes)?, get_string(&mut bytes)?));
     }
     identity.listeners = listeners.into_iter().collect();
-    identity.refuses_records = bytes.try_get_u8().map_err(cut)? == 1;
-    let number = bytes.try_get_u64_le().map_err(cut)?;
-    identity.era = Era { number, token: bytes.try_get_u64_le().map_err(cut)? };
-    Ok((start.number > 0).then_some(KnownStart { incarnation, start }))
+    identity.rejects_writes = bytes.try_get_u8().map_err(truncated)? == 1;
+    let number = bytes.try_get_u64_le().map_err(truncated)?;
+    identity.recovery_epoch = RecoveryEpoch { number, token: bytes.try_get_u64_le().map_err(truncated)? };
+    Ok((start.number > 0).then_some(RegisteredIncarnation { directory_id, start }))
 }
 
-fn put_text(out: &mut BytesMut, text: &str) {
-    let kept = text.get(..text.floor_char_boundary(TEXT_MAX)).unwrap_or_default();
-    out.put_u16_le(u16::try_from(kept.len()).unwrap_or_default());
-    out.put_slice(kept.as_bytes());
+fn put_string(out: &mut BytesMut, text: &str) {
+    let clipped = text.get(..text.floor_char_boundary(MAX_STRING_LEN)).unwrap_or_default();
+    out.put_u16_le(u16::try_from(clipped.len()).unwrap_or_default());
+    out.put_slice(clipped.as_bytes());
 }
 
 fn get_uuid(bytes: &mut &[u8]) -> Uuid {
@@ -248,12 +256,12 @@ fn get_uuid(bytes: &mut &[u8]) -> Uuid {
     Uuid::from_bytes(raw)
 }
 
-fn get_text(bytes: &mut &[u8]) -> Result<String, HelloError> {
+fn get_string(bytes: &mut &[u8]) -> Result<String, HelloError> {
     if bytes.remaining() < 2 {
         return Err(HelloError::Malformed("missing string length"));
     }
     let len = usize::from(bytes.get_u16_le());
-    if len > TEXT_MAX {
+    if len > MAX_STRING_LEN {
         return Err(HelloError::Malformed("string is longer than 1024 bytes"));
     }
     let (text, rest) = bytes.split_at_checked(len).ok_or(HelloError::Malformed("truncated string"))?;
@@ -266,33 +274,34 @@ pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::{
-        BrokerId, Era, Hello, HelloError, KnownStart, LocalIdentity, ReplicaId, Start, Starts, Uuid,
+        BrokerId, BrokerStart, Hello, HelloError, LocalIdentity, RecoveryEpoch, RegisteredIncarnation,
+        ReplicaId, StartHistory, Uuid,
     };
 
     pub(crate) fn hello() -> Hello {
         let identity = LocalIdentity {
             broker_id: BrokerId(3),
-            incarnation: Uuid::from_u128(0x11),
+            directory_id: Uuid::from_u128(0x11),
             cluster_id: Some(Uuid::from_u128(0x22)),
             metadata_replica: ReplicaId(9),
             listeners: [("grpc", "a:1"), ("http", "b:2"), ("k", "d:4")].into_iter().collect(),
-            peer: "c:3".into(),
+            peer_addr: "c:3".into(),
             rack: String::new(),
             version: "0.1".into(),
-            level: 5,
+            feature_level: 5,
             cluster_name: "n".into(),
-            starts: Starts::new(7, [0xa, 0xb]).unwrap(),
-            short_of_room: true,
-            refuses_records: true,
-            era: Era { number: 2, token: 0xd },
+            incarnations: StartHistory::new(7, [0xa, 0xb]).unwrap(),
+            low_on_disk: true,
+            rejects_writes: true,
+            recovery_epoch: RecoveryEpoch { number: 2, token: 0xd },
         };
-        let start = Start { number: 2, token: 0xc };
-        let your_start = Some(KnownStart { incarnation: Uuid::from_u128(0x33), start });
-        Hello { identity, process: 0x0102, your_start }
+        let start = BrokerStart { number: 2, token: 0xc };
+        let receiver_incarnation = Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0x33), start });
+        Hello { identity, process_id: 0x0102, receiver_incarnation }
     }
 
     #[test]
-    fn greeting_has_these_bytes() {
+    fn hello_encoding_matches_golden_bytes() {
         let golden = [
             &b"ALTP\x01\x00\x03\x00\x00\x00\x02\x01\x00\x00\x00\x00\x00\x00"[..],
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x11, 1],
@@ -313,23 +322,25 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn version_mismatch_reports_the_peer_version() {
         let mut bytes = hello().encode().to_vec();
         bytes[4] = 7;
-        assert_eq!(Hello::decode(&bytes), Err(HelloError::Version { theirs: 7 }));
+        assert_eq!(Hello::decode(&bytes), Err(HelloError::Version { peer_version: 7 }));
     }
 
     #[test]
-    fn a_greeting_is_whole_or_ends_before_the_feature_level() {
+    fn truncated_hello_decodes_only_if_it_ends_before_the_feature_level() {
         let bytes = hello().encode();
-        let whole: Vec<usize> =
+        let valid_lens: Vec<usize> =
             (0..bytes.len()).filter(|len| Hello::decode(&bytes[..*len]).is_ok()).collect();
-        let (era, refuses, listeners, room, start, starts, name, level) = (16, 1, 32, 1, 32, 26, 3, 4);
-        let gained = era + refuses + listeners + room + start + starts + name + level;
-        assert_eq!(whole, [bytes.len() - gained]);
-        let oldest = Hello::decode(&bytes[..whole[0]]).unwrap();
-        assert_eq!((oldest.level, oldest.cluster_name.as_str()), (1, ""));
-        assert_eq!((oldest.starts.newest(), oldest.your_start), (None, None));
+        let (recovery_epoch, rejects, listeners, low_disk, start, incarnations, name, feature_level) =
+            (16, 1, 32, 1, 32, 26, 3, 4);
+        let extended_len =
+            recovery_epoch + rejects + listeners + low_disk + start + incarnations + name + feature_level;
+        assert_eq!(valid_lens, [bytes.len() - extended_len]);
+        let oldest = Hello::decode(&bytes[..valid_lens[0]]).unwrap();
+        assert_eq!((oldest.feature_level, oldest.cluster_name.as_str()), (1, ""));
+        assert_eq!((oldest.incarnations.newest(), oldest.receiver_incarnation), (None, None));
         assert_eq!(oldest.listeners, [("grpc", "a:1"), ("http", "b:2")].into_iter().collect());
     }
 

@@ -11,14 +11,14 @@ use disk::{Disk, DiskError};
 use raft_store::layout::last_time_file;
 use tokio_util::sync::CancellationToken;
 
-use super::agreed_time::AgreedTime;
-use crate::runtime::{Seams, causes};
+use super::agreed_time::ClusterTime;
+use crate::runtime::{Env, format_error_chain};
 
 const MAGIC: [u8; 8] = *b"ALTRTIME";
 const VERSION: u16 = 1;
 /// Interval between writes. A restarted broker trusts its clock if it is close to the persisted time; see
 /// `MAX_JUMP_MS` in `cluster_time.rs`.
-const WRITE_EVERY: Duration = Duration::from_secs(60);
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the persisted time. Returns 0, meaning unknown, if the file is missing or corrupt.
 ///
@@ -27,23 +27,28 @@ const WRITE_EVERY: Duration = Duration::from_secs(60);
 pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
     match read_framed(disk, &last_time_file(root), MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |ms| i64::from_le_bytes(*ms))),
-        Err(FrameError::Missing { .. } | FrameError::Damaged { .. }) => Ok(0),
+        Err(FrameError::Missing { .. } | FrameError::Corrupt { .. }) => Ok(0),
         Err(FrameError::Disk(error)) => Err(error),
     }
 }
 
 /// Persists the cluster time periodically until `stop` is cancelled. Skips the write while the time is
 /// uncertain.
-pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: CancellationToken) {
+pub(crate) async fn persist_periodically(
+    time: ClusterTime,
+    env: Env,
+    root: PathBuf,
+    stop: CancellationToken,
+) {
     let root: Arc<Path> = root.into();
     loop {
         if let Ok(ms) = time.for_removal() {
-            let (disk, root) = (seams.disk.clone(), root.clone());
+            let (disk, root) = (env.disk.clone(), root.clone());
             let write =
                 move || write_framed(&*disk, &last_time_file(&root), MAGIC, VERSION, &ms.to_le_bytes());
-            match seams.io.run(write).await {
+            match env.io.run(write).await {
                 Ok(()) => {}
-                Err(error) if error.is_failed_sync() => return seams.fatal.stop(causes(&error)),
+                Err(error) if error.is_failed_sync() => return env.fatal.stop(format_error_chain(&error)),
                 // A failed write only delays deletions after the next restart, so the broker keeps running.
                 Err(error) => tracing::warn!(error = %error, "failed to persist the cluster time"),
             }
@@ -51,7 +56,7 @@ pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: Ca
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(WRITE_EVERY) => {}
+            () = tokio::time::sleep(WRITE_INTERVAL) => {}
         }
     }
 }

@@ -12,35 +12,41 @@ use futures::stream::FuturesUnordered;
 use wire::ids::RaftGroupId;
 
 use super::error::GroupError;
-use super::groups::Groups;
+use super::groups::RaftGroups;
 use super::transport::connection::TrafficClass;
-use super::transport::frame::{Frame, HEARTBEAT, Kind};
-use super::transport::message::{Append, is_followed};
+use super::transport::frame::{Frame, FrameKind, RAFT_HEARTBEAT};
+use super::transport::message::{AppendRequestBody, acknowledges_leader};
 
-impl Groups {
+impl RaftGroups {
     /// Confirms with a quorum that the local replica is still the leader of the group.
     ///
     /// # Errors
     /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no majority
     /// confirms in time.
-    pub async fn prove_leading(&self, group: RaftGroupId, within: Duration) -> Result<(), GroupError> {
-        let port = self.port(group)?;
-        let claim = port.claim().ok_or(GroupError::NotLeader(group))?;
-        let mut by = BTreeSet::from([port.me()]);
-        let others = claim.places.iter().filter(|(replica, _)| *replica != port.me());
-        let mut answers: FuturesUnordered<_> = others
+    pub async fn confirm_leadership(&self, group: RaftGroupId, timeout: Duration) -> Result<(), GroupError> {
+        let running = self.running_group(group)?;
+        let claim = running.leader_claim().ok_or(GroupError::NotLeader(group))?;
+        let mut confirmed = BTreeSet::from([running.replica_id()]);
+        let others = claim.voter_brokers.iter().filter(|(replica, _)| *replica != running.replica_id());
+        let mut responses: FuturesUnordered<_> = others
             .map(|(replica, broker)| async {
                 // An append without a previous log ID matches any log, so it only asserts leadership.
-                let append = Append { vote: claim.vote, prev: None, commit: None, entries: Vec::new() };
-                let frame = Frame::to_replica(Kind::Append, group.0, *replica, append.encode());
+                let append = AppendRequestBody {
+                    vote: claim.vote,
+                    prev_log_id: None,
+                    leader_commit: None,
+                    entries: Vec::new(),
+                };
+                let frame = Frame::to_replica(FrameKind::Append, group.0, *replica, append.encode());
                 let link = self.links().link(*broker);
-                let answer = link.call(TrafficClass::Control, frame.with_flags(HEARTBEAT), within).await;
-                answer.is_ok_and(|body| is_followed(&body)).then_some(*replica)
+                let response =
+                    link.call(TrafficClass::Control, frame.with_flags(RAFT_HEARTBEAT), timeout).await;
+                response.is_ok_and(|body| acknowledges_leader(&body)).then_some(*replica)
             })
             .collect();
-        while !claim.is_proven(&by) {
-            match answers.next().await {
-                Some(follower) => by.extend(follower),
+        while !claim.is_confirmed_by(&confirmed) {
+            match responses.next().await {
+                Some(follower) => confirmed.extend(follower),
                 None => return Err(GroupError::Timeout(group)),
             }
         }

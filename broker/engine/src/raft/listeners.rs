@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Name of the gRPC listener.
-pub const GRPC: &str = "grpc";
+pub const GRPC_LISTENER: &str = "grpc";
 /// Name of the HTTP listener.
-pub const HTTP: &str = "http";
+pub const HTTP_LISTENER: &str = "http";
 
 /// Client addresses (`host:port`) by listener name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listeners(BTreeMap<String, String>);
+pub struct AdvertisedListeners(BTreeMap<String, String>);
 
-impl Listeners {
+impl AdvertisedListeners {
     /// Returns the address of the listener called `name`, or `None` if the broker has no such listener.
     #[must_use]
     pub fn address(&self, name: &str) -> Option<&str> {
@@ -28,7 +28,7 @@ impl Listeners {
 }
 
 /// Collects listeners, skipping those with an empty address.
-impl<N: Into<String>, A: Into<String>> FromIterator<(N, A)> for Listeners {
+impl<N: Into<String>, A: Into<String>> FromIterator<(N, A)> for AdvertisedListeners {
     fn from_iter<T: IntoIterator<Item = (N, A)>>(listeners: T) -> Self {
         let named = listeners.into_iter().map(|(name, address)| (name.into(), address.into()));
         Self(named.filter(|(_, address): &(String, String)| !address.is_empty()).collect())

@@ -20,13 +20,13 @@ use wire::ids::BrokerId;
 use super::identity::Hello;
 
 /// Each false positive doubles a peer's timeout, up to this multiple of the configured timeout.
-const TIMEOUT_FACTOR_MAX: u32 = 4;
+const MAX_TIMEOUT_FACTOR: u32 = 4;
 /// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
 /// The state of a peer according to the local failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum PeerLiveness {
     /// The peer was in contact recently.
     Alive,
     /// The peer has been silent for at least half of the failure timeout, or has not been in contact yet.
@@ -39,67 +39,69 @@ pub enum Verdict {
 #[derive(Debug, Clone)]
 pub struct PeerHealth {
     /// Whether the peer is alive, suspect or dead.
-    pub verdict: Verdict,
+    pub liveness: PeerLiveness,
     /// The peer's latest handshake message.
     pub hello: Option<Arc<Hello>>,
     /// True while this broker has an open link to the peer.
     pub connected: bool,
     /// Time since the last contact.
-    pub silent: Duration,
+    pub silence: Duration,
     /// Number of processes seen with this broker ID. Increases with each restart of the peer.
-    pub starts: u64,
+    pub process_count: u64,
     /// Total number of links that have been opened to the peer.
-    pub links: u64,
+    pub link_count: u64,
 }
 
 /// A handshake was rejected because another live process uses the same broker ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("node.id {broker} is already in use by the live broker at {peer}: give each broker a unique node.id")]
-pub(crate) struct Taken {
+#[error(
+    "node.id {broker} is already in use by the live broker at {peer_addr}: give each broker a unique node.id"
+)]
+pub(crate) struct BrokerIdInUse {
     pub(crate) broker: BrokerId,
     /// Peer address of the live process.
-    pub(crate) peer: String,
+    pub(crate) peer_addr: String,
 }
 
-struct Seen {
-    last: Instant,
-    /// The part of the time since `last` during which this broker itself was stalled.
+struct TrackedPeer {
+    last_contact: Instant,
+    /// The part of the time since `last_contact` during which this broker itself was stalled.
     local_stall: Duration,
     /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
     extended_timeout: Option<(u32, Instant)>,
-    verdict: Verdict,
+    liveness: PeerLiveness,
     hello: Option<Arc<Hello>>,
     /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
     open_links: u32,
-    starts: u64,
-    links: u64,
+    process_count: u64,
+    link_count: u64,
     /// Incremented whenever the peer is declared dead or restarts. Traffic from older sessions does not count
     /// as contact.
     session: u64,
 }
 
 /// Tracks the liveness of all peers.
-pub(crate) struct Liveness {
-    dead_after: Duration,
+pub(crate) struct FailureDetector {
+    dead_timeout: Duration,
     sweep_interval: Duration,
     last_sweep: Mutex<Instant>,
-    table: Mutex<BTreeMap<BrokerId, Seen>>,
+    peers: Mutex<BTreeMap<BrokerId, TrackedPeer>>,
     changes: watch::Sender<u64>,
 }
 
-impl Liveness {
+impl FailureDetector {
     /// Creates a detector. The owner must call [`FailureDetector::sweep`] every `sweep_interval`.
-    pub(crate) fn new(dead_after: Duration, sweep_interval: Duration) -> Self {
+    pub(crate) fn new(dead_timeout: Duration, sweep_interval: Duration) -> Self {
         Self {
-            dead_after,
+            dead_timeout,
             sweep_interval,
             last_sweep: Mutex::new(Instant::now()),
-            table: Mutex::default(),
+            peers: Mutex::default(),
             changes: watch::Sender::new(0),
         }
     }
 
-    fn changed(&self) {
+    fn notify_changed(&self) {
         self.changes.send_modify(|version| *version += 1);
     }
 
@@ -109,22 +111,28 @@ impl Liveness {
     }
 
     /// Starts monitoring a broker.
-    pub(crate) fn expect(&self, broker: BrokerId) {
-        locked(&self.table).entry(broker).or_insert_with(Seen::unknown);
+    pub(crate) fn monitor(&self, broker: BrokerId) {
+        locked(&self.peers).entry(broker).or_insert_with(TrackedPeer::new);
     }
 
     /// Stops monitoring a broker that left the cluster.
-    pub(crate) fn forget(&self, broker: BrokerId) {
-        if locked(&self.table).remove(&broker).is_some() {
-            self.changed();
+    pub(crate) fn remove_peer(&self, broker: BrokerId) {
+        if locked(&self.peers).remove(&broker).is_some() {
+            self.notify_changed();
         }
     }
 
     /// Checks that the broker ID in `hello` is not used by another process. While a process is alive, any
     /// other process with its ID is rejected, regardless of the data directory. The exception is a process
     /// that responds at the live process's own address, because it must have replaced that process.
-    pub(crate) fn admits(&self, hello: &Hello, at: Option<&str>) -> Result<(), Taken> {
-        locked(&self.table).get(&hello.broker_id).map_or(Ok(()), |seen| seen.admits(hello, at))
+    pub(crate) fn check_broker_id(
+        &self,
+        hello: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), BrokerIdInUse> {
+        locked(&self.peers)
+            .get(&hello.broker_id)
+            .map_or(Ok(()), |peer| peer.check_broker_id(hello, dialed_addr))
     }
 
     /// Records a handshake on a new connection. `dialed_addr` is the address that this broker connected to,
@@ -133,83 +141,87 @@ impl Liveness {
     ///
     /// # Errors
     /// [`BrokerIdInUse`], as for [`FailureDetector::check_broker_id`]. The state is unchanged in that case.
-    pub(crate) fn greeted(&self, hello: &Arc<Hello>, at: Option<&str>) -> Result<u64, Taken> {
-        let mut table = locked(&self.table);
-        let seen = table.entry(hello.broker_id).or_insert_with(Seen::unknown);
-        seen.admits(hello, at)?;
-        let restarted = seen.hello.as_ref().is_none_or(|old| old.process != hello.process);
-        let news = restarted || seen.verdict != Verdict::Alive || seen.hello.as_ref() != Some(hello);
+    pub(crate) fn record_handshake(
+        &self,
+        hello: &Arc<Hello>,
+        dialed_addr: Option<&str>,
+    ) -> Result<u64, BrokerIdInUse> {
+        let mut peers = locked(&self.peers);
+        let peer = peers.entry(hello.broker_id).or_insert_with(TrackedPeer::new);
+        peer.check_broker_id(hello, dialed_addr)?;
+        let restarted = peer.hello.as_ref().is_none_or(|old| old.process_id != hello.process_id);
+        let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
         if restarted {
-            seen.extended_timeout = None;
-        } else if seen.verdict == Verdict::Dead {
-            seen.extend_timeout_if_only_slow(self.dead_after);
+            peer.extended_timeout = None;
+        } else if peer.liveness == PeerLiveness::Dead {
+            peer.extend_timeout_if_only_slow(self.dead_timeout);
         }
-        seen.starts += u64::from(restarted);
+        peer.process_count += u64::from(restarted);
         // Bytes still in transit from the previous process must not count as contact from this one.
-        seen.session += u64::from(restarted);
-        seen.hello = Some(hello.clone());
-        seen.verdict = Verdict::Alive;
-        seen.record_contact();
-        let session = seen.session;
-        drop(table);
-        if news {
-            self.changed();
+        peer.session += u64::from(restarted);
+        peer.hello = Some(hello.clone());
+        peer.liveness = PeerLiveness::Alive;
+        peer.record_contact();
+        let session = peer.session;
+        drop(peers);
+        if changed {
+            self.notify_changed();
         }
         Ok(session)
     }
 
     /// Records contact from a peer. Returns false if the peer was declared dead or restarted since the
     /// session began, in which case the caller must close the connection.
-    pub(crate) fn heard(&self, broker: BrokerId, session: u64) -> bool {
-        let mut table = locked(&self.table);
-        let Some(seen) = table.get_mut(&broker) else { return false };
-        if seen.session != session {
+    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64) -> bool {
+        let mut peers = locked(&self.peers);
+        let Some(peer) = peers.get_mut(&broker) else { return false };
+        if peer.session != session {
             return false;
         }
-        seen.record_contact();
-        let revived = std::mem::replace(&mut seen.verdict, Verdict::Alive) != Verdict::Alive;
-        drop(table);
+        peer.record_contact();
+        let revived = std::mem::replace(&mut peer.liveness, PeerLiveness::Alive) != PeerLiveness::Alive;
+        drop(peers);
         if revived {
-            self.changed();
+            self.notify_changed();
         }
         true
     }
 
     /// Returns true if the peer has not been declared dead or restarted since the session began.
-    pub(crate) fn current(&self, broker: BrokerId, session: u64) -> bool {
-        locked(&self.table).get(&broker).is_some_and(|seen| seen.session == session)
+    pub(crate) fn is_session_current(&self, broker: BrokerId, session: u64) -> bool {
+        locked(&self.peers).get(&broker).is_some_and(|peer| peer.session == session)
     }
 
     /// Records that a link to the broker was opened.
-    pub(crate) fn linked(&self, broker: BrokerId) {
-        if let Some(seen) = locked(&self.table).get_mut(&broker) {
-            seen.open_links += 1;
-            seen.links += 1;
+    pub(crate) fn on_link_opened(&self, broker: BrokerId) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.open_links += 1;
+            peer.link_count += 1;
         }
-        self.changed();
+        self.notify_changed();
     }
 
     /// Records that a link to the broker was closed.
-    pub(crate) fn unlinked(&self, broker: BrokerId) {
-        if let Some(seen) = locked(&self.table).get_mut(&broker) {
-            seen.open_links = seen.open_links.saturating_sub(1);
+    pub(crate) fn on_link_closed(&self, broker: BrokerId) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.open_links = peer.open_links.saturating_sub(1);
         }
-        self.changed();
+        self.notify_changed();
     }
 
     /// Records that the broker's host refused a connection. No process is listening there, so a previously
     /// seen broker without open links is declared dead.
-    pub(crate) fn refused(&self, broker: BrokerId) {
-        let mut table = locked(&self.table);
-        let Some(seen) = table.get_mut(&broker) else { return };
-        let news = seen.hello.is_some() && seen.open_links == 0 && seen.verdict != Verdict::Dead;
-        if news {
-            seen.die();
+    pub(crate) fn on_connection_refused(&self, broker: BrokerId) {
+        let mut peers = locked(&self.peers);
+        let Some(peer) = peers.get_mut(&broker) else { return };
+        let changed = peer.hello.is_some() && peer.open_links == 0 && peer.liveness != PeerLiveness::Dead;
+        if changed {
+            peer.mark_dead();
         }
-        drop(table);
-        if news {
+        drop(peers);
+        if changed {
             tracing::warn!(broker = %broker, "peer marked dead: connection refused");
-            self.changed();
+            self.notify_changed();
         }
     }
 
@@ -223,74 +235,74 @@ impl Liveness {
         // real failure.
         let stall = since_last_sweep.saturating_sub(self.sweep_interval);
         let mut died = Vec::new();
-        let mut news = false;
-        for (broker, seen) in locked(&self.table).iter_mut() {
-            let elapsed = now.saturating_duration_since(seen.last);
-            seen.local_stall = (seen.local_stall + stall).min(elapsed);
-            let silent = elapsed.saturating_sub(seen.local_stall);
-            let timeout = self.dead_after * seen.timeout_factor(now);
-            if silent >= timeout && seen.verdict != Verdict::Dead {
-                seen.die();
-                died.push((*broker, silent));
-            } else if silent >= timeout / 2 && seen.verdict == Verdict::Alive {
-                seen.verdict = Verdict::Suspect;
-                news = true;
+        let mut changed = false;
+        for (broker, peer) in locked(&self.peers).iter_mut() {
+            let elapsed = now.saturating_duration_since(peer.last_contact);
+            peer.local_stall = (peer.local_stall + stall).min(elapsed);
+            let silence = elapsed.saturating_sub(peer.local_stall);
+            let timeout = self.dead_timeout * peer.timeout_factor(now);
+            if silence >= timeout && peer.liveness != PeerLiveness::Dead {
+                peer.mark_dead();
+                died.push((*broker, silence));
+            } else if silence >= timeout / 2 && peer.liveness == PeerLiveness::Alive {
+                peer.liveness = PeerLiveness::Suspect;
+                changed = true;
             }
         }
-        for (broker, silent) in &died {
-            tracing::warn!(broker = %broker, silent_ms = silent.as_millis(), "peer marked dead: heartbeat timeout");
+        for (broker, silence) in &died {
+            tracing::warn!(broker = %broker, silent_ms = silence.as_millis(), "peer marked dead: heartbeat timeout");
         }
-        if news || !died.is_empty() {
-            self.changed();
+        if changed || !died.is_empty() {
+            self.notify_changed();
         }
     }
 
     /// Returns the liveness of a broker. Unknown brokers are reported as dead.
-    pub(crate) fn verdict(&self, broker: BrokerId) -> Verdict {
-        locked(&self.table).get(&broker).map_or(Verdict::Dead, |seen| seen.verdict)
+    pub(crate) fn liveness(&self, broker: BrokerId) -> PeerLiveness {
+        locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, |peer| peer.liveness)
     }
 
     /// Returns the health of all peers.
-    pub(crate) fn all(&self) -> BTreeMap<BrokerId, PeerHealth> {
+    pub(crate) fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
         let now = Instant::now();
-        locked(&self.table).iter().map(|(broker, seen)| (*broker, seen.health(now))).collect()
+        locked(&self.peers).iter().map(|(broker, peer)| (*broker, peer.health(now))).collect()
     }
 
     pub(crate) fn hello(&self, broker: BrokerId) -> Option<Arc<Hello>> {
-        locked(&self.table).get(&broker).and_then(|seen| seen.hello.clone())
+        locked(&self.peers).get(&broker).and_then(|peer| peer.hello.clone())
     }
 }
 
-impl Seen {
-    fn unknown() -> Self {
+impl TrackedPeer {
+    fn new() -> Self {
         Self {
-            last: Instant::now(),
+            last_contact: Instant::now(),
             local_stall: Duration::ZERO,
             extended_timeout: None,
-            verdict: Verdict::Suspect,
+            liveness: PeerLiveness::Suspect,
             hello: None,
             open_links: 0,
-            starts: 0,
-            links: 0,
+            process_count: 0,
+            link_count: 0,
             session: 0,
         }
     }
 
-    fn admits(&self, hello: &Hello, at: Option<&str>) -> Result<(), Taken> {
+    fn check_broker_id(&self, hello: &Hello, dialed_addr: Option<&str>) -> Result<(), BrokerIdInUse> {
         match &self.hello {
             Some(holder)
-                if self.verdict != Verdict::Dead
-                    && holder.process != hello.process
-                    && at != Some(holder.peer.as_str()) =>
+                if self.liveness != PeerLiveness::Dead
+                    && holder.process_id != hello.process_id
+                    && dialed_addr != Some(holder.peer_addr.as_str()) =>
             {
-                Err(Taken { broker: hello.broker_id, peer: holder.peer.clone() })
+                Err(BrokerIdInUse { broker: hello.broker_id, peer_addr: holder.peer_addr.clone() })
             }
             _ => Ok(()),
         }
     }
 
     fn record_contact(&mut self) {
-        self.last = Instant::now();
+        self.last_contact = Instant::now();
         self.local_stall = Duration::ZERO;
     }
 
@@ -302,27 +314,27 @@ impl Seen {
     /// Called when a process that was declared dead reconnects. If the maximum timeout would have covered its
     /// silence, the detection was a false positive and the timeout is doubled. A longer silence was a real
     /// outage and changes nothing.
-    fn extend_timeout_if_only_slow(&mut self, dead_after: Duration) {
+    fn extend_timeout_if_only_slow(&mut self, dead_timeout: Duration) {
         let now = Instant::now();
-        let silent = now.saturating_duration_since(self.last).saturating_sub(self.local_stall);
-        if silent <= dead_after * TIMEOUT_FACTOR_MAX {
-            self.extended_timeout = Some(((self.timeout_factor(now) * 2).min(TIMEOUT_FACTOR_MAX), now));
+        let silence = now.saturating_duration_since(self.last_contact).saturating_sub(self.local_stall);
+        if silence <= dead_timeout * MAX_TIMEOUT_FACTOR {
+            self.extended_timeout = Some(((self.timeout_factor(now) * 2).min(MAX_TIMEOUT_FACTOR), now));
         }
     }
 
-    fn die(&mut self) {
-        self.verdict = Verdict::Dead;
+    fn mark_dead(&mut self) {
+        self.liveness = PeerLiveness::Dead;
         self.session += 1;
     }
 
     fn health(&self, now: Instant) -> PeerHealth {
         PeerHealth {
-            verdict: self.verdict,
+            liveness: self.liveness,
             hello: self.hello.clone(),
             connected: self.open_links > 0,
-            silent: now.saturating_duration_since(self.last),
-            starts: self.starts,
-            links: self.links,
+            silence: now.saturating_duration_since(self.last_contact),
+            process_count: self.process_count,
+            link_count: self.link_count,
         }
     }
 }
@@ -332,11 +344,11 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::{BrokerId, Hello, Liveness, Verdict};
+    use super::{BrokerId, FailureDetector, Hello, PeerLiveness};
 
     fn hello(process: u64) -> Arc<Hello> {
         let mut hello = crate::raft::identity::tests::hello();
-        hello.process = process;
+        hello.process_id = process;
         Arc::new(hello)
     }
 
@@ -346,11 +358,11 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(700);
 
     /// Sweeps after each `gap` until the peer is dead, and returns the number of sweeps.
-    async fn sweeps_until_dead(liveness: &Liveness, gap: Duration) -> u32 {
+    async fn sweeps_until_dead(detector: &FailureDetector, gap: Duration) -> u32 {
         for sweeps in 1..1_000 {
             tokio::time::advance(gap).await;
-            liveness.sweep();
-            if liveness.verdict(PEER) == Verdict::Dead {
+            detector.sweep();
+            if detector.liveness(PEER) == PeerLiveness::Dead {
                 return sweeps;
             }
         }
@@ -359,112 +371,115 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_peer_becomes_suspect_and_then_dead() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        assert_eq!(liveness.verdict(PEER), Verdict::Dead);
-        let session = liveness.greeted(&hello(1), None).unwrap();
-        assert_eq!(liveness.verdict(PEER), Verdict::Alive);
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
         for _ in 0..4 {
             tokio::time::advance(INTERVAL).await;
-            liveness.sweep();
+            detector.sweep();
         }
-        assert_eq!(liveness.verdict(PEER), Verdict::Suspect);
-        assert!(liveness.heard(PEER, session));
-        assert_eq!(liveness.verdict(PEER), Verdict::Alive);
-        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
+        assert!(detector.record_contact(PEER, session));
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
 
     #[tokio::test(start_paused = true)]
     async fn local_stall_does_not_count_as_silence_of_the_peer() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        let session = liveness.greeted(&hello(1), None).unwrap();
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
         tokio::time::advance(10 * TIMEOUT).await;
-        liveness.sweep();
-        assert_eq!(liveness.verdict(PEER), Verdict::Alive);
-        assert!(liveness.heard(PEER, session), "the connection stays open");
-        assert_eq!(sweeps_until_dead(&liveness, 10 * TIMEOUT).await, 7, "a real failure is still detected");
+        detector.sweep();
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+        assert!(detector.record_contact(PEER, session), "the connection stays open");
+        assert_eq!(sweeps_until_dead(&detector, 10 * TIMEOUT).await, 7, "a real failure is still detected");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn false_verdict_extends_the_timeout_for_a_while() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
+    async fn false_positive_extends_the_timeout_temporarily() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
         for expected in [7, 14, 28, 28] {
-            liveness.greeted(&hello(1), None).unwrap();
-            assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, expected);
+            detector.record_handshake(&hello(1), None).unwrap();
+            assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, expected);
         }
-        let session = liveness.greeted(&hello(1), None).unwrap();
+        let session = detector.record_handshake(&hello(1), None).unwrap();
         tokio::time::advance(super::EXTENDED_TIMEOUT_PERIOD).await;
-        liveness.sweep();
-        assert!(liveness.heard(PEER, session));
-        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+        detector.sweep();
+        assert!(detector.record_contact(PEER, session));
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
 
     #[tokio::test(start_paused = true)]
     async fn restart_or_long_outage_does_not_extend_the_timeout() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        liveness.greeted(&hello(1), None).unwrap();
-        sweeps_until_dead(&liveness, INTERVAL).await;
-        liveness.greeted(&hello(2), None).unwrap();
-        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.record_handshake(&hello(1), None).unwrap();
+        sweeps_until_dead(&detector, INTERVAL).await;
+        detector.record_handshake(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
         for _ in 0..50 {
-            sweeps_until_dead(&liveness, INTERVAL).await;
+            sweeps_until_dead(&detector, INTERVAL).await;
         }
-        liveness.greeted(&hello(2), None).unwrap();
-        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+        detector.record_handshake(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
 
     #[test]
-    fn the_dead_rise_by_a_new_greeting_only() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        let old = liveness.greeted(&hello(1), None).unwrap();
-        liveness.refused(PEER);
-        assert_eq!(liveness.verdict(PEER), Verdict::Dead);
-        assert!(!liveness.heard(PEER, old), "bytes from an old session do not count as contact");
-        assert_eq!(liveness.verdict(PEER), Verdict::Dead);
-        let new = liveness.greeted(&hello(2), None).unwrap();
-        assert!(liveness.heard(PEER, new));
-        assert_eq!(liveness.all()[&PEER].starts, 2);
+    fn dead_peer_is_revived_only_by_a_new_handshake() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let old = detector.record_handshake(&hello(1), None).unwrap();
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        assert!(!detector.record_contact(PEER, old), "bytes from an old session do not count as contact");
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        let new = detector.record_handshake(&hello(2), None).unwrap();
+        assert!(detector.record_contact(PEER, new));
+        assert_eq!(detector.health()[&PEER].process_count, 2);
     }
 
     #[test]
-    fn a_living_broker_keeps_its_number_until_it_is_dead_or_gone_from_its_address() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        let session = liveness.greeted(&hello(1), None).unwrap();
-        let refused = liveness.greeted(&hello(2), None).unwrap_err();
-        assert_eq!(refused.peer, "c:3", "the error names the current holder of the ID");
+    fn broker_id_is_reserved_until_its_holder_is_dead_or_replaced() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        let error = detector.record_handshake(&hello(2), None).unwrap_err();
+        assert_eq!(error.peer_addr, "c:3", "the error names the current holder of the ID");
         assert!(
-            liveness.greeted(&hello(2), Some("d:4")).is_err(),
+            detector.record_handshake(&hello(2), Some("d:4")).is_err(),
             "the live process is at a different address"
         );
-        assert!(liveness.heard(PEER, session), "the live process is unaffected");
-        assert_eq!((liveness.hello(PEER).unwrap().process, liveness.all()[&PEER].starts), (1, 1));
+        assert!(detector.record_contact(PEER, session), "the live process is unaffected");
+        assert_eq!(
+            (detector.hello(PEER).unwrap().process_id, detector.health()[&PEER].process_count),
+            (1, 1)
+        );
 
-        let restarted = liveness.greeted(&hello(2), Some("c:3")).unwrap();
-        assert!(!liveness.heard(PEER, session) && liveness.heard(PEER, restarted));
-        liveness.refused(PEER);
-        assert!(liveness.greeted(&hello(3), None).is_ok(), "the ID is free again");
+        let restarted = detector.record_handshake(&hello(2), Some("c:3")).unwrap();
+        assert!(!detector.record_contact(PEER, session) && detector.record_contact(PEER, restarted));
+        detector.on_connection_refused(PEER);
+        assert!(detector.record_handshake(&hello(3), None).is_ok(), "the ID is free again");
     }
 
     #[test]
-    fn a_refusal_says_nothing_of_a_broker_that_holds_a_link_or_never_spoke() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        liveness.expect(PEER);
-        liveness.refused(PEER);
-        assert_eq!(liveness.verdict(PEER), Verdict::Suspect);
-        liveness.greeted(&hello(1), None).unwrap();
-        liveness.linked(PEER);
-        liveness.refused(PEER);
-        assert_eq!(liveness.verdict(PEER), Verdict::Alive);
+    fn refused_connection_is_ignored_for_linked_or_unseen_peers() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.monitor(PEER);
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
+        detector.record_handshake(&hello(1), None).unwrap();
+        detector.on_link_opened(PEER);
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
     }
 
     #[test]
-    fn a_broker_is_connected_until_its_last_link_breaks() {
-        let liveness = Liveness::new(TIMEOUT, INTERVAL);
-        liveness.greeted(&hello(1), None).unwrap();
-        let is_connected = || liveness.all().iter().any(|(_, health)| health.connected);
-        (0..2).for_each(|_| liveness.linked(PEER));
-        liveness.unlinked(PEER);
+    fn peer_is_connected_until_its_last_link_closes() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.record_handshake(&hello(1), None).unwrap();
+        let is_connected = || detector.health().iter().any(|(_, health)| health.connected);
+        (0..2).for_each(|_| detector.on_link_opened(PEER));
+        detector.on_link_closed(PEER);
         assert!(is_connected(), "one of the two links is still open");
-        liveness.unlinked(PEER);
+        detector.on_link_closed(PEER);
         assert!(!is_connected());
     }
 }

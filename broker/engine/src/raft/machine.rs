@@ -9,31 +9,32 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use raft_store::{BrokerRef, CommittedLeaderId, LogId, StoredMembership};
 
-use super::types::{SnapshotMeta, Types};
-use super::untyped::Untyped;
+use super::types::{SnapshotMeta, TypeConfig};
+use super::untyped::TypeErased;
 
-type Snapshot<T = Untyped> = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, T>;
-type Entries<'a> = &'a mut (dyn Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send + 'a);
+type Snapshot<T = TypeErased> = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, T>;
+type EntryStream<'a> =
+    &'a mut (dyn Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send + 'a);
 
-fn untyped<T: Send + Sync + 'static>(snapshot: Snapshot<T>) -> Snapshot {
-    Snapshot { meta: snapshot.meta, snapshot: Untyped::new(snapshot.snapshot) }
+fn erase_snapshot<T: Send + Sync + 'static>(snapshot: Snapshot<T>) -> Snapshot {
+    Snapshot { meta: snapshot.meta, snapshot: TypeErased::new(snapshot.snapshot) }
 }
 
 /// Object-safe version of openraft's `RaftStateMachine`, with type-erased snapshot data.
-trait Steps: Send + Sync {
+trait DynStateMachine: Send + Sync {
     fn applied(&mut self) -> BoxFuture<'_, io::Result<(Option<LogId>, StoredMembership)>>;
-    fn take<'a>(&'a mut self, entries: Entries<'a>) -> BoxFuture<'a, io::Result<()>>;
+    fn apply_entries<'a>(&'a mut self, entries: EntryStream<'a>) -> BoxFuture<'a, io::Result<()>>;
     fn builder(&mut self, force: bool) -> BoxFuture<'_, Option<SnapshotBuilder>>;
-    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: Untyped) -> BoxFuture<'a, io::Result<()>>;
+    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: TypeErased) -> BoxFuture<'a, io::Result<()>>;
     fn snapshot(&mut self) -> BoxFuture<'_, io::Result<Option<Snapshot>>>;
 }
 
-impl<SM: RaftStateMachine<Types, SnapshotData: Send + Sync>> Steps for SM {
+impl<SM: RaftStateMachine<TypeConfig, SnapshotData: Send + Sync>> DynStateMachine for SM {
     fn applied(&mut self) -> BoxFuture<'_, io::Result<(Option<LogId>, StoredMembership)>> {
         self.applied_state().boxed()
     }
 
-    fn take<'a>(&'a mut self, entries: Entries<'a>) -> BoxFuture<'a, io::Result<()>> {
+    fn apply_entries<'a>(&'a mut self, entries: EntryStream<'a>) -> BoxFuture<'a, io::Result<()>> {
         self.apply(entries).boxed()
     }
 
@@ -45,31 +46,31 @@ impl<SM: RaftStateMachine<Types, SnapshotData: Send + Sync>> Steps for SM {
         .boxed()
     }
 
-    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: Untyped) -> BoxFuture<'a, io::Result<()>> {
-        self.install_snapshot(meta, data.into_typed()).boxed()
+    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: TypeErased) -> BoxFuture<'a, io::Result<()>> {
+        self.install_snapshot(meta, data.downcast()).boxed()
     }
 
     fn snapshot(&mut self) -> BoxFuture<'_, io::Result<Option<Snapshot>>> {
-        async move { Ok(self.get_current_snapshot().await?.map(untyped)) }.boxed()
+        async move { Ok(self.get_current_snapshot().await?.map(erase_snapshot)) }.boxed()
     }
 }
 
 /// openraft's handle to a running Raft group.
-pub type Group = openraft::Raft<Types, Machine>;
+pub type RaftHandle = openraft::Raft<TypeConfig, BoxedStateMachine>;
 
 /// The type-erased state machine of a Raft group.
-pub struct Machine(Box<dyn Steps>);
+pub struct BoxedStateMachine(Box<dyn DynStateMachine>);
 
-impl Machine {
+impl BoxedStateMachine {
     /// Wraps a concrete state machine.
     #[must_use]
-    pub fn new(machine: impl RaftStateMachine<Types, SnapshotData: Send + Sync>) -> Self {
+    pub fn new(machine: impl RaftStateMachine<TypeConfig, SnapshotData: Send + Sync>) -> Self {
         Self(Box::new(machine))
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Untyped;
+impl RaftStateMachine<TypeConfig> for BoxedStateMachine {
+    type SnapshotData = TypeErased;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -78,9 +79,9 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        self.0.take(&mut entries).await
+        self.0.apply_entries(&mut entries).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
@@ -92,7 +93,7 @@ impl RaftStateMachine<Types> for Machine {
         builder.unwrap_or_else(|| unreachable!("a snapshot builder is always created when forced"))
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Untyped) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: TypeErased) -> io::Result<()> {
         self.0.install(meta, snapshot).await
     }
 
@@ -102,21 +103,21 @@ impl RaftStateMachine<Types> for Machine {
 }
 
 /// Object-safe version of openraft's `RaftSnapshotBuilder`, with type-erased snapshot data.
-trait Builds: Send + Sync {
+trait DynSnapshotBuilder: Send + Sync {
     fn build(&mut self) -> BoxFuture<'_, io::Result<Snapshot>>;
 }
 
-impl<B: RaftSnapshotBuilder<Types, SnapshotData: Send + Sync>> Builds for B {
+impl<B: RaftSnapshotBuilder<TypeConfig, SnapshotData: Send + Sync>> DynSnapshotBuilder for B {
     fn build(&mut self) -> BoxFuture<'_, io::Result<Snapshot>> {
-        async move { self.build_snapshot().await.map(untyped) }.boxed()
+        async move { self.build_snapshot().await.map(erase_snapshot) }.boxed()
     }
 }
 
 /// The type-erased snapshot builder of a Raft group.
-pub struct SnapshotBuilder(Box<dyn Builds>);
+pub struct SnapshotBuilder(Box<dyn DynSnapshotBuilder>);
 
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
-    type SnapshotData = Untyped;
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = TypeErased;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         self.0.build().await

@@ -25,24 +25,24 @@ mod transport;
 mod types;
 mod untyped;
 
-pub use agreed_time::{AgreedTime, Doubt, away};
-pub use barred::Barred;
+pub use agreed_time::{ClockUncertainty, ClusterTime, format_skew};
+pub use barred::FencedReplicas;
 pub use error::{GroupError, PeerError};
-pub use groups::{Groups, OpenGroup};
+pub use groups::{OpenGroupSpec, RaftGroups};
 pub use identity::{Hello, HelloError, LocalIdentity, PROTOCOL_VERSION};
 pub use last_time::read_last_time;
-pub use listeners::{GRPC, HTTP, Listeners};
-pub use liveness::{PeerHealth, Verdict};
-pub use machine::{Group, Machine};
-pub use peer_links::{CALL_MAX, PeerService};
+pub use listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
+pub use liveness::{PeerHealth, PeerLiveness};
+pub use machine::{BoxedStateMachine, RaftHandle};
+pub use peer_links::{MAX_RPC_BYTES, PeerService};
+pub(crate) use peer_state::{BrokerRemoved, UnsupportedFeatureLevel};
 pub use peer_state::{PeerAddress, PeerConfig};
-pub(crate) use peer_state::{Removed, TooOld};
 pub use peers::Peers;
-pub use proofs::{RegisteredStarts, Witnesses};
-pub use snapshot::{RANGE_MAX, RangePuller, SnapshotExchange};
-pub use status::{GroupStatus, Member, Role};
-pub use types::{Payload, Profile, SnapshotMeta, Types};
-pub use untyped::Untyped;
+pub use proofs::{RegisteredIncarnations, TrustedPeers};
+pub use snapshot::{MAX_RANGE_BYTES, RangePuller, SnapshotExchange};
+pub use status::{GroupStatus, RaftMember, RaftRole};
+pub use types::{GroupProfile, Payload, SnapshotMeta, TypeConfig};
+pub use untyped::TypeErased;
 
 #[cfg(test)]
 pub(crate) use identity::tests::hello;

@@ -14,28 +14,28 @@ use wire::ids::BrokerId;
 
 use super::identity::{Hello, LocalIdentity};
 use super::peer_state::{PeerAddress, PeerConfig, PeerState};
-use super::running_group::{GroupSummary, Ports};
-use super::transport::frame::{FRAME_MAX, HEADER_LEN};
-use super::transport::link::{Link, Target};
-use crate::runtime::Seams;
+use super::running_group::{GroupTable, RaftGroupSummary};
+use super::transport::frame::{HEADER_LEN, MAX_FRAME_BYTES};
+use super::transport::link::{Link, LinkTarget};
+use crate::runtime::Env;
 
 /// Maximum size of an RPC request or response body, in bytes.
-pub const CALL_MAX: usize = FRAME_MAX - HEADER_LEN;
+pub const MAX_RPC_BYTES: usize = MAX_FRAME_BYTES - HEADER_LEN;
 
 /// Why the election scheduler should check a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Nudge {
+pub(crate) enum ElectionTrigger {
     /// The group may have no leader: it was just opened, its leader is silent, or its candidate cannot win.
     NoLeader,
     /// A voter that follows another leader rejected the local candidate, although the candidate's log is up
     /// to date.
-    Refused,
+    VoteRejected,
 }
 
 /// Reserved space in the WAL; released when dropped.
-pub(crate) type Room = Box<dyn std::any::Any + Send>;
+pub(crate) type WalReservation = Box<dyn std::any::Any + Send>;
 /// Waits until the WAL has space for this many bytes.
-pub(crate) type Budget = Arc<dyn Fn(usize) -> BoxFuture<'static, Room> + Send + Sync>;
+pub(crate) type ReserveWalSpace = Arc<dyn Fn(usize) -> BoxFuture<'static, WalReservation> + Send + Sync>;
 
 /// A service that handles RPCs from peers. SEAM: one implementation per service.
 pub trait PeerService: Send + Sync + 'static {
@@ -46,21 +46,21 @@ pub trait PeerService: Send + Sync + 'static {
 /// State shared by the inbound sessions, the Raft groups and the election scheduler.
 pub(crate) struct PeerLinks {
     state: Arc<PeerState>,
-    pub(crate) ports: Ports,
-    pub(crate) budget: Budget,
+    pub(crate) groups: GroupTable,
+    pub(crate) reserve_wal: ReserveWalSpace,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
-    links: Mutex<Links>,
+    links: Mutex<LinkTable>,
     /// Groups whose leader died or restarted, with that leader's term. See the `elections` module.
     lost_leaders: Mutex<BTreeMap<u64, u64>>,
     /// Groups in which another voter has a longer log and should become leader, with the time at which that
     /// was observed.
     outranked: Mutex<BTreeMap<u64, Instant>>,
     /// Queue of groups for the election scheduler to check.
-    nudges: mpsc::Sender<(u64, Nudge)>,
+    election_triggers: mpsc::Sender<(u64, ElectionTrigger)>,
 }
 
 #[derive(Default)]
-struct Links {
+struct LinkTable {
     brokers: BTreeMap<BrokerId, Arc<Link>>,
     /// Links to seeds, by address.
     seeds: BTreeMap<String, Arc<Link>>,
@@ -76,32 +76,32 @@ impl std::ops::Deref for PeerLinks {
 
 impl PeerLinks {
     pub(crate) fn new(
-        seams: Seams,
+        env: Env,
         identity: watch::Receiver<Arc<LocalIdentity>>,
         config: PeerConfig,
-        budget: Budget,
-        nudges: mpsc::Sender<(u64, Nudge)>,
+        reserve_wal: ReserveWalSpace,
+        election_triggers: mpsc::Sender<(u64, ElectionTrigger)>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            state: Arc::new(PeerState::new(seams, identity, config)),
-            ports: Ports::default(),
-            budget,
+            state: Arc::new(PeerState::new(env, identity, config)),
+            groups: GroupTable::default(),
+            reserve_wal,
             services: Mutex::default(),
             links: Mutex::default(),
             lost_leaders: Mutex::default(),
             outranked: Mutex::default(),
-            nudges,
+            election_triggers,
         })
     }
 
     /// Runs the failure detector until the task scope is cancelled.
-    pub(crate) fn watch_silence(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.state.clone().watch_silence()
+    pub(crate) fn run_failure_detector(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.state.clone().run_failure_detector()
     }
 
     /// Records the address from a peer's handshake, which the metadata image may not have yet, and opens a
     /// link to the peer.
-    pub(crate) fn learned(self: &Arc<Self>, hello: &Hello) {
+    pub(crate) fn learn_peer(self: &Arc<Self>, hello: &Hello) {
         if self.learn_address(hello) {
             // Heartbeats must flow in both directions.
             drop(self.link(hello.broker_id));
@@ -109,18 +109,21 @@ impl PeerLinks {
     }
 
     /// Sets the addresses of the cluster's brokers. Closes links to brokers that left.
-    pub(crate) fn set_directory(self: &Arc<Self>, brokers: BTreeMap<BrokerId, PeerAddress>) {
-        let all: Vec<BrokerId> = brokers.keys().copied().collect();
+    pub(crate) fn set_brokers(self: &Arc<Self>, brokers: BTreeMap<BrokerId, PeerAddress>) {
+        let broker_ids: Vec<BrokerId> = brokers.keys().copied().collect();
         for broker in self.set_addresses(brokers) {
             let link = locked(&self.links).brokers.remove(&broker);
             if let Some(link) = link {
-                link.abandon();
+                link.close();
             }
-            self.liveness.forget(broker);
-            self.time.forget(broker);
+            self.failure_detector.remove_peer(broker);
+            self.time.remove_peer(broker);
         }
-        let me = self.me();
-        all.into_iter().filter(|broker| *broker != me).for_each(|broker| drop(self.link(broker)));
+        let local_id = self.local_id();
+        broker_ids
+            .into_iter()
+            .filter(|broker| *broker != local_id)
+            .for_each(|broker| drop(self.link(broker)));
     }
 
     /// Returns the link to a broker, opening it if necessary.
@@ -129,44 +132,44 @@ impl PeerLinks {
         if let Some(link) = links.brokers.get(&broker) {
             return link.clone();
         }
-        let link = Arc::new(Link::new(Target::Broker(broker)));
+        let link = Arc::new(Link::new(LinkTarget::Broker(broker)));
         links.brokers.insert(broker, link.clone());
         drop(links);
-        self.liveness.expect(broker);
-        self.tasks.spawn("peer-link", u64::from(broker.0), self.clone().keep(link.clone()));
+        self.failure_detector.monitor(broker);
+        self.tasks.spawn("peer-link", u64::from(broker.0), self.clone().run_link(link.clone()));
         link
     }
 
     /// Returns the link to the broker at `addr`, opening it if necessary.
-    pub(crate) fn seed(self: &Arc<Self>, addr: &str) -> Arc<Link> {
+    pub(crate) fn seed_link(self: &Arc<Self>, addr: &str) -> Arc<Link> {
         let mut links = locked(&self.links);
         if let Some(link) = links.seeds.get(addr) {
-            link.use_again();
+            link.mark_used();
             return link.clone();
         }
-        let link = Arc::new(Link::new(Target::Address(addr.to_owned())));
+        let link = Arc::new(Link::new(LinkTarget::Address(addr.to_owned())));
         links.seeds.insert(addr.to_owned(), link.clone());
         drop(links);
-        let (links, addr, kept) = (self.clone(), addr.to_owned(), link.clone());
+        let (links, addr, task_link) = (self.clone(), addr.to_owned(), link.clone());
         self.tasks.spawn("peer-seed", 0, async move {
-            links.clone().keep(kept).await;
+            links.clone().run_link(task_link).await;
             locked(&links.links).seeds.remove(&addr);
         });
         link
     }
 
     /// Keeps a link open while it is needed.
-    async fn keep(self: Arc<Self>, link: Arc<Link>) {
+    async fn run_link(self: Arc<Self>, link: Arc<Link>) {
         let state = self.state.clone();
-        link.run(state, move |hello: &Hello| self.learned(hello)).await;
+        link.run(state, move |hello: &Hello| self.learn_peer(hello)).await;
     }
 
     /// Registers the handler for a service number, replacing any previous handler.
-    pub(crate) fn offer(&self, service: u8, handler: Arc<dyn PeerService>) {
+    pub(crate) fn register_service(&self, service: u8, handler: Arc<dyn PeerService>) {
         locked(&self.services).insert(service, handler);
     }
 
-    pub(crate) async fn serve_call(
+    pub(crate) async fn handle_rpc(
         &self,
         service: u64,
         from: &Arc<Hello>,
@@ -177,46 +180,46 @@ impl PeerLinks {
         let Some(handler) = handler else {
             return Err(format!("service {service} is not registered on this broker"));
         };
-        let answer = handler.handle(from.clone(), body).await?;
-        if answer.len() > CALL_MAX { Err("response is too large".to_owned()) } else { Ok(answer) }
+        let response = handler.handle(from.clone(), body).await?;
+        if response.len() > MAX_RPC_BYTES { Err("response is too large".to_owned()) } else { Ok(response) }
     }
 
     /// Returns true if the local voter may ignore its leader's lease, because the local failure detector has
     /// declared the leader's broker dead or the leader of the current term is known to be lost.
-    pub(crate) fn waives_lease(&self, group: u64, summary: &GroupSummary) -> bool {
-        if summary.leading {
+    pub(crate) fn can_ignore_lease(&self, group: u64, summary: &RaftGroupSummary) -> bool {
+        if summary.is_leader {
             return false;
         }
         let Some((_, broker)) = summary.leader else { return false };
-        self.is_dead(broker) || self.lost_leader(group, summary.term)
+        self.is_dead(broker) || self.is_leader_lost(group, summary.term)
     }
 
-    pub(crate) fn lost_leader(&self, group: u64, term: u64) -> bool {
+    pub(crate) fn is_leader_lost(&self, group: u64, term: u64) -> bool {
         locked(&self.lost_leaders).get(&group) == Some(&term)
     }
 
-    pub(crate) fn note_lost_leader(&self, group: u64, term: u64) {
+    pub(crate) fn mark_leader_lost(&self, group: u64, term: u64) {
         locked(&self.lost_leaders).insert(group, term);
     }
 
-    pub(crate) fn adopted(&self, group: u64) {
+    pub(crate) fn clear_election_state(&self, group: u64) {
         locked(&self.lost_leaders).remove(&group);
         locked(&self.outranked).remove(&group);
     }
 
     /// Records that a voter rejected the local candidate because the voter's log is longer.
-    pub(crate) fn outranked(&self, group: u64) {
+    pub(crate) fn mark_outranked(&self, group: u64) {
         locked(&self.outranked).insert(group, Instant::now());
     }
 
     /// Returns true if a voter with a longer log rejected the local candidate within `window`.
-    pub(crate) fn is_outranked(&self, group: u64, within: Duration) -> bool {
-        locked(&self.outranked).get(&group).is_some_and(|at| at.elapsed() < within)
+    pub(crate) fn is_outranked(&self, group: u64, window: Duration) -> bool {
+        locked(&self.outranked).get(&group).is_some_and(|at| at.elapsed() < window)
     }
 
     /// Asks the election scheduler to check a group now. If the queue is full, the next sweep finds the
     /// group.
-    pub(crate) fn nudge(&self, group: u64, why: Nudge) {
-        let _ = self.nudges.try_send((group, why));
+    pub(crate) fn trigger_election(&self, group: u64, trigger: ElectionTrigger) {
+        let _ = self.election_triggers.try_send((group, trigger));
     }
 }

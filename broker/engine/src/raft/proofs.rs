@@ -12,38 +12,38 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use disk::locked;
-use raft_store::{Era, Start};
+use raft_store::{BrokerStart, RecoveryEpoch};
 use tokio::sync::watch;
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
-use super::identity::{Hello, KnownStart, LocalIdentity};
+use super::identity::{Hello, LocalIdentity, RegisteredIncarnation};
 
 /// Why a connection is rejected over outdated data. An outdated broker must reset its state before it can
 /// communicate again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Outdated {
+pub(crate) enum OutdatedData {
     /// The broker runs on an old copy of its data directory.
     #[error(
         "broker {0} runs on an old copy of its data directory and has lost the votes and \
              acknowledgements made since that copy"
     )]
-    Copy(BrokerId),
+    OldCopy(BrokerId),
     /// The broker missed an unclean recovery of the cluster.
     #[error("broker {0} has metadata from before the cluster's recovery and must reset its metadata")]
-    EarlierEra(BrokerId),
+    EarlierEpoch(BrokerId),
     /// The broker claims that its peer's data is outdated, but the peer does not trust it.
     #[error(
         "broker {0} reports that its peer's data is outdated, but is not in the peer's cluster.seeds: \
              it may belong to another copy of the cluster"
     )]
-    Unproven(BrokerId),
+    UntrustedClaim(BrokerId),
 }
 
-impl Outdated {
+impl OutdatedData {
     /// Returns true if `broker` is the one whose data is outdated.
-    pub(crate) fn is_of(self, broker: BrokerId) -> bool {
-        matches!(self, Self::Copy(outdated) | Self::EarlierEra(outdated) if outdated == broker)
+    pub(crate) fn applies_to(self, broker: BrokerId) -> bool {
+        matches!(self, Self::OldCopy(outdated) | Self::EarlierEpoch(outdated) if outdated == broker)
     }
 }
 
@@ -51,7 +51,7 @@ impl Outdated {
 /// report that its data is outdated. Trust applies only to outbound connections, because any process can
 /// connect to this broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Witnesses {
+pub struct TrustedPeers {
     /// The configured seeds other than this broker.
     pub seeds: BTreeSet<String>,
     /// Addresses of the other brokers in the metadata. Empty if the metadata lists this broker at a different
@@ -59,60 +59,61 @@ pub struct Witnesses {
     pub members: BTreeSet<String>,
 }
 
-impl Witnesses {
+impl TrustedPeers {
     /// Returns true if the broker at `dialed_addr` is trusted to report an old copy. Only seeds are trusted,
     /// or members if there are no other seeds.
-    fn know_copies(&self, at: Option<&str>) -> bool {
-        let these = if self.seeds.is_empty() { &self.members } else { &self.seeds };
-        at.is_some_and(|at| these.contains(at))
+    fn can_report_old_copy(&self, dialed_addr: Option<&str>) -> bool {
+        let addrs = if self.seeds.is_empty() { &self.members } else { &self.seeds };
+        dialed_addr.is_some_and(|dialed_addr| addrs.contains(dialed_addr))
     }
 
     /// Returns true if the broker at `dialed_addr` is trusted to report a later recovery epoch. Members are
     /// trusted too, because all seeds may have been lost in the recovery.
-    fn know_eras(&self, at: Option<&str>) -> bool {
-        at.is_some_and(|at| self.seeds.contains(at) || self.members.contains(at))
+    fn can_report_later_epoch(&self, dialed_addr: Option<&str>) -> bool {
+        dialed_addr
+            .is_some_and(|dialed_addr| self.seeds.contains(dialed_addr) || self.members.contains(dialed_addr))
     }
 }
 
 /// The last registered incarnation of each data directory.
-pub type RegisteredStarts = BTreeMap<(BrokerId, Uuid), Start>;
+pub type RegisteredIncarnations = BTreeMap<(BrokerId, Uuid), BrokerStart>;
 
 /// The registered incarnations that this broker knows about. Shared by all links.
 #[derive(Default)]
-pub(crate) struct Proofs {
-    registered: Mutex<RegisteredStarts>,
+pub(crate) struct KnownIncarnations {
+    registered: Mutex<RegisteredIncarnations>,
     /// Data directories of brokers that were removed from the cluster.
     removed: Mutex<BTreeSet<Uuid>>,
-    witnesses: Mutex<Witnesses>,
+    trusted_peers: Mutex<TrustedPeers>,
     /// Incremented whenever peers must be revalidated.
     version: AtomicU64,
     /// A registered incarnation that is missing from this broker's own data directory.
-    outdated: watch::Sender<Option<Start>>,
+    missing_incarnation: watch::Sender<Option<BrokerStart>>,
     /// A recovery epoch that is later than this broker's own.
-    later_era: watch::Sender<Option<Era>>,
+    later_epoch: watch::Sender<Option<RecoveryEpoch>>,
 }
 
-impl Proofs {
+impl KnownIncarnations {
     /// Adds registered incarnations. Newer ones that are already known are kept, because a metadata image may
     /// be older than the log.
-    pub(crate) fn know(&self, starts: RegisteredStarts) {
-        let mut news = false;
+    pub(crate) fn add_registered(&self, incarnations: RegisteredIncarnations) {
+        let mut changed = false;
         let mut registered = locked(&self.registered);
-        for (directory, start) in starts {
-            let known = registered.entry(directory).or_insert(Start { number: 0, token: 0 });
+        for (directory, start) in incarnations {
+            let known = registered.entry(directory).or_insert(BrokerStart { number: 0, token: 0 });
             if known.number < start.number {
                 *known = start;
-                news = true;
+                changed = true;
             }
         }
         drop(registered);
-        if news {
+        if changed {
             self.version.fetch_add(1, Ordering::Release);
         }
     }
 
     /// Adds data directories of brokers that were removed from the cluster.
-    pub(crate) fn know_removed(&self, directories: impl Iterator<Item = Uuid>) {
+    pub(crate) fn add_removed(&self, directories: impl Iterator<Item = Uuid>) {
         let mut removed = locked(&self.removed);
         let before = removed.len();
         removed.extend(directories);
@@ -122,17 +123,17 @@ impl Proofs {
     }
 
     /// Sets the peers that are trusted to report that this broker's data is outdated.
-    pub(crate) fn trust(&self, witnesses: Witnesses) {
-        *locked(&self.witnesses) = witnesses;
+    pub(crate) fn set_trusted_peers(&self, trusted_peers: TrustedPeers) {
+        *locked(&self.trusted_peers) = trusted_peers;
     }
 
-    fn is_told(&self, by: impl Fn(&Witnesses) -> bool) -> bool {
-        by(&locked(&self.witnesses))
+    fn is_trusted(&self, predicate: impl Fn(&TrustedPeers) -> bool) -> bool {
+        predicate(&locked(&self.trusted_peers))
     }
 
     /// True if the cluster has removed the broker with this data directory.
-    pub(crate) fn is_removed(&self, incarnation: Uuid) -> bool {
-        locked(&self.removed).contains(&incarnation)
+    pub(crate) fn is_removed(&self, directory_id: Uuid) -> bool {
+        locked(&self.removed).contains(&directory_id)
     }
 
     /// Returns a counter that changes whenever peers must be revalidated.
@@ -141,71 +142,85 @@ impl Proofs {
     }
 
     /// Returns the last known registered incarnation of a data directory.
-    pub(crate) fn last_start(&self, broker: BrokerId, incarnation: Uuid) -> Option<KnownStart> {
+    pub(crate) fn last_incarnation(
+        &self,
+        broker: BrokerId,
+        directory_id: Uuid,
+    ) -> Option<RegisteredIncarnation> {
         let registered = locked(&self.registered);
-        registered.get(&(broker, incarnation)).map(|start| KnownStart { incarnation, start: *start })
+        registered
+            .get(&(broker, directory_id))
+            .map(|start| RegisteredIncarnation { directory_id, start: *start })
     }
 
     /// Records that this broker's own directory is an old copy.
-    pub(crate) fn note_outdated(&self, lacking: Start) {
-        if self.outdated.send_if_modified(|known| known.replace(lacking).is_none()) {
+    pub(crate) fn mark_old_copy(&self, missing: BrokerStart) {
+        if self.missing_incarnation.send_if_modified(|known| known.replace(missing).is_none()) {
             self.version.fetch_add(1, Ordering::Release);
         }
     }
 
     /// Subscribes to the discovery that this broker's own data directory is an old copy.
-    pub(crate) fn outdated(&self) -> watch::Receiver<Option<Start>> {
-        self.outdated.subscribe()
+    pub(crate) fn subscribe_old_copy(&self) -> watch::Receiver<Option<BrokerStart>> {
+        self.missing_incarnation.subscribe()
     }
 
     /// Subscribes to the discovery that the cluster is in a later recovery epoch than this broker.
-    pub(crate) fn later_era(&self) -> watch::Receiver<Option<Era>> {
-        self.later_era.subscribe()
+    pub(crate) fn subscribe_later_epoch(&self) -> watch::Receiver<Option<RecoveryEpoch>> {
+        self.later_epoch.subscribe()
     }
 
     /// Checks that both brokers are in the same recovery epoch. A broker that has not joined a cluster has no
     /// epoch and always passes.
-    fn judge_era(&self, ours: &LocalIdentity, theirs: &Hello, at: Option<&str>) -> Result<(), Outdated> {
-        if ours.cluster_id.is_none() || ours.cluster_id != theirs.cluster_id || ours.era == theirs.era {
+    fn validate_epoch(
+        &self,
+        local: &LocalIdentity,
+        remote: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), OutdatedData> {
+        if local.cluster_id.is_none()
+            || local.cluster_id != remote.cluster_id
+            || local.recovery_epoch == remote.recovery_epoch
+        {
             return Ok(());
         }
-        if ours.era > theirs.era {
-            return Err(Outdated::EarlierEra(theirs.broker_id));
+        if local.recovery_epoch > remote.recovery_epoch {
+            return Err(OutdatedData::EarlierEpoch(remote.broker_id));
         }
-        if !self.is_told(|witnesses| witnesses.know_eras(at)) {
-            return Err(Outdated::Unproven(theirs.broker_id));
+        if !self.is_trusted(|trusted_peers| trusted_peers.can_report_later_epoch(dialed_addr)) {
+            return Err(OutdatedData::UntrustedClaim(remote.broker_id));
         }
-        self.later_era.send_if_modified(|known| {
-            let is_news = *known < Some(theirs.era);
-            *known = (*known).max(Some(theirs.era));
-            is_news
+        self.later_epoch.send_if_modified(|known| {
+            let is_newer = *known < Some(remote.recovery_epoch);
+            *known = (*known).max(Some(remote.recovery_epoch));
+            is_newer
         });
-        Err(Outdated::EarlierEra(ours.broker_id))
+        Err(OutdatedData::EarlierEpoch(local.broker_id))
     }
 
     /// Checks that neither this broker nor the peer has an outdated data directory. A trusted peer's
     /// handshake can also prove that this broker itself runs on an old copy. `dialed_addr` is the address
     /// that this broker connected to, or `None` for an inbound connection.
-    pub(crate) fn judge(
+    pub(crate) fn validate(
         &self,
-        ours: &LocalIdentity,
-        theirs: &Hello,
-        at: Option<&str>,
-    ) -> Result<(), Outdated> {
-        self.judge_era(ours, theirs, at)?;
-        let mine = theirs.your_start.filter(|known| known.incarnation == ours.incarnation);
-        if let Some(known) = mine.filter(|known| ours.starts.lack(known.start)) {
-            if !self.is_told(|witnesses| witnesses.know_copies(at)) {
-                return Err(Outdated::Unproven(theirs.broker_id));
+        local: &LocalIdentity,
+        remote: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), OutdatedData> {
+        self.validate_epoch(local, remote, dialed_addr)?;
+        let reported = remote.receiver_incarnation.filter(|known| known.directory_id == local.directory_id);
+        if let Some(known) = reported.filter(|known| local.incarnations.is_missing(known.start)) {
+            if !self.is_trusted(|trusted_peers| trusted_peers.can_report_old_copy(dialed_addr)) {
+                return Err(OutdatedData::UntrustedClaim(remote.broker_id));
             }
-            self.note_outdated(known.start);
+            self.mark_old_copy(known.start);
         }
-        if self.outdated.borrow().is_some() {
-            return Err(Outdated::Copy(ours.broker_id));
+        if self.missing_incarnation.borrow().is_some() {
+            return Err(OutdatedData::OldCopy(local.broker_id));
         }
-        let last = self.last_start(theirs.broker_id, theirs.incarnation);
-        if last.is_some_and(|last| theirs.starts.lack(last.start)) {
-            return Err(Outdated::Copy(theirs.broker_id));
+        let last = self.last_incarnation(remote.broker_id, remote.directory_id);
+        if last.is_some_and(|last| remote.incarnations.is_missing(last.start)) {
+            return Err(OutdatedData::OldCopy(remote.broker_id));
         }
         Ok(())
     }
@@ -213,7 +228,7 @@ impl Proofs {
 
 #[cfg(test)]
 mod tests {
-    use raft_store::Starts;
+    use raft_store::StartHistory;
 
     use super::*;
     use crate::raft::identity::tests::hello;
@@ -221,108 +236,133 @@ mod tests {
     const SEED: Option<&str> = Some("seed:1");
     const MEMBER: Option<&str> = Some("member:1");
 
-    fn witnesses(seeds: &[Option<&str>], members: &[Option<&str>]) -> Witnesses {
-        let set = |these: &[Option<&str>]| these.iter().flatten().map(|at| (*at).to_owned()).collect();
-        Witnesses { seeds: set(seeds), members: set(members) }
+    fn trusted_peers(seeds: &[Option<&str>], members: &[Option<&str>]) -> TrustedPeers {
+        let set = |addrs: &[Option<&str>]| addrs.iter().flatten().map(|addr| (*addr).to_owned()).collect();
+        TrustedPeers { seeds: set(seeds), members: set(members) }
     }
 
-    fn with_seed() -> Proofs {
-        let proofs = Proofs::default();
-        proofs.trust(witnesses(&[SEED], &[]));
-        proofs
+    fn with_seed() -> KnownIncarnations {
+        let incarnations = KnownIncarnations::default();
+        incarnations.set_trusted_peers(trusted_peers(&[SEED], &[]));
+        incarnations
     }
 
-    fn with_starts(tokens: &[u64]) -> Hello {
+    fn hello_with_incarnations(tokens: &[u64]) -> Hello {
         let mut hello = hello();
-        hello.identity.starts = Starts::new(4, tokens.iter().copied()).unwrap();
+        hello.identity.incarnations = StartHistory::new(4, tokens.iter().copied()).unwrap();
         hello
     }
 
-    fn registered(hello: &Hello, start: Start) -> RegisteredStarts {
-        BTreeMap::from([((hello.broker_id, hello.incarnation), start)])
+    fn registered(hello: &Hello, start: BrokerStart) -> RegisteredIncarnations {
+        BTreeMap::from([((hello.broker_id, hello.directory_id), start)])
     }
 
     #[test]
-    fn a_directory_that_lacks_the_last_registered_start_is_refused() {
-        let (proofs, copy, used) = (Proofs::default(), with_starts(&[40, 99]), with_starts(&[40, 50]));
-        let ours = LocalIdentity { broker_id: BrokerId(1), ..copy.identity.clone() };
-        assert_eq!(proofs.judge(&ours, &copy, SEED), Ok(()), "no incarnation is registered yet");
-        let before = proofs.version();
-        proofs.know(registered(&used, Start { number: 5, token: 50 }));
-        assert_ne!(proofs.version(), before);
-        assert!(proofs.judge(&ours, &copy, SEED).is_err());
-        assert_eq!(proofs.judge(&ours, &used, SEED), Ok(()));
-        proofs.know(registered(&used, Start { number: 4, token: 40 }));
-        assert!(proofs.judge(&ours, &copy, SEED).is_err(), "an older image does not undo a registration");
+    fn directory_without_the_last_registered_incarnation_is_rejected() {
+        let (incarnations, copy, current) = (
+            KnownIncarnations::default(),
+            hello_with_incarnations(&[40, 99]),
+            hello_with_incarnations(&[40, 50]),
+        );
+        let local = LocalIdentity { broker_id: BrokerId(1), ..copy.identity.clone() };
+        assert_eq!(incarnations.validate(&local, &copy, SEED), Ok(()), "no incarnation is registered yet");
+        let before = incarnations.version();
+        incarnations.add_registered(registered(&current, BrokerStart { number: 5, token: 50 }));
+        assert_ne!(incarnations.version(), before);
+        assert!(incarnations.validate(&local, &copy, SEED).is_err());
+        assert_eq!(incarnations.validate(&local, &current, SEED), Ok(()));
+        incarnations.add_registered(registered(&current, BrokerStart { number: 4, token: 40 }));
+        assert!(
+            incarnations.validate(&local, &copy, SEED).is_err(),
+            "an older image does not undo a registration"
+        );
         let mut fresh_disk = copy;
-        fresh_disk.identity.incarnation = Uuid::from_u128(0xF);
-        assert_eq!(proofs.judge(&ours, &fresh_disk, SEED), Ok(()));
+        fresh_disk.identity.directory_id = Uuid::from_u128(0xF);
+        assert_eq!(incarnations.validate(&local, &fresh_disk, SEED), Ok(()));
     }
 
     #[test]
-    fn a_broker_of_an_earlier_era_learns_of_the_later_one_and_both_refuse_each_other() {
-        let (proofs, theirs) = (with_seed(), hello());
-        let ours = |number| {
-            let era = Era { number, ..theirs.era };
-            LocalIdentity { broker_id: BrokerId(9), era, ..theirs.identity.clone() }
+    fn epoch_mismatch_is_rejected_by_both_sides_and_reveals_the_later_epoch() {
+        let (incarnations, remote) = (with_seed(), hello());
+        let local = |number| {
+            let epoch = RecoveryEpoch { number, ..remote.recovery_epoch };
+            LocalIdentity { broker_id: BrokerId(9), recovery_epoch: epoch, ..remote.identity.clone() }
         };
-        assert_eq!(proofs.judge(&ours(theirs.era.number), &theirs, SEED), Ok(()));
-        assert_eq!(proofs.judge(&ours(3), &theirs, SEED), Err(Outdated::EarlierEra(theirs.broker_id)));
-        assert_eq!(*proofs.later_era().borrow(), None);
-        let fresh = LocalIdentity { cluster_id: None, ..ours(0) };
-        assert_eq!(proofs.judge(&fresh, &theirs, SEED), Ok(()), "the broker has not joined a cluster yet");
-        assert_eq!(proofs.judge(&ours(1), &theirs, SEED), Err(Outdated::EarlierEra(BrokerId(9))));
-        assert_eq!(*proofs.later_era().borrow(), Some(theirs.era));
+        assert_eq!(incarnations.validate(&local(remote.recovery_epoch.number), &remote, SEED), Ok(()));
+        assert_eq!(
+            incarnations.validate(&local(3), &remote, SEED),
+            Err(OutdatedData::EarlierEpoch(remote.broker_id))
+        );
+        assert_eq!(*incarnations.subscribe_later_epoch().borrow(), None);
+        let fresh = LocalIdentity { cluster_id: None, ..local(0) };
+        assert_eq!(
+            incarnations.validate(&fresh, &remote, SEED),
+            Ok(()),
+            "the broker has not joined a cluster yet"
+        );
+        assert_eq!(
+            incarnations.validate(&local(1), &remote, SEED),
+            Err(OutdatedData::EarlierEpoch(BrokerId(9)))
+        );
+        assert_eq!(*incarnations.subscribe_later_epoch().borrow(), Some(remote.recovery_epoch));
     }
 
     #[test]
-    fn a_broker_on_an_old_copy_learns_it_from_a_greeting_and_then_talks_to_nobody() {
-        let (proofs, ours) = (with_seed(), with_starts(&[40, 99]).identity);
+    fn broker_detects_its_old_copy_in_a_handshake_and_rejects_all_peers() {
+        let (incarnations, local) = (with_seed(), hello_with_incarnations(&[40, 99]).identity);
         let mut peer = hello();
         peer.identity.broker_id = BrokerId(9);
-        let known = |start| Some(KnownStart { incarnation: ours.incarnation, start });
-        peer.your_start = known(Start { number: 3, token: 1 });
-        assert_eq!(proofs.judge(&ours, &peer, SEED), Ok(()), "the peer only knows an earlier incarnation");
-        let lacking = Start { number: 5, token: 50 };
-        peer.your_start = Some(KnownStart { incarnation: Uuid::from_u128(0xF), start: lacking });
+        let known = |start| Some(RegisteredIncarnation { directory_id: local.directory_id, start });
+        peer.receiver_incarnation = known(BrokerStart { number: 3, token: 1 });
         assert_eq!(
-            proofs.judge(&ours, &peer, SEED),
+            incarnations.validate(&local, &peer, SEED),
+            Ok(()),
+            "the peer only knows an earlier incarnation"
+        );
+        let missing = BrokerStart { number: 5, token: 50 };
+        peer.receiver_incarnation =
+            Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0xF), start: missing });
+        assert_eq!(
+            incarnations.validate(&local, &peer, SEED),
             Ok(()),
             "the incarnation belongs to a previous data directory"
         );
-        peer.your_start = known(lacking);
-        assert!(proofs.judge(&ours, &peer, SEED).is_err());
-        assert_eq!(*proofs.outdated().borrow(), Some(lacking));
-        peer.your_start = None;
-        assert!(proofs.judge(&ours, &peer, SEED).is_err());
+        peer.receiver_incarnation = known(missing);
+        assert!(incarnations.validate(&local, &peer, SEED).is_err());
+        assert_eq!(*incarnations.subscribe_old_copy().borrow(), Some(missing));
+        peer.receiver_incarnation = None;
+        assert!(incarnations.validate(&local, &peer, SEED).is_err());
     }
 
     #[test]
-    fn only_whoever_answers_at_a_seed_makes_a_broker_give_its_data_up() {
-        let ours = LocalIdentity { broker_id: BrokerId(9), ..with_starts(&[40, 99]).identity };
+    fn only_trusted_peers_can_declare_local_data_outdated() {
+        let local = LocalIdentity { broker_id: BrokerId(9), ..hello_with_incarnations(&[40, 99]).identity };
         let mut old = hello();
-        let start = Start { number: 5, token: 50 };
-        old.your_start = Some(KnownStart { incarnation: ours.incarnation, start });
+        let start = BrokerStart { number: 5, token: 50 };
+        old.receiver_incarnation = Some(RegisteredIncarnation { directory_id: local.directory_id, start });
         let mut recovered = hello();
-        recovered.identity.era.number += 1;
-        let refused = Err(Outdated::Unproven(old.broker_id));
-        let judged = |seeds: &[_], members: &[_], at| {
-            let proofs = Proofs::default();
-            proofs.trust(witnesses(seeds, members));
-            let believes = |theirs| proofs.judge(&ours, theirs, at) != refused;
-            let verdict = (believes(&old), believes(&recovered));
+        recovered.identity.recovery_epoch.number += 1;
+        let untrusted = Err(OutdatedData::UntrustedClaim(old.broker_id));
+        let evaluate = |seeds: &[_], members: &[_], dialed_addr| {
+            let incarnations = KnownIncarnations::default();
+            incarnations.set_trusted_peers(trusted_peers(seeds, members));
+            let trusts = |remote| incarnations.validate(&local, remote, dialed_addr) != untrusted;
+            let outcome = (trusts(&old), trusts(&recovered));
             assert_eq!(
-                (proofs.outdated().borrow().is_some(), proofs.later_era().borrow().is_some()),
-                verdict
+                (
+                    incarnations.subscribe_old_copy().borrow().is_some(),
+                    incarnations.subscribe_later_epoch().borrow().is_some()
+                ),
+                outcome
             );
-            verdict
+            outcome
         };
-        assert_eq!(judged(&[SEED], &[], SEED), (true, true));
-        assert_eq!(judged(&[SEED], &[MEMBER], None), (false, false), "inbound connections are not trusted");
-        assert_eq!(judged(&[SEED], &[], MEMBER), (false, false));
-        assert_eq!(judged(&[SEED], &[MEMBER], MEMBER), (false, true), "the seeds may be permanently lost");
+        assert_eq!(evaluate(&[SEED], &[], SEED), (true, true));
+        assert_eq!(evaluate(&[SEED], &[MEMBER], None), (false, false), "inbound connections are not trusted");
+        assert_eq!(evaluate(&[SEED], &[], MEMBER), (false, false));
+        assert_eq!(evaluate(&[SEED], &[MEMBER], MEMBER), (false, true), "the seeds may be permanently lost");
         assert_eq!(
-            judged(&[], &[MEMBER], MEMBER),
+            evaluate(&[], &[MEMBER], MEMBER),
             (true, true),
             "members are trusted if there are no other seeds"
         );

@@ -23,117 +23,126 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::barred::Barred;
-use super::claim::Claim;
-use super::contradiction::{self, KnownState};
-use super::machine::Group;
+use super::barred::FencedReplicas;
+use super::claim::LeaderClaim;
+use super::contradiction::{self, CommittedState};
+use super::machine::RaftHandle;
 use super::snapshot::{RangePuller, SnapshotExchange};
-use super::status::{GroupStatus, Member, Role};
-use super::transport::message::{Append, AppendRefusal, Offer, Transfer, VoteAsk, VoteTell};
-use super::types::Types;
+use super::status::{GroupStatus, RaftMember, RaftRole};
+use super::transport::message::{
+    AppendRejection, AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
+};
+use super::types::TypeConfig;
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe, Tasks};
 
 /// Timeout for stopping a group.
-const STOP_DEADLINE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A leadership transfer that takes longer will not complete on its own. By then the other voters have also
 /// been asked to take over.
-const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+const STUCK_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The group state that the election scheduler needs, read from openraft's metrics without blocking.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupSummary {
-    pub(crate) me: ReplicaId,
+pub(crate) struct RaftGroupSummary {
+    pub(crate) replica_id: ReplicaId,
     pub(crate) term: u64,
     pub(crate) leader: Option<(ReplicaId, BrokerId)>,
-    pub(crate) leading: bool,
+    pub(crate) is_leader: bool,
     /// This replica is the leader, but its leadership transfer has timed out.
-    pub(crate) stuck: bool,
+    pub(crate) transfer_stuck: bool,
     /// Members of the effective membership. The flag is true for voters.
     pub(crate) members: Vec<(ReplicaId, BrokerId, bool)>,
     /// Why the group stopped, if it did.
     pub(crate) fatal: Option<String>,
 }
 
-impl GroupSummary {
+impl RaftGroupSummary {
     pub(crate) fn voters(&self) -> impl Iterator<Item = (ReplicaId, BrokerId)> + '_ {
-        self.members.iter().filter(|(_, _, votes)| *votes).map(|(replica, broker, _)| (*replica, *broker))
+        self.members
+            .iter()
+            .filter(|(_, _, is_voter)| *is_voter)
+            .map(|(replica, broker, _)| (*replica, *broker))
     }
 }
 
 /// Capacity of a group's append queue. Far larger than one leader's in-flight window.
-const APPEND_QUEUE: usize = 256;
+const APPEND_QUEUE_CAPACITY: usize = 256;
 
 /// The follower's side of a leader's pipelined appends.
 pub(crate) struct AppendSession {
     /// Append requests, in order.
-    pub(crate) requests: mpsc::Sender<Append>,
+    pub(crate) requests: mpsc::Sender<AppendRequestBody>,
     /// Responses, in request order. The stream ends after the first rejection.
-    pub(crate) answers: BoxStream<'static, Result<Result<(), AppendRefusal>, String>>,
+    pub(crate) responses: BoxStream<'static, Result<Result<(), AppendRejection>, String>>,
 }
 
 /// A Raft group that is running on this broker.
 pub(crate) struct RunningGroup {
     pub(crate) group: u64,
-    pub(crate) raft: Group,
+    pub(crate) raft: RaftHandle,
     pub(crate) snapshots: Arc<dyn SnapshotExchange>,
-    pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
+    pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) tasks: Tasks,
     /// Held while a snapshot is pulled and installed.
-    pub(crate) receiving: tokio::sync::Mutex<()>,
+    pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
     pub(crate) probe: ReplicaProbe,
     /// The most recent leadership transfer.
-    pub(crate) last_hand_over: Mutex<Option<HandOver>>,
+    pub(crate) last_transfer: Mutex<Option<LeadershipTransfer>>,
     pub(crate) fatal: Fatal,
     /// Replicas whose messages are rejected.
-    pub(crate) barred: Barred,
+    pub(crate) fenced: FencedReplicas,
 }
 
 /// A leadership transfer in which this leader asked a successor to start an election. From then on, openraft
 /// rejects all writes in this term and sends no heartbeats, even if the successor never starts the election.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HandOver {
+pub(crate) struct LeadershipTransfer {
     term: u64,
     to: ReplicaId,
-    at: Instant,
+    started_at: Instant,
 }
 
 impl RunningGroup {
-    fn seen<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
+    fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
         // Hold the borrow only briefly, because it blocks the group.
         read(&self.metrics.borrow_watched())
     }
 
     /// Returns a validator that checks each append before it reaches openraft, which assumes that committed
     /// entries never change.
-    fn guard(&self) -> Guard {
+    fn validator(&self) -> AppendValidator {
         let (metrics, fatal) = (self.metrics.clone(), self.fatal.clone());
-        Guard { group: self.group, barred: self.barred, metrics, fatal }
+        AppendValidator { group: self.group, fenced: self.fenced, metrics, fatal }
     }
 }
 
 /// Rejects fenced leaders, and stops the broker if an append conflicts with locally committed entries.
-struct Guard {
+struct AppendValidator {
     group: u64,
-    barred: Barred,
-    metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
+    fenced: FencedReplicas,
+    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     fatal: Fatal,
 }
 
-impl Guard {
+impl AppendValidator {
     /// Validates a request from the leader that was elected with `vote`.
-    fn check(&self, vote: &Vote, look: impl FnOnce(KnownState) -> Option<String>) -> Result<(), String> {
-        self.barred.check(vote.leader_id.voted_for)?;
-        let known = {
-            let now = self.metrics.borrow_watched();
-            KnownState { committed: now.local_committed, vote: now.vote }
+    fn check(
+        &self,
+        vote: &Vote,
+        find_violation: impl FnOnce(CommittedState) -> Option<String>,
+    ) -> Result<(), String> {
+        self.fenced.check(vote.leader_id.voted_for)?;
+        let state = {
+            let current = self.metrics.borrow_watched();
+            CommittedState { committed: current.local_committed, vote: current.vote }
         };
-        let Some(why) = look(known) else { return Ok(()) };
-        self.fatal.stop(contradiction::stop_reason(self.group, &why));
-        Err(why)
+        let Some(reason) = find_violation(state) else { return Ok(()) };
+        self.fatal.stop(contradiction::violation_message(self.group, &reason));
+        Err(reason)
     }
 }
 
-fn members(metrics: &RaftMetrics<Types>) -> Vec<(ReplicaId, BrokerId, bool)> {
+fn members(metrics: &RaftMetrics<TypeConfig>) -> Vec<(ReplicaId, BrokerId, bool)> {
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
     membership
@@ -143,7 +152,7 @@ fn members(metrics: &RaftMetrics<Types>) -> Vec<(ReplicaId, BrokerId, bool)> {
 }
 
 fn leader(
-    metrics: &RaftMetrics<Types>,
+    metrics: &RaftMetrics<TypeConfig>,
     members: &[(ReplicaId, BrokerId, bool)],
 ) -> Option<(ReplicaId, BrokerId)> {
     // Term 0 holds the initial membership and has no elected leader.
@@ -155,23 +164,23 @@ fn leader(
     members.iter().find(|(replica, _, _)| replica.0 == leader).map(|(replica, broker, _)| (*replica, *broker))
 }
 
-fn role(state: ServerState) -> Role {
+fn role(state: ServerState) -> RaftRole {
     match state {
-        ServerState::Learner => Role::Learner,
-        ServerState::Follower => Role::Follower,
-        ServerState::Candidate => Role::Candidate,
-        ServerState::Leader => Role::Leader,
-        ServerState::Shutdown => Role::Stopped,
+        ServerState::Learner => RaftRole::Learner,
+        ServerState::Follower => RaftRole::Follower,
+        ServerState::Candidate => RaftRole::Candidate,
+        ServerState::Leader => RaftRole::Leader,
+        ServerState::Shutdown => RaftRole::Stopped,
     }
 }
 
-fn quorum_age(metrics: &RaftMetrics<Types>) -> Option<u64> {
+fn quorum_ack_age_ms(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     use openraft::Instant;
     let acked = metrics.last_quorum_acked.as_ref()?;
     u64::try_from(acked.elapsed().as_millis()).ok()
 }
 
-fn status(metrics: &RaftMetrics<Types>) -> GroupStatus {
+fn status(metrics: &RaftMetrics<TypeConfig>) -> GroupStatus {
     let members = members(metrics);
     let config = &metrics.membership_config;
     let matched = metrics.replication.iter().flatten();
@@ -182,40 +191,48 @@ fn status(metrics: &RaftMetrics<Types>) -> GroupStatus {
         leader: leader(metrics, &members),
         last_index: metrics.last_log_index,
         committed: metrics.local_committed.as_ref().map(|id| id.index),
-        told_committed: metrics.cluster_committed.as_ref().map(|id| id.index),
+        leader_committed: metrics.cluster_committed.as_ref().map(|id| id.index),
         applied: metrics.last_applied.as_ref().map(|id| id.index),
         snapshot: metrics.snapshot.as_ref().map(|id| id.index),
         purged: metrics.purged.as_ref().map(|id| id.index),
-        changing: config.membership().get_joint_config().len() > 1
+        membership_changing: config.membership().get_joint_config().len() > 1
             || metrics.committed_membership_config != *config,
         membership_index: config.log_id().as_ref().map(|id| id.index),
         members: members
             .iter()
-            .map(|(replica, broker, votes)| Member { replica: *replica, broker: *broker, votes: *votes })
+            .map(|(replica, broker, is_voter)| RaftMember {
+                replica: *replica,
+                broker: *broker,
+                is_voter: *is_voter,
+            })
             .collect(),
         running: metrics.running_state.clone().map_err(|fatal| fatal.to_string()),
         matched: matched
             .map(|(id, log_id)| (ReplicaId(*id), log_id.as_ref().map(|id| id.index)))
             .collect::<BTreeMap<_, _>>(),
-        quorum_age_ms: quorum_age(metrics),
+        quorum_age_ms: quorum_ack_age_ms(metrics),
     }
 }
 
-fn refused(
-    answer: Result<AppendEntriesResponse<Types>, RaftError<Types>>,
-) -> Result<Result<(), AppendRefusal>, String> {
-    Ok(match answer.map_err(|error| error.to_string())? {
+fn to_append_result(
+    response: Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>>,
+) -> Result<Result<(), AppendRejection>, String> {
+    Ok(match response.map_err(|error| error.to_string())? {
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Ok(()),
-        AppendEntriesResponse::Conflict => Err(AppendRefusal::Conflict),
-        AppendEntriesResponse::HigherVote(vote) => Err(AppendRefusal::HigherVote(vote)),
+        AppendEntriesResponse::Conflict => Err(AppendRejection::Conflict),
+        AppendEntriesResponse::HigherVote(vote) => Err(AppendRejection::HigherVote(vote)),
     })
 }
 
-fn request(append: Append) -> AppendEntriesRequest<Types> {
-    let commit = if mutant::on(Mutant::ApplyBeforeCommit) { append.last() } else { append.commit };
+fn to_raft_request(append: AppendRequestBody) -> AppendEntriesRequest<TypeConfig> {
+    let commit = if mutant::is_active(Mutant::ApplyBeforeCommit) {
+        append.last_log_id()
+    } else {
+        append.leader_commit
+    };
     AppendEntriesRequest {
         vote: append.vote,
-        prev_log_id: append.prev,
+        prev_log_id: append.prev_log_id,
         entries: append.entries,
         leader_commit: commit,
     }
@@ -228,12 +245,12 @@ fn request(append: Append) -> AppendEntriesRequest<Types> {
 /// avoid that, this function first sends openraft an empty append on the leader's behalf, which points at the
 /// first entry that cannot be in the leader's log. openraft truncates from there, and later finds nothing
 /// more to remove.
-pub(super) async fn remove_contradicting(raft: &Group, vote: Vote, last: LogId) {
-    let differs = raft.with_raft_state(move |state| {
+pub(super) async fn truncate_conflicting(raft: &RaftHandle, vote: Vote, last: LogId) {
+    let first_conflict = raft.with_raft_state(move |state| {
         let end = state.log_ids.last()?.index.min(last.index);
         first_of_later_term(end, last.leader_id.term, |index| Some(state.log_ids.get(index)?.leader_id.term))
     });
-    let prev = LogId::new(last.leader_id, differs.await.ok().flatten().unwrap_or(last.index));
+    let prev = LogId::new(last.leader_id, first_conflict.await.ok().flatten().unwrap_or(last.index));
     let heartbeat =
         AppendEntriesRequest { vote, prev_log_id: Some(prev), entries: Vec::new(), leader_commit: None };
     // If this append is rejected, the snapshot will be rejected too.
@@ -243,36 +260,36 @@ pub(super) async fn remove_contradicting(raft: &Group, vote: Vote, last: LogId) 
 /// Returns the index of the first entry up to `end` whose term is later than `term`. Binary search works
 /// because terms never decrease within a log.
 fn first_of_later_term(end: u64, term: u64, term_of: impl Fn(u64) -> Option<u64>) -> Option<u64> {
-    let is_later = |index| term_of(index).is_some_and(|here| here > term);
-    let (mut from, mut to) = (0, end);
-    if !is_later(to) {
+    let is_later = |index| term_of(index).is_some_and(|entry_term| entry_term > term);
+    let (mut low, mut high) = (0, end);
+    if !is_later(high) {
         return None;
     }
-    while from < to {
-        let middle = from.midpoint(to);
+    while low < high {
+        let middle = low.midpoint(high);
         if is_later(middle) {
-            to = middle;
+            high = middle;
         } else {
-            from = middle + 1;
+            low = middle + 1;
         }
     }
-    Some(to)
+    Some(high)
 }
 
 impl RunningGroup {
-    pub(crate) fn summary(&self) -> GroupSummary {
-        let last_hand_over = *locked(&self.last_hand_over);
-        self.seen(|metrics| {
+    pub(crate) fn summary(&self) -> RaftGroupSummary {
+        let last_transfer = *locked(&self.last_transfer);
+        self.with_metrics(|metrics| {
             let members = members(metrics);
-            GroupSummary {
-                me: ReplicaId(metrics.id),
+            RaftGroupSummary {
+                replica_id: ReplicaId(metrics.id),
                 term: metrics.current_term,
                 leader: leader(metrics, &members),
-                leading: metrics.state == ServerState::Leader,
-                stuck: metrics.state == ServerState::Leader
-                    && last_hand_over.is_some_and(|last_hand_over| {
-                        last_hand_over.term == metrics.current_term
-                            && last_hand_over.at.elapsed() >= HAND_OVER_MAX
+                is_leader: metrics.state == ServerState::Leader,
+                transfer_stuck: metrics.state == ServerState::Leader
+                    && last_transfer.is_some_and(|last_transfer| {
+                        last_transfer.term == metrics.current_term
+                            && last_transfer.started_at.elapsed() >= STUCK_TRANSFER_TIMEOUT
                     }),
                 members,
                 fatal: match &metrics.running_state {
@@ -284,84 +301,96 @@ impl RunningGroup {
     }
 
     /// Returns the ID of the local replica.
-    pub(crate) fn me(&self) -> u64 {
+    pub(crate) fn replica_id(&self) -> u64 {
         *self.raft.node_id()
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
-        self.seen(status)
+        self.with_metrics(status)
     }
 
-    pub(crate) async fn vote(&self, ask: VoteAsk, pre: bool) -> Result<VoteTell, String> {
-        self.barred.check(ask.vote.leader_id.voted_for)?;
-        let mut request = VoteRequest::new(ask.vote, ask.last);
-        request.leadership_transfer = ask.transfer;
-        let told = if pre { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        let told = told.map_err(|error| error.to_string())?;
-        if told.vote_granted && !pre {
-            self.probe.note(|of| ProbeEvent::Voted { of, vote: ask.vote });
+    pub(crate) async fn handle_vote(
+        &self,
+        body: VoteRequestBody,
+        pre_vote: bool,
+    ) -> Result<VoteResponseBody, String> {
+        self.fenced.check(body.vote.leader_id.voted_for)?;
+        let mut request = VoteRequest::new(body.vote, body.last_log_id);
+        request.leadership_transfer = body.leadership_transfer;
+        let response =
+            if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
+        let response = response.map_err(|error| error.to_string())?;
+        if response.vote_granted && !pre_vote {
+            self.probe.emit(|replica| ProbeEvent::Voted { replica, vote: body.vote });
         }
-        Ok(VoteTell { vote: told.vote, last: told.last_log_id, granted: told.vote_granted })
+        Ok(VoteResponseBody {
+            vote: response.vote,
+            last_log_id: response.last_log_id,
+            granted: response.vote_granted,
+        })
     }
 
-    pub(crate) async fn append_once(&self, append: Append) -> Result<Result<(), AppendRefusal>, String> {
-        self.guard().check(&append.vote, |known| known.contradicted_by(&append))?;
-        refused(self.raft.append_entries(request(append)).await)
+    pub(crate) async fn append_once(
+        &self,
+        append: AppendRequestBody,
+    ) -> Result<Result<(), AppendRejection>, String> {
+        self.validator().check(&append.vote, |state| state.find_violation(&append))?;
+        to_append_result(self.raft.append_entries(to_raft_request(append)).await)
     }
 
     pub(crate) fn append_session(&self) -> AppendSession {
-        let (requests, queue) = mpsc::channel(APPEND_QUEUE);
-        let guard = self.guard();
-        let sound = move |append: &Append| {
-            std::future::ready(guard.check(&append.vote, |known| known.contradicted_by(append)).is_ok())
+        let (requests, queue) = mpsc::channel(APPEND_QUEUE_CAPACITY);
+        let validator = self.validator();
+        let is_valid = move |append: &AppendRequestBody| {
+            std::future::ready(validator.check(&append.vote, |state| state.find_violation(append)).is_ok())
         };
-        let appends = ReceiverStream::new(queue).take_while(sound);
-        let stream = self.raft.stream_append(appends.map(request));
-        let answers = stream
-            .map(|answer| match answer {
-                Ok(appended) => Ok(appended.map(|_| ()).map_err(AppendRefusal::from)),
+        let appends = ReceiverStream::new(queue).take_while(is_valid);
+        let stream = self.raft.stream_append(appends.map(to_raft_request));
+        let responses = stream
+            .map(|response| match response {
+                Ok(appended) => Ok(appended.map(|_| ()).map_err(AppendRejection::from)),
                 Err(fatal) => Err(fatal.to_string()),
             })
             .boxed();
-        AppendSession { requests, answers }
+        AppendSession { requests, responses }
     }
 
     /// Checks that this replica currently has space for entries with a total size of `bytes`. Returns the
     /// reason if not.
-    pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
-        self.snapshots.admits(bytes)
+    pub(crate) fn check_space(&self, bytes: usize) -> Result<(), String> {
+        self.snapshots.check_space(bytes)
     }
 
     /// Handles a request to take over leadership. Returns true if this replica starts an election.
-    pub(crate) async fn take_over(&self, transfer: Transfer) -> Result<bool, String> {
-        self.barred.check(transfer.from.leader_id.voted_for)?;
-        let request = TransferLeaderRequest::new(transfer.from, transfer.to, transfer.last);
-        let answer = self.raft.handle_transfer_leader(request).await.map_err(|fatal| fatal.to_string())?;
-        Ok(answer.is_ok())
+    pub(crate) async fn handle_transfer(&self, transfer: TransferRequestBody) -> Result<bool, String> {
+        self.fenced.check(transfer.from.leader_id.voted_for)?;
+        let request = TransferLeaderRequest::new(transfer.from, transfer.to, transfer.last_log_id);
+        let response = self.raft.handle_transfer_leader(request).await.map_err(|fatal| fatal.to_string())?;
+        Ok(response.is_ok())
     }
 
     pub(crate) async fn receive_snapshot(
         &self,
         from: BrokerId,
-        offer: Offer,
-        pull: RangePuller,
+        offer: SnapshotOffer,
+        puller: RangePuller,
     ) -> Result<Vote, String> {
         let last = offer.meta.last_log_id.as_ref();
-        self.guard().check(&offer.vote, |known| known.contradicted_by_entry(last?))?;
+        self.validator().check(&offer.vote, |state| state.find_entry_violation(last?))?;
         // Concurrent transfers would write the same files, and installing one snapshot would remove files
         // that the other needs. If the leader offers again, the first transfer ends soon, because its range
         // requests time out or fail when their link closes.
-        let Ok(_one) = self.receiving.try_lock() else {
+        let Ok(_guard) = self.snapshot_lock.try_lock() else {
             return Err("an earlier snapshot is still being received".to_owned());
         };
-        let received = self.snapshots.receive(from, offer.meta.clone(), offer.offer, pull).await;
+        let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest, puller).await;
         let snapshot = received.map_err(|error| error.to_string())?;
         if let Some(last) = offer.meta.last_log_id {
-            remove_contradicting(&self.raft, offer.vote, last).await;
+            truncate_conflicting(&self.raft, offer.vote, last).await;
         }
         let snapshot = Snapshot { meta: offer.meta, snapshot };
-        let answer = self.raft.install_full_snapshot(offer.vote, snapshot).await;
-        answer.map(|response| response.vote).map_err(|fatal| fatal.to_string())
+        let response = self.raft.install_full_snapshot(offer.vote, snapshot).await;
+        response.map(|response| response.vote).map_err(|fatal| fatal.to_string())
     }
 
     pub(crate) async fn read_range(&self, request: Bytes) -> std::io::Result<Bytes> {
@@ -369,13 +398,13 @@ impl RunningGroup {
     }
 
     /// Starts an election. If `pre_vote` is set, a pre-vote must succeed first.
-    pub(crate) async fn elect(&self, pre: bool) {
+    pub(crate) async fn elect(&self, pre_vote: bool) {
         // The error is ignored because the election scheduler's sweep detects stopped groups.
-        drop(self.raft.trigger().elect(pre).await);
+        drop(self.raft.trigger().elect(pre_vote).await);
     }
 
     /// Sends a Raft heartbeat to every member immediately.
-    pub(crate) async fn beat(&self) {
+    pub(crate) async fn send_heartbeat(&self) {
         drop(self.raft.trigger().heartbeat().await);
     }
 
@@ -385,25 +414,25 @@ impl RunningGroup {
     }
 
     /// Starts a leadership transfer to the replica `to`.
-    pub(crate) async fn hand_over(&self, to: ReplicaId) {
-        let term = self.seen(|metrics| metrics.current_term);
-        *locked(&self.last_hand_over) = Some(HandOver { term, to, at: Instant::now() });
+    pub(crate) async fn start_transfer(&self, to: ReplicaId) {
+        let term = self.with_metrics(|metrics| metrics.current_term);
+        *locked(&self.last_transfer) = Some(LeadershipTransfer { term, to, started_at: Instant::now() });
         drop(self.raft.trigger().transfer_leader(to.0).await);
     }
 
     /// Ends a stuck leadership transfer by voting for the successor in the next term, which makes this
     /// replica step down.
     pub(crate) async fn step_down(&self) {
-        let last_hand_over = *locked(&self.last_hand_over);
-        let Some(HandOver { term, to, .. }) = last_hand_over else { return };
+        let last_transfer = *locked(&self.last_transfer);
+        let Some(LeadershipTransfer { term, to, .. }) = last_transfer else { return };
         // Any vote in the next term ends this leadership. If that term has already begun, the vote is
         // rejected and is not needed. The successor was chosen because its log is sufficiently up to date.
         let vote = Vote::new(term + 1, to.0);
         let last = LogId::new(CommittedLeaderId { term: term + 1 }, u64::MAX);
         let mut request = VoteRequest::new(vote, Some(last));
         request.leadership_transfer = true;
-        if self.raft.vote(request).await.is_ok_and(|told| told.vote_granted) {
-            self.probe.note(|of| ProbeEvent::Voted { of, vote });
+        if self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
+            self.probe.emit(|replica| ProbeEvent::Voted { replica, vote });
         }
     }
 
@@ -416,37 +445,41 @@ impl RunningGroup {
     }
 
     /// Returns this replica's leadership claim, or `None` if it is not the leader.
-    pub(crate) fn claim(&self) -> Option<Claim> {
-        self.seen(|metrics| {
+    pub(crate) fn leader_claim(&self) -> Option<LeaderClaim> {
+        self.with_metrics(|metrics| {
             let membership = metrics.membership_config.membership();
             let voters = membership.get_joint_config().clone();
-            let votes = |id: &u64| voters.iter().any(|set| set.contains(id));
-            let places = membership.nodes().filter(|(id, _)| votes(id));
-            let places = places.map(|(id, node)| (*id, BrokerId(node.broker))).collect();
-            (metrics.state == ServerState::Leader).then_some(Claim { vote: metrics.vote, voters, places })
+            let is_voter = |id: &u64| voters.iter().any(|set| set.contains(id));
+            let voter_brokers = membership.nodes().filter(|(id, _)| is_voter(id));
+            let voter_brokers = voter_brokers.map(|(id, node)| (*id, BrokerId(node.broker))).collect();
+            (metrics.state == ServerState::Leader).then_some(LeaderClaim {
+                vote: metrics.vote,
+                voters,
+                voter_brokers,
+            })
         })
     }
 
     /// Milliseconds since a quorum last acknowledged this leader.
     pub(crate) fn quorum_age_ms(&self) -> Option<u64> {
-        self.seen(quorum_age)
+        self.with_metrics(quorum_ack_age_ms)
     }
 
     /// On a leader: true if the member has acknowledged a request that was sent within `window`.
     pub(crate) fn acked_within(&self, member: u64, window: Duration) -> bool {
-        self.seen(|metrics| {
-            let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(&member)?);
-            acked.is_some_and(|at| openraft::Instant::elapsed(&*at) <= window)
+        self.with_metrics(|metrics| {
+            let acked = metrics.heartbeat.as_ref().and_then(|acks| *acks.get(&member)?);
+            acked.is_some_and(|acked_at| openraft::Instant::elapsed(&*acked_at) <= window)
         })
     }
 
     /// Builds the request that asks the replica `to` to take over leadership. Returns `None` if this replica
     /// is not the leader.
-    pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<Transfer> {
-        self.seen(|metrics| {
+    pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<TransferRequestBody> {
+        self.with_metrics(|metrics| {
             // No last log ID is needed: the election itself checks that the target's log is up to date.
-            let leading = metrics.state == ServerState::Leader;
-            leading.then_some(Transfer { from: metrics.vote, to: to.0, last: None })
+            let is_leader = metrics.state == ServerState::Leader;
+            is_leader.then_some(TransferRequestBody { from: metrics.vote, to: to.0, last_log_id: None })
         })
     }
 
@@ -454,32 +487,32 @@ impl RunningGroup {
     /// replica was opened or last voted.
     pub(crate) async fn leader_silence(&self) -> Duration {
         use openraft::Instant;
-        let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await;
-        heard.ok().flatten().map_or(Duration::MAX, |heard| heard.elapsed())
+        let last_contact = self.raft.with_raft_state(|state| state.vote_last_modified()).await;
+        last_contact.ok().flatten().map_or(Duration::MAX, |last_contact| last_contact.elapsed())
     }
 
     /// Stops the group.
     pub(crate) async fn stop(&self) {
-        let _ = tokio::time::timeout(STOP_DEADLINE, self.raft.shutdown()).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.raft.shutdown()).await;
         self.tasks.shutdown(Duration::from_millis(100)).await;
     }
 }
 
 /// The Raft groups that are running on this broker, by group ID.
 #[derive(Default)]
-pub(crate) struct Ports(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
+pub(crate) struct GroupTable(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
 
-impl Ports {
+impl GroupTable {
     pub(crate) fn get(&self, group: u64) -> Option<Arc<RunningGroup>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
     /// Adds a group. Returns false if a group with this ID already exists.
-    pub(crate) fn insert(&self, group: u64, port: Arc<RunningGroup>) -> bool {
+    pub(crate) fn insert(&self, group: u64, running: Arc<RunningGroup>) -> bool {
         match self.0.write().unwrap_or_else(PoisonError::into_inner).entry(group) {
             Entry::Occupied(_) => false,
-            Entry::Vacant(place) => {
-                place.insert(port);
+            Entry::Vacant(entry) => {
+                entry.insert(running);
                 true
             }
         }
@@ -490,8 +523,8 @@ impl Ports {
     }
 
     pub(crate) fn all(&self) -> Vec<(u64, Arc<RunningGroup>)> {
-        let ports = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        ports.iter().map(|(group, port)| (*group, port.clone())).collect()
+        let groups = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        groups.iter().map(|(group, running)| (*group, running.clone())).collect()
     }
 
     pub(crate) fn ids(&self) -> Vec<RaftGroupId> {

@@ -10,27 +10,27 @@ use futures::future::BoxFuture;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::transport::connection::TrafficClass;
-use super::transport::frame::{Frame, Kind};
+use super::transport::frame::{Frame, FrameKind};
 use super::transport::link::Link;
 use super::types::SnapshotMeta;
-use super::untyped::Untyped;
+use super::untyped::TypeErased;
 
 /// Maximum size of a snapshot range, in bytes.
-pub const RANGE_MAX: usize = 1 << 20;
+pub const MAX_RANGE_BYTES: usize = 1 << 20;
 /// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
-const RANGE_DEADLINE: Duration = Duration::from_secs(30);
+const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Transfers the snapshots of one group from and to its state machine's files.
 pub trait SnapshotExchange: Send + Sync + 'static {
     /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
-    fn offer(&self, data: &Untyped) -> Bytes;
+    fn offer(&self, data: &TypeErased) -> Bytes;
 
     /// On the follower: checks that there is disk space for entries with a total size of `bytes`. The leader
     /// retries rejected entries.
     ///
     /// # Errors
     /// Returns the rejection reason, which the leader logs.
-    fn admits(&self, bytes: usize) -> Result<(), String> {
+    fn check_space(&self, bytes: usize) -> Result<(), String> {
         let _ = bytes;
         Ok(())
     }
@@ -41,11 +41,11 @@ pub trait SnapshotExchange: Send + Sync + 'static {
         &self,
         from: BrokerId,
         meta: SnapshotMeta,
-        offer: Bytes,
-        pull: RangePuller,
-    ) -> BoxFuture<'static, io::Result<Untyped>>;
+        manifest: Bytes,
+        puller: RangePuller,
+    ) -> BoxFuture<'static, io::Result<TypeErased>>;
 
-    /// On the leader: reads one range of an offered snapshot, at most [`RANGE_MAX`] bytes.
+    /// On the leader: reads one range of an offered snapshot, at most [`MAX_RANGE_BYTES`] bytes.
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
 }
 
@@ -63,13 +63,13 @@ impl RangePuller {
     /// Pulls one range. The [`SnapshotExchange`] implementation defines the request format.
     ///
     /// # Errors
-    /// `Other`, wrapping the peer error, if the leader did not respond or rejected the request. `InvalidData`
-    /// if the response exceeds the maximum range size.
+    /// `OtherBroker`, wrapping the peer error, if the leader did not respond or rejected the request.
+    /// `InvalidData` if the response exceeds the maximum range size.
     pub async fn pull(&self, request: Bytes) -> io::Result<Bytes> {
-        let frame = Frame::to_replica(Kind::Range, self.group, self.replica, vec![request]);
+        let frame = Frame::to_replica(FrameKind::Range, self.group, self.replica, vec![request]);
         let range =
-            self.link.call(TrafficClass::Bulk, frame, RANGE_DEADLINE).await.map_err(io::Error::other)?;
-        if range.len() > RANGE_MAX {
+            self.link.call(TrafficClass::Bulk, frame, RANGE_TIMEOUT).await.map_err(io::Error::other)?;
+        if range.len() > MAX_RANGE_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "snapshot range is too large"));
         }
         Ok(range)

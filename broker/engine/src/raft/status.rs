@@ -6,7 +6,7 @@ use wire::ids::{BrokerId, ReplicaId};
 
 /// Role of a replica in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum RaftRole {
     /// Receives entries, does not vote.
     Learner,
     /// Receives entries and can vote.
@@ -21,13 +21,13 @@ pub enum Role {
 
 /// A member of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Member {
+pub struct RaftMember {
     /// The member's replica ID.
     pub replica: ReplicaId,
     /// The broker that hosts the replica.
     pub broker: BrokerId,
     /// False for a learner.
-    pub votes: bool,
+    pub is_voter: bool,
 }
 
 /// State of a group, as known by this replica.
@@ -36,7 +36,7 @@ pub struct GroupStatus {
     /// The local replica.
     pub replica: ReplicaId,
     /// The local replica's role.
-    pub role: Role,
+    pub role: RaftRole,
     /// The current Raft term.
     pub term: u64,
     /// The leader of this term, if known.
@@ -46,7 +46,7 @@ pub struct GroupStatus {
     /// Index of the last local entry known to be committed.
     pub committed: Option<u64>,
     /// Commit index reported by the leader, which may be beyond the end of the local log.
-    pub told_committed: Option<u64>,
+    pub leader_committed: Option<u64>,
     /// Index of the last applied entry.
     pub applied: Option<u64>,
     /// Index of the last entry covered by a snapshot.
@@ -54,9 +54,9 @@ pub struct GroupStatus {
     /// Index of the last entry purged from the log.
     pub purged: Option<u64>,
     /// All members.
-    pub members: Vec<Member>,
+    pub members: Vec<RaftMember>,
     /// True during a membership change: the configuration is joint, or its entry is not committed yet.
-    pub changing: bool,
+    pub membership_changing: bool,
     /// Raft index of the entry that set the membership.
     pub membership_index: Option<u64>,
     /// `Err` holds the reason why the group stopped.
@@ -71,6 +71,6 @@ impl GroupStatus {
     /// Returns true if the local replica is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.role == Role::Leader
+        self.role == RaftRole::Leader
     }
 }

@@ -7,16 +7,16 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::{Config, ConfigError, RaftTypeConfig, SnapshotPolicy};
 use raft_store::{BrokerRef, CommittedLeaderId, Entry, EntryData, LeaderId, Vote};
 
-use super::untyped::Untyped;
+use super::untyped::TypeErased;
 use crate::runtime::RaftRuntime;
 
 /// openraft's type configuration. All groups share it, so that openraft is instantiated only once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Types;
+pub struct TypeConfig;
 
-impl RaftTypeConfig for Types {
+impl RaftTypeConfig for TypeConfig {
     type D = EntryData;
-    type R = Untyped;
+    type R = TypeErased;
     type NodeId = u64;
     type Node = BrokerRef;
     type Term = u64;
@@ -43,7 +43,7 @@ pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, BrokerRef
 
 /// Timing and limits of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Profile {
+pub enum GroupProfile {
     /// The metadata group. openraft's timers are enabled, so it runs elections and sends heartbeats on its
     /// own.
     Metadata,
@@ -52,7 +52,7 @@ pub enum Profile {
     Partition,
 }
 
-impl Profile {
+impl GroupProfile {
     /// Returns the leader lease in milliseconds. A voter also rejects other candidates for this long after
     /// contact from its leader.
     #[must_use]
@@ -83,7 +83,7 @@ impl Profile {
             log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
             // I9: after a restart, a former leader must win an election like any other replica.
-            enable_leader_restore: Some(mutant::on(Mutant::ResumeAsLeader)),
+            enable_leader_restore: Some(mutant::is_active(Mutant::ResumeAsLeader)),
             backoff: "20ms 40ms 80ms ...1s".to_owned(),
             ..Config::default()
         };
@@ -112,17 +112,17 @@ impl Profile {
 
 #[cfg(test)]
 mod tests {
-    use super::Profile;
+    use super::GroupProfile;
 
     #[test]
     fn openraft_accepts_both_profiles() {
-        assert!(Profile::Metadata.config().unwrap().enable_tick);
-        assert!(!Profile::Partition.config().unwrap().enable_tick);
+        assert!(GroupProfile::Metadata.config().unwrap().enable_tick);
+        assert!(!GroupProfile::Partition.config().unwrap().enable_tick);
     }
 
     #[test]
-    fn no_group_purges_its_log_because_a_snapshot_was_built() {
-        for profile in [Profile::Metadata, Profile::Partition] {
+    fn building_a_snapshot_never_purges_the_log() {
+        for profile in [GroupProfile::Metadata, GroupProfile::Partition] {
             assert_eq!(profile.config().unwrap().max_in_snapshot_log_to_keep, u64::MAX);
         }
     }

@@ -5,9 +5,9 @@ use std::fmt;
 
 /// A type-erased state machine response or snapshot. Only the code for that kind of group knows the concrete
 /// type.
-pub struct Untyped(Box<dyn Any + Send + Sync>);
+pub struct TypeErased(Box<dyn Any + Send + Sync>);
 
-impl Untyped {
+impl TypeErased {
     /// Erases the type of `value`.
     #[must_use]
     pub fn new<T: Send + Sync + 'static>(value: T) -> Self {
@@ -17,12 +17,12 @@ impl Untyped {
     /// Downcasts to the concrete type.
     ///
     /// # Panics
-    /// Panics if the value is not a `T`, which means that it belongs to another kind of group.
+    /// Panics if the value is not a `BASE_MS`, which means that it belongs to another kind of group.
     #[must_use]
-    pub fn into_typed<T: 'static>(self) -> T {
+    pub fn downcast<T: 'static>(self) -> T {
         match self.0.downcast() {
             Ok(value) => *value,
-            Err(_) => other_kind::<T>(),
+            Err(_) => panic_wrong_type::<T>(),
         }
     }
 
@@ -31,22 +31,22 @@ impl Untyped {
     /// # Panics
     /// Same as [`TypeErased::downcast`].
     #[must_use]
-    pub fn typed<T: 'static>(&self) -> &T {
-        self.0.downcast_ref().unwrap_or_else(|| other_kind::<T>())
+    pub fn downcast_ref<T: 'static>(&self) -> &T {
+        self.0.downcast_ref().unwrap_or_else(|| panic_wrong_type::<T>())
     }
 }
 
-fn other_kind<T>() -> ! {
+fn panic_wrong_type<T>() -> ! {
     unreachable!("type-erased value is not a {}: it belongs to another kind of group", type_name::<T>())
 }
 
-impl fmt::Debug for Untyped {
+impl fmt::Debug for TypeErased {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TypeErased")
     }
 }
 
-impl fmt::Display for Untyped {
+impl fmt::Display for TypeErased {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("state machine response")
     }

@@ -12,9 +12,9 @@ use super::net::{BoxStream, Listener};
 
 /// Backoff after an accept fails from resource exhaustion, usually of file descriptors. The connection stays
 /// in the kernel's accept queue, so an immediate retry would fail again.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum interval between log messages about failed accepts.
-const REPORTED_EVERY: Duration = Duration::from_secs(10);
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Accepts connections from a listener until the broker stops.
 pub struct AcceptLoop {
@@ -24,7 +24,7 @@ pub struct AcceptLoop {
     stop: CancellationToken,
     /// Counts accepts that failed.
     errors: Counter,
-    reported: Option<Instant>,
+    last_logged: Option<Instant>,
 }
 
 impl AcceptLoop {
@@ -36,7 +36,7 @@ impl AcceptLoop {
         stop: CancellationToken,
         errors: Counter,
     ) -> Self {
-        Self { listener, name, stop, errors, reported: None }
+        Self { listener, name, stop, errors, last_logged: None }
     }
 
     /// The next connection; `None` once the broker stops.
@@ -55,23 +55,23 @@ impl AcceptLoop {
                 Err(error) => error,
             };
             self.errors.inc();
-            self.report(&error);
-            if !is_of_one_connection(&error) {
-                tokio::time::sleep(PAUSE).await;
+            self.log_error(&error);
+            if !is_connection_error(&error) {
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 
-    fn report(&mut self, error: &io::Error) {
-        if self.reported.is_none_or(|at| at.elapsed() >= REPORTED_EVERY) {
-            self.reported = Some(Instant::now());
+    fn log_error(&mut self, error: &io::Error) {
+        if self.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= ERROR_LOG_INTERVAL) {
+            self.last_logged = Some(Instant::now());
             tracing::warn!(listener = self.name, %error, "failed to accept connection");
         }
     }
 }
 
 /// Returns true if the error affects only the connection being accepted, so the next accept may succeed.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -91,14 +91,14 @@ mod tests {
     use super::*;
 
     /// A listener that returns scripted results, last element first, and then never completes another accept.
-    struct Scripted(Mutex<Vec<io::Result<()>>>);
+    struct ScriptedListener(Mutex<Vec<io::Result<()>>>);
 
-    impl Listener for Scripted {
+    impl Listener for ScriptedListener {
         fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
             let next = self.0.lock().unwrap().pop();
             async move {
-                let Some(answer) = next else { return std::future::pending().await };
-                answer.map(|()| (Box::new(tokio::io::duplex(1).0) as BoxStream, ([127, 0, 0, 1], 1).into()))
+                let Some(result) = next else { return std::future::pending().await };
+                result.map(|()| (Box::new(tokio::io::duplex(1).0) as BoxStream, ([127, 0, 0, 1], 1).into()))
             }
             .boxed()
         }
@@ -111,20 +111,20 @@ mod tests {
     /// Goal: the loop backs off when file descriptors are exhausted, but not after a client disconnects.
     /// Method: the test's clock advances only while the loop sleeps.
     #[tokio::test(start_paused = true)]
-    async fn accepting_pauses_when_descriptors_run_out_and_goes_on_after_an_aborted_connection() {
+    async fn accept_backs_off_on_fd_exhaustion_but_not_on_aborted_connection() {
         let no_descriptor = || Err(io::Error::from_raw_os_error(24));
         let aborted = || Err(io::ErrorKind::ConnectionAborted.into());
         let script = vec![Ok(()), no_descriptor(), no_descriptor(), Ok(()), aborted(), aborted()];
         let (stop, errors) = (CancellationToken::new(), Counter::default());
-        let listener = Box::new(Scripted(Mutex::new(script)));
-        let mut accepting = AcceptLoop::new(listener, "test", stop.clone(), errors.clone());
-        let began = Instant::now();
-        assert!(accepting.next().await.is_some());
-        assert_eq!((errors.get(), began.elapsed()), (2, Duration::ZERO));
-        assert!(accepting.next().await.is_some());
-        assert!(began.elapsed() >= 2 * PAUSE, "{:?}", began.elapsed());
+        let listener = Box::new(ScriptedListener(Mutex::new(script)));
+        let mut accept_loop = AcceptLoop::new(listener, "test", stop.clone(), errors.clone());
+        let start = Instant::now();
+        assert!(accept_loop.next().await.is_some());
+        assert_eq!((errors.get(), start.elapsed()), (2, Duration::ZERO));
+        assert!(accept_loop.next().await.is_some());
+        assert!(start.elapsed() >= 2 * ACCEPT_BACKOFF, "{:?}", start.elapsed());
         assert_eq!(errors.get(), 4);
         stop.cancel();
-        assert!(accepting.next().await.is_none());
+        assert!(accept_loop.next().await.is_none());
     }
 }

@@ -22,110 +22,110 @@ use tokio::time::{Instant, Sleep};
 
 /// TCP keepalive settings: the idle time before the first probe, the interval between probes, and the number
 /// of unanswered probes after which the connection fails.
-const IDLE: Duration = Duration::from_secs(15);
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// How often to check on unacknowledged data, and how long the client may be unresponsive before the
 /// connection fails.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
-    look_every: Duration,
-    gone_after: Duration,
+struct LivenessConfig {
+    check_interval: Duration,
+    timeout: Duration,
 }
 
-const PATIENCE: Patience =
-    Patience { look_every: Duration::from_secs(5), gone_after: Duration::from_secs(20) };
+const DEFAULT_LIVENESS: LivenessConfig =
+    LivenessConfig { check_interval: Duration::from_secs(5), timeout: Duration::from_secs(20) };
 
 /// The kernel's delivery state for the data written to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum SendState {
     /// The client's host has acknowledged all data.
-    Arrived,
+    Acknowledged,
     /// Some data is in flight, or is waiting for the client's receive window to open.
-    Waiting,
+    Pending,
     /// Repeated retransmissions or zero-window probes have not been acknowledged.
-    Unanswered,
+    Unresponsive,
 }
 
 /// An accepted TCP connection that detects when the client's host becomes unreachable.
-pub(super) struct Accepted {
+pub(super) struct MonitoredStream {
     stream: TcpStream,
     /// The time since which there has been no evidence that the client's host is reachable. `None` if no data
     /// is awaiting acknowledgement.
-    waits: Option<Instant>,
-    look: Pin<Box<Sleep>>,
-    patience: Patience,
+    waiting_since: Option<Instant>,
+    check_timer: Pin<Box<Sleep>>,
+    liveness: LivenessConfig,
 }
 
-impl Accepted {
+impl MonitoredStream {
     /// # Errors
     /// Returns the operating system's error if a socket option cannot be set.
     pub(super) fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        sockopt::set_tcp_keepidle(&stream, IDLE)?;
-        sockopt::set_tcp_keepintvl(&stream, PROBE_EVERY)?;
-        sockopt::set_tcp_keepcnt(&stream, PROBES)?;
+        sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
+        sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
         sockopt::set_socket_keepalive(&stream, true)?;
-        Ok(Self::with(stream, PATIENCE))
+        Ok(Self::with_liveness(stream, DEFAULT_LIVENESS))
     }
 
-    fn with(stream: TcpStream, patience: Patience) -> Self {
-        let look = Box::pin(tokio::time::sleep(patience.look_every));
-        Self { stream, waits: None, look, patience }
+    fn with_liveness(stream: TcpStream, liveness: LivenessConfig) -> Self {
+        let check_timer = Box::pin(tokio::time::sleep(liveness.check_interval));
+        Self { stream, waiting_since: None, check_timer, liveness }
     }
 
     /// Fails if the client's host is unreachable. Schedules the task to be woken for the next check.
-    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        while let Some(since) = self.waits
-            && self.look.as_mut().poll(cx).is_ready()
+    fn check_liveness(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while let Some(since) = self.waiting_since
+            && self.check_timer.as_mut().poll(cx).is_ready()
         {
             let now = Instant::now();
-            self.waits = match standing(&self.stream) {
-                Standing::Arrived => None,
-                Standing::Waiting => Some(now),
-                Standing::Unanswered if now.duration_since(since) < self.patience.gone_after => Some(since),
-                Standing::Unanswered => {
+            self.waiting_since = match send_state(&self.stream) {
+                SendState::Acknowledged => None,
+                SendState::Pending => Some(now),
+                SendState::Unresponsive if now.duration_since(since) < self.liveness.timeout => Some(since),
+                SendState::Unresponsive => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "the client's host is unreachable"));
                 }
             };
-            self.look.as_mut().reset(now + self.patience.look_every);
+            self.check_timer.as_mut().reset(now + self.liveness.check_interval);
         }
         Ok(())
     }
 
     /// Starts monitoring after data was written to the client.
-    fn note(&mut self, written: &Poll<io::Result<usize>>) {
-        if self.waits.is_none() && matches!(written, Poll::Ready(Ok(_))) {
+    fn on_write(&mut self, written: &Poll<io::Result<usize>>) {
+        if self.waiting_since.is_none() && matches!(written, Poll::Ready(Ok(_))) {
             let now = Instant::now();
-            self.waits = Some(now);
-            if self.look.deadline() <= now {
-                self.look.as_mut().reset(now + self.patience.look_every);
+            self.waiting_since = Some(now);
+            if self.check_timer.deadline() <= now {
+                self.check_timer.as_mut().reset(now + self.liveness.check_interval);
             }
         }
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for MonitoredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let polled = Pin::new(&mut this.stream).poll_read(cx, buf);
         if polled.is_pending() {
-            this.check(cx)?;
+            this.check_liveness(cx)?;
         } else if buf.filled().len() > before {
-            this.waits = None;
+            this.waiting_since = None;
         }
         polled
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.check(cx)?;
+        this.check_liveness(cx)?;
         let polled = Pin::new(&mut this.stream).poll_write(cx, buf);
-        this.note(&polled);
+        this.on_write(&polled);
         polled
     }
 
@@ -135,9 +135,9 @@ impl AsyncWrite for Accepted {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.check(cx)?;
+        this.check_liveness(cx)?;
         let polled = Pin::new(&mut this.stream).poll_write_vectored(cx, bufs);
-        this.note(&polled);
+        this.on_write(&polled);
         polled
     }
 
@@ -154,18 +154,18 @@ impl AsyncWrite for Accepted {
     }
 }
 
-fn standing(stream: &TcpStream) -> Standing {
+fn send_state(stream: &TcpStream) -> SendState {
     /// Values of `idiag_timer`: the retransmission timer and the zero-window probe timer.
-    const AGAIN: u8 = 1;
-    const ROOM: u8 = 4;
+    const RETRANSMIT_TIMER: u8 = 1;
+    const ZERO_WINDOW_TIMER: u8 = 4;
     /// A single unacknowledged attempt may be ordinary packet loss.
-    const LOST: u8 = 2;
-    let asked = || diagnose(stream.local_addr()?, stream.peer_addr()?);
-    match asked() {
-        Ok((AGAIN | ROOM, LOST..)) => Standing::Unanswered,
-        Ok((AGAIN | ROOM, _)) => Standing::Waiting,
+    const MIN_FAILED_ATTEMPTS: u8 = 2;
+    let query = || query_tcp_timer(stream.local_addr()?, stream.peer_addr()?);
+    match query() {
+        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, MIN_FAILED_ATTEMPTS..)) => SendState::Unresponsive,
+        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, _)) => SendState::Pending,
         // If `sock_diag` is unavailable, rely on TCP keepalive alone.
-        Ok(_) | Err(_) => Standing::Arrived,
+        Ok(_) | Err(_) => SendState::Acknowledged,
     }
 }
 
@@ -179,41 +179,41 @@ fn standing(stream: &TcpStream) -> Standing {
 /// | 24–27 | ports | 18 | timer |
 /// | 28–59 | addresses | 19 | retransmit count |
 /// | 60–71 | interface, no cookie | 20– | unused here |
-fn diagnose(local: SocketAddr, peer: SocketAddr) -> io::Result<(u8, u8)> {
-    const LENGTH: u32 = 72;
-    const BY_FAMILY: u16 = 20;
-    const REQUEST: u16 = 1;
-    const TCP: u8 = 6;
+fn query_tcp_timer(local: SocketAddr, peer: SocketAddr) -> io::Result<(u8, u8)> {
+    const REQUEST_LEN: u32 = 72;
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const NLM_F_REQUEST: u16 = 1;
+    const IPPROTO_TCP: u8 = 6;
     let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let mut question = Vec::with_capacity(72);
-    question.put_u32_ne(LENGTH);
-    question.put_u16_ne(BY_FAMILY);
-    question.put_u16_ne(REQUEST);
-    question.put_u64_ne(0);
-    question.put_slice(&[u8::try_from(family.as_raw()).unwrap_or_default(), TCP, 0, 0]);
-    question.put_u32_ne(u32::MAX);
-    question.put_u16(local.port());
-    question.put_u16(peer.port());
+    let mut request = Vec::with_capacity(72);
+    request.put_u32_ne(REQUEST_LEN);
+    request.put_u16_ne(SOCK_DIAG_BY_FAMILY);
+    request.put_u16_ne(NLM_F_REQUEST);
+    request.put_u64_ne(0);
+    request.put_slice(&[u8::try_from(family.as_raw()).unwrap_or_default(), IPPROTO_TCP, 0, 0]);
+    request.put_u32_ne(u32::MAX);
+    request.put_u16(local.port());
+    request.put_u16(peer.port());
     for address in [local.ip(), peer.ip()] {
         match address {
             IpAddr::V4(address) => {
-                question.put_slice(&address.octets());
-                question.put_bytes(0, 12);
+                request.put_slice(&address.octets());
+                request.put_bytes(0, 12);
             }
-            IpAddr::V6(address) => question.put_slice(&address.octets()),
+            IpAddr::V6(address) => request.put_slice(&address.octets()),
         }
     }
-    question.put_u32_ne(if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 });
-    question.put_u64_ne(u64::MAX);
+    request.put_u32_ne(if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 });
+    request.put_u64_ne(u64::MAX);
     // The kernel queues the response before `sendto` returns, so a non-blocking receive is enough.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let kernel =
+    let socket =
         rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
-    rustix::net::sendto(&kernel, &question, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    let mut answer = [0; 512];
-    rustix::net::recv(&kernel, &mut answer[..], RecvFlags::empty())?;
-    let is_error = u16::from_ne_bytes([answer[4], answer[5]]) != BY_FAMILY;
-    if is_error { Err(io::ErrorKind::NotFound.into()) } else { Ok((answer[18], answer[19])) }
+    rustix::net::sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+    let mut response = [0; 512];
+    rustix::net::recv(&socket, &mut response[..], RecvFlags::empty())?;
+    let is_error = u16::from_ne_bytes([response[4], response[5]]) != SOCK_DIAG_BY_FAMILY;
+    if is_error { Err(io::ErrorKind::NotFound.into()) } else { Ok((response[18], response[19])) }
 }
 
 #[cfg(test)]
@@ -227,7 +227,7 @@ mod tests {
 
     /// A Python client that connects and then never reads. In `gone` mode, a socket filter drops all incoming
     /// packets, so nothing is acknowledged.
-    const CLIENT: &str = r#"
+    const CLIENT_SCRIPT: &str = r#"
 import ctypes, socket, struct, sys
 client = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
 if sys.argv[2] == "gone":
@@ -240,19 +240,19 @@ sys.stdin.read()
     /// Goal: an unreachable client is distinguished from one that does not read. Method: write more to both
     /// than the socket buffers hold, starting with the slow client.
     #[tokio::test]
-    async fn a_client_whose_machine_is_gone_is_told_from_a_slow_one() {
-        let patience =
-            Patience { look_every: Duration::from_millis(50), gone_after: Duration::from_millis(700) };
+    async fn unreachable_client_times_out_but_slow_client_does_not() {
+        let liveness =
+            LivenessConfig { check_interval: Duration::from_millis(50), timeout: Duration::from_millis(700) };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port().to_string();
         let mut clients = Vec::new();
         for kind in ["slow", "gone"] {
             let mut python = Command::new("python3");
-            python.args(["-c", CLIENT, &port, kind]).stdin(Stdio::piped());
+            python.args(["-c", CLIENT_SCRIPT, &port, kind]).stdin(Stdio::piped());
             let process = python.spawn().expect("python3 must be installed");
-            let mut stream = Accepted::with(listener.accept().await.unwrap().0, patience);
-            let greeted = stream.read_u8().await;
-            if greeted.is_err() && kind == "gone" {
+            let mut stream = MonitoredStream::with_liveness(listener.accept().await.unwrap().0, liveness);
+            let first_byte = stream.read_u8().await;
+            if first_byte.is_err() && kind == "gone" {
                 eprintln!("skipped: attaching a socket filter requires root on this system");
                 clients.push((process, stream));
                 for (mut process, _) in clients {
@@ -261,22 +261,22 @@ sys.stdin.read()
                 }
                 return;
             }
-            greeted.unwrap();
+            first_byte.unwrap();
             clients.push((process, stream));
         }
         let [(mut slow_process, mut slow), (mut gone_process, mut gone)] = clients.try_into().ok().unwrap();
-        let endless = async |stream: &mut Accepted| loop {
+        let write_until_error = async |stream: &mut MonitoredStream| loop {
             if let Err(error) = stream.write_all(&[0; 1 << 16]).await {
                 return error.kind();
             }
         };
-        let found = tokio::select! {
+        let error_kind = tokio::select! {
             biased;
-            found = endless(&mut slow) => panic!("the slow client's connection failed: {found}"),
-            found = endless(&mut gone) => found,
+            error_kind = write_until_error(&mut slow) => panic!("the slow client's connection failed: {error_kind}"),
+            error_kind = write_until_error(&mut gone) => error_kind,
         };
-        assert_eq!(found, io::ErrorKind::TimedOut);
-        assert_eq!(standing(&slow.stream), Standing::Waiting);
+        assert_eq!(error_kind, io::ErrorKind::TimedOut);
+        assert_eq!(send_state(&slow.stream), SendState::Pending);
         for process in [&mut slow_process, &mut gone_process] {
             drop(process.stdin.take());
             process.wait().unwrap();
@@ -284,17 +284,17 @@ sys.stdin.read()
     }
 
     #[tokio::test]
-    async fn what_was_read_has_arrived() {
+    async fn data_read_by_client_is_reported_as_acknowledged() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             // Some machines have no IPv6.
             let Ok(listener) = TcpListener::bind(address).await else { continue };
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let mut server = Accepted::new(listener.accept().await.unwrap().0).unwrap();
+            let mut server = MonitoredStream::new(listener.accept().await.unwrap().0).unwrap();
             server.write_all(b"hello").await.unwrap();
             client.read_exact(&mut [0; 5]).await.unwrap();
             let (local, peer) = (server.stream.local_addr().unwrap(), server.stream.peer_addr().unwrap());
-            diagnose(local, peer).expect("sock_diag should find the connection");
-            while standing(&server.stream) != Standing::Arrived {}
+            query_tcp_timer(local, peer).expect("sock_diag should find the connection");
+            while send_state(&server.stream) != SendState::Acknowledged {}
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The local wall clock. It is never used directly for decisions: code that records or compares times uses
-//! [`AgreedTime`](crate::raft::AgreedTime), which also takes the other brokers' clocks into account.
+//! [`ClusterTime`](crate::raft::AgreedTime), which also takes the other brokers' clocks into account.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ impl Clock {
 
 #[expect(clippy::disallowed_methods, reason = "this is the production implementation of `Clock`")]
 fn system_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }
 
 impl fmt::Debug for Clock {
@@ -57,7 +57,7 @@ mod tests {
     use super::Clock;
 
     #[test]
-    fn simulated_clock_reads_what_the_simulation_says() {
+    fn simulated_clock_returns_injected_time() {
         assert_eq!(Clock::simulated(|| 42).now_ms(), 42);
     }
 

@@ -4,7 +4,7 @@ use rustix::process::{Resource, getrlimit};
 
 /// File descriptors that a broker needs besides those of its partitions: for the WAL, peer connections and
 /// some clients.
-const WANTED_MIN: u64 = 1024;
+const BASE_OPEN_FILES: u64 = 1024;
 
 /// Returns the process's limit on open files, including sockets.
 #[must_use]
@@ -14,7 +14,7 @@ pub fn open_files_max() -> u64 {
 
 /// Logs a warning at startup if the open file limit is too low for the number of replicas.
 pub fn check_open_files(replicas: usize) {
-    let (limit, wanted) = (open_files_max(), open_files_wanted(replicas));
+    let (limit, wanted) = (open_files_max(), required_open_files(replicas));
     if limit < wanted {
         tracing::warn!(
             limit,
@@ -29,9 +29,9 @@ pub fn check_open_files(replicas: usize) {
 /// Returns the open file limit needed for the given number of replicas. Each replica that has been written to
 /// keeps a file open, and a quarter of all descriptors is reserved for other uses.
 #[must_use]
-pub fn open_files_wanted(replicas: usize) -> u64 {
+pub fn required_open_files(replicas: usize) -> u64 {
     let replicas = u64::try_from(replicas).unwrap_or(u64::MAX);
-    WANTED_MIN.saturating_add(replicas.saturating_mul(4) / 3)
+    BASE_OPEN_FILES.saturating_add(replicas.saturating_mul(4) / 3)
 }
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_leave_a_quarter_for_everything_else() {
-        assert_eq!((open_files_wanted(0), open_files_wanted(3000)), (1024, 5024));
+    fn required_open_files_reserves_a_quarter_for_other_uses() {
+        assert_eq!((required_open_files(0), required_open_files(3000)), (1024, 5024));
     }
 }

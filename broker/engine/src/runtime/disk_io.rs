@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use disk::{Io, Submit};
+use disk::{BlockingExecutor, Io};
 
 /// Submits jobs to tokio's blocking thread pool. It keeps a runtime handle because the WAL thread, which is
 /// outside the runtime, also submits jobs.
 struct BlockingThreads(tokio::runtime::Handle);
 
-impl Submit for BlockingThreads {
+impl BlockingExecutor for BlockingThreads {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
         // The job reports its own result, so the join handle is not needed.
         drop(self.0.spawn_blocking(job));
@@ -29,19 +29,19 @@ pub fn disk_io() -> Io {
 mod tests {
     #[tokio::test]
     async fn work_runs_on_another_thread() {
-        let here = std::thread::current().id();
-        assert_ne!(super::disk_io().run(|| std::thread::current().id()).await, here);
+        let test_thread = std::thread::current().id();
+        assert_ne!(super::disk_io().run(|| std::thread::current().id()).await, test_thread);
     }
 
     #[tokio::test]
-    async fn a_thread_outside_the_runtime_may_submit_work() {
+    async fn thread_outside_runtime_can_submit_work() {
         let io = super::disk_io();
         let (done, result) = tokio::sync::oneshot::channel();
         let outside = std::thread::spawn(move || {
             // The job is submitted at the first poll, which happens here.
             let work = std::pin::pin!(io.run(move || done.send(7)));
-            let mut here = std::task::Context::from_waker(std::task::Waker::noop());
-            let _ = std::future::Future::poll(work, &mut here);
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            let _ = std::future::Future::poll(work, &mut context);
         });
         outside.join().unwrap();
         assert_eq!(result.await, Ok(7));

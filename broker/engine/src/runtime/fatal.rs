@@ -8,16 +8,16 @@ use tokio::sync::watch;
 /// state machine. A stopped replica can be repaired, whereas a corrupt one would spread its errors. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Fatal(Arc<watch::Sender<Option<End>>>);
+pub struct Fatal(Arc<watch::Sender<Option<StopRequest>>>);
 
 /// The reason for stopping the broker, and whether to restart it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct End {
+struct StopRequest {
     reason: String,
-    again: bool,
+    restart: bool,
     /// True if the responses to in-flight requests are still valid and should be sent before the broker
     /// stops.
-    answers: bool,
+    drain_requests: bool,
 }
 
 impl Default for Fatal {
@@ -35,55 +35,55 @@ impl Fatal {
 
     /// Asks the broker to stop. Only the first reason is kept, since the others usually follow from it.
     pub fn stop(&self, reason: impl Into<String>) {
-        self.end(End { reason: reason.into(), again: false, answers: false });
+        self.request(StopRequest { reason: reason.into(), restart: false, drain_requests: false });
     }
 
     /// Stops the broker if `error` is a failed sync (I3). For callers that log or retry every other disk error.
     pub fn stop_on_failed_sync(&self, error: &disk::DiskError) {
         if error.is_failed_sync() {
-            self.stop(causes(error));
+            self.stop(format_error_chain(error));
         }
     }
 
     /// Like [`Fatal::stop`], for failures that a restart can fix: the supervisor restarts the broker
     /// immediately.
-    pub fn start_again(&self, reason: impl Into<String>) {
-        self.end(End { reason: reason.into(), again: true, answers: false });
+    pub fn restart(&self, reason: impl Into<String>) {
+        self.request(StopRequest { reason: reason.into(), restart: true, drain_requests: false });
     }
 
     /// Like [`Fatal::restart`], for a broker whose responses are still valid: in-flight requests complete
     /// first.
-    pub fn answer_and_start_again(&self, reason: impl Into<String>) {
-        self.end(End { reason: reason.into(), again: true, answers: true });
+    pub fn drain_and_restart(&self, reason: impl Into<String>) {
+        self.request(StopRequest { reason: reason.into(), restart: true, drain_requests: true });
     }
 
-    fn end(&self, end: End) {
+    fn request(&self, request: StopRequest) {
         self.0.send_if_modified(|slot| {
             if slot.is_some() {
                 return false;
             }
-            tracing::error!(reason = %end.reason, starts_again = end.again, "stopping the broker");
-            *slot = Some(end);
+            tracing::error!(reason = %request.reason, starts_again = request.restart, "stopping the broker");
+            *slot = Some(request);
             true
         });
     }
 
     /// Returns true if the broker should be restarted after it stops.
     #[must_use]
-    pub fn starts_again(&self) -> bool {
-        self.0.borrow().as_ref().is_some_and(|end| end.again)
+    pub fn should_restart(&self) -> bool {
+        self.0.borrow().as_ref().is_some_and(|request| request.restart)
     }
 
     /// Returns true if in-flight requests should complete before the broker stops.
     #[must_use]
-    pub fn answers_first(&self) -> bool {
-        self.0.borrow().as_ref().is_some_and(|end| end.answers)
+    pub fn should_drain(&self) -> bool {
+        self.0.borrow().as_ref().is_some_and(|request| request.drain_requests)
     }
 
     /// Returns the reason for the stop, if one has been requested.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
-        self.0.borrow().as_ref().map(|end| end.reason.clone())
+        self.0.borrow().as_ref().map(|request| request.reason.clone())
     }
 
     /// Waits until a stop is requested, and returns the reason.
@@ -91,12 +91,12 @@ impl Fatal {
     /// # Cancel safety
     /// Safe: the reason stays readable.
     pub async fn stopped(&self) -> String {
-        let mut seen = self.0.subscribe();
+        let mut receiver = self.0.subscribe();
         loop {
-            if let Some(end) = seen.borrow_and_update().clone() {
-                return end.reason;
+            if let Some(request) = receiver.borrow_and_update().clone() {
+                return request.reason;
             }
-            if seen.changed().await.is_err() {
+            if receiver.changed().await.is_err() {
                 // Never reached while `self` lives, because it owns the sender.
                 std::future::pending::<()>().await;
             }
@@ -106,7 +106,7 @@ impl Fatal {
 
 /// Formats an error with its chain of sources. The last one is usually the operating system's message.
 #[must_use]
-pub fn causes(error: &dyn std::error::Error) -> String {
+pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
@@ -123,7 +123,7 @@ mod tests {
         fatal.stop("later");
         assert_eq!(fatal.stopped().await, "disk");
         assert_eq!(fatal.reason().as_deref(), Some("disk"));
-        fatal.start_again("too late");
-        assert!(!fatal.starts_again());
+        fatal.restart("too late");
+        assert!(!fatal.should_restart());
     }
 }

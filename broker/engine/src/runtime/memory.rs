@@ -16,8 +16,8 @@ pub struct MemoryLimit {
 impl MemoryLimit {
     /// Returns the limit divided by `divisor`, capped at `max`.
     #[must_use]
-    pub fn part(&self, parts: u64, most: usize) -> usize {
-        usize::try_from(self.bytes / parts).unwrap_or(usize::MAX).min(most)
+    pub fn fraction(&self, divisor: u64, max: usize) -> usize {
+        usize::try_from(self.bytes / divisor).unwrap_or(usize::MAX).min(max)
     }
 }
 
@@ -34,9 +34,9 @@ impl fmt::Display for MemoryLimit {
 #[must_use]
 pub fn memory_limit() -> MemoryLimit {
     let info = rustix::system::sysinfo();
-    let machine = info.totalram.saturating_mul(u64::from(info.mem_unit));
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    least(machine, &groups, Path::new("/sys/fs/cgroup"))
+    let machine_bytes = info.totalram.saturating_mul(u64::from(info.mem_unit));
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    lowest_limit(machine_bytes, &cgroups, Path::new("/sys/fs/cgroup"))
 }
 
 /// Memory of a replica that has processed a few thousand Raft entries, rounded up.
@@ -54,22 +54,22 @@ pub fn default_replica_limit(memory_bytes: u64, open_files: u64) -> u32 {
 /// unavailable.
 #[must_use]
 pub fn memory_used() -> u64 {
-    resident(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
+    parse_rss(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 
 /// Parses the RSS, in bytes, from the contents of `/proc/self/status` (see proc(5)).
-fn resident(status: &str) -> u64 {
+fn parse_rss(status: &str) -> u64 {
     let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
     kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or_default() * 1024
 }
 
 /// Returns the lowest of `machine_bytes` and the cgroup limits. `cgroups` is the content of
 /// `/proc/self/cgroup` (see cgroups(7)), and `root` is the cgroup mount point.
-fn least(machine: u64, groups: &str, root: &Path) -> MemoryLimit {
-    let mut limit = MemoryLimit { bytes: machine, set_by: None };
-    for line in groups.lines() {
+fn lowest_limit(machine_bytes: u64, cgroups: &str, root: &Path) -> MemoryLimit {
+    let mut limit = MemoryLimit { bytes: machine_bytes, set_by: None };
+    for line in cgroups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
+        let (Some(controllers), Some(cgroup)) = (fields.next(), fields.next()) else { continue };
         // cgroup v2 is mounted either at the root or, alongside v1, in the `unified` directory.
         let (mounts, file) = match controllers {
             "" => (vec![root.to_path_buf(), root.join("unified")], "memory.max"),
@@ -81,8 +81,8 @@ fn least(machine: u64, groups: &str, root: &Path) -> MemoryLimit {
         // A container sees its own cgroup as the root and may be given a path that does not exist there, so
         // every ancestor is tried.
         for mount in mounts {
-            for above in Path::new(group.trim_start_matches('/')).ancestors() {
-                let file = mount.join(above).join(file);
+            for ancestor in Path::new(cgroup.trim_start_matches('/')).ancestors() {
+                let file = mount.join(ancestor).join(file);
                 // "max" does not parse as a number and means no limit.
                 let bytes = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
                 if let Some(bytes) = bytes.filter(|bytes| *bytes < limit.bytes) {
@@ -100,7 +100,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn root(files: &[(&str, &str)]) -> tempfile::TempDir {
+    fn cgroup_root(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = root.path().join(name);
@@ -118,44 +118,47 @@ mod tests {
     }
 
     #[test]
-    fn what_is_occupied_stands_among_other_numbers() {
+    fn rss_is_parsed_from_proc_status() {
         assert_eq!(
-            resident("Name:\taltair\nVmHWM:\t  999 kB\nVmRSS:\t   25600 kB\nRssAnon:\t 1 kB\n"),
+            parse_rss("Name:\taltair\nVmHWM:\t  999 kB\nVmRSS:\t   25600 kB\nRssAnon:\t 1 kB\n"),
             25 << 20
         );
-        assert_eq!(resident("Name:\tkthread\n"), 0);
+        assert_eq!(parse_rss("Name:\tkthread\n"), 0);
         assert!(memory_used() > 0, "the RSS of this process must be positive");
     }
 
     #[test]
-    fn the_tightest_group_counts_wherever_it_stands() {
-        let root = root(&[
+    fn lowest_limit_among_ancestor_cgroups_applies() {
+        let root = cgroup_root(&[
             ("a/memory.max", "1073741824\n"),
             ("a/b/memory.max", "max\n"),
             ("a/b/c/memory.max", "8589934592\n"),
             ("other/memory.max", "1\n"),
         ]);
-        let limit = least(24 * GIB, "0::/a/b/c\n", root.path());
+        let limit = lowest_limit(24 * GIB, "0::/a/b/c\n", root.path());
         assert_eq!(limit, MemoryLimit { bytes: GIB, set_by: Some(root.path().join("a/memory.max")) });
-        assert_eq!(least(GIB / 2, "0::/a/b/c\n", root.path()), MemoryLimit { bytes: GIB / 2, set_by: None });
+        assert_eq!(
+            lowest_limit(GIB / 2, "0::/a/b/c\n", root.path()),
+            MemoryLimit { bytes: GIB / 2, set_by: None }
+        );
     }
 
     #[test]
-    fn a_container_finds_its_limit_at_the_root_that_it_sees() {
-        let root = root(&[("memory.max", "536870912\n")]);
-        for groups in ["0::/\n", "0::/docker/0123abcd\n", "0::/../../elsewhere\n"] {
-            assert_eq!(least(24 * GIB, groups, root.path()).bytes, GIB / 2, "{groups}");
+    fn container_limit_is_found_at_cgroup_root() {
+        let root = cgroup_root(&[("memory.max", "536870912\n")]);
+        for cgroups in ["0::/\n", "0::/docker/0123abcd\n", "0::/../../elsewhere\n"] {
+            assert_eq!(lowest_limit(24 * GIB, cgroups, root.path()).bytes, GIB / 2, "{cgroups}");
         }
     }
 
     #[test]
-    fn version_1_has_its_own_directory_and_a_large_number_for_no_limit() {
-        let root = root(&[
+    fn cgroup_v1_limit_is_read_and_unlimited_value_is_ignored() {
+        let root = cgroup_root(&[
             ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory/docker/x/memory.limit_in_bytes", "536870912\n"),
         ]);
-        let groups = "12:cpu,cpuacct:/\n9:memory:/docker/x\n0::/\n";
-        assert_eq!(least(24 * GIB, groups, root.path()).bytes, GIB / 2);
-        assert_eq!(least(GIB, "9:memory:/\n", root.path()).bytes, GIB);
+        let cgroups = "12:cpu,cpuacct:/\n9:memory:/docker/x\n0::/\n";
+        assert_eq!(lowest_limit(24 * GIB, cgroups, root.path()).bytes, GIB / 2);
+        assert_eq!(lowest_limit(GIB, "9:memory:/\n", root.path()).bytes, GIB);
     }
 }

@@ -27,9 +27,9 @@ use std::sync::Arc;
 
 pub use accept::AcceptLoop;
 pub use clock::Clock;
-pub use descriptors::{check_open_files, open_files_max, open_files_wanted};
+pub use descriptors::{check_open_files, open_files_max, required_open_files};
 pub use disk_io::disk_io;
-pub use fatal::{Fatal, causes};
+pub use fatal::{Fatal, format_error_chain};
 pub use http_executor::HttpExecutor;
 pub use memory::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
@@ -38,11 +38,13 @@ pub use probe::{Probe, ProbeEvent};
 pub use raft_runtime::{RaftRuntime, RaftTask, RaftTaskError, set_raft_seed};
 pub use random::Random;
 pub use tasks::Tasks;
-pub use tls::{Accepted, PeerNet, Tls, TlsError, TlsFiles, TlsMode, UserFrom, lets_in};
+pub use tls::{
+    AcceptedConnection, PeerNet, Tls, TlsError, TlsFiles, TlsMode, UserNameSource, pem_allows_client_auth,
+};
 
 /// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
 #[derive(Clone)]
-pub struct Seams {
+pub struct Env {
     /// The file system.
     pub disk: Arc<dyn disk::Disk>,
     /// Runs blocking `disk` calls for async code.

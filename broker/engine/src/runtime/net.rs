@@ -10,11 +10,11 @@ use futures::future::{BoxFuture, ready};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::accepted::Accepted;
-use super::names::Names;
+use super::accepted::MonitoredStream;
+use super::names::DnsResolver;
 
 /// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
-static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
+static RESOLVER: LazyLock<DnsResolver> = LazyLock::new(DnsResolver::default);
 
 /// A two-way byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -59,9 +59,9 @@ pub trait Net: Send + Sync {
     /// # Errors
     /// Returns the resolver's error, which can take a long time to arrive.
     fn lookup<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Arc<[SocketAddr]>>> {
-        let found = addr.parse::<SocketAddr>().map(|address| Arc::from([address]));
+        let parsed = addr.parse::<SocketAddr>().map(|address| Arc::from([address]));
         ready(
-            found.map_err(|_| {
+            parsed.map_err(|_| {
                 io::Error::new(io::ErrorKind::NotFound, "this network does not resolve host names")
             }),
         )
@@ -80,7 +80,7 @@ impl Net for TcpNet {
 
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
-            let connecting = async { TcpStream::connect(&*NAMES.addresses(addr).await?).await };
+            let connecting = async { TcpStream::connect(&*RESOLVER.addresses(addr).await?).await };
             let stream = tokio::time::timeout(deadline, connecting).await.map_err(|_| {
                 io::Error::new(io::ErrorKind::TimedOut, format!("timed out connecting to {addr}"))
             })??;
@@ -91,15 +91,15 @@ impl Net for TcpNet {
     }
 
     fn lookup<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Arc<[SocketAddr]>>> {
-        NAMES.addresses(addr).boxed()
+        RESOLVER.addresses(addr).boxed()
     }
 }
 
 impl Listener for TcpListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
-            let (stream, from) = TcpListener::accept(self).await?;
-            Ok((Box::new(Accepted::new(stream)?) as BoxStream, from))
+            let (stream, peer_addr) = TcpListener::accept(self).await?;
+            Ok((Box::new(MonitoredStream::new(stream)?) as BoxStream, peer_addr))
         }
         .boxed()
     }
@@ -118,15 +118,15 @@ mod tests {
     use super::{Net, TcpNet};
 
     #[tokio::test]
-    async fn bytes_cross_a_loopback_connection_and_a_closed_port_refuses() {
+    async fn loopback_transfers_bytes_and_closed_port_refuses_connections() {
         let listener = TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let mut out = TcpNet.connect(&addr, Duration::from_secs(5)).await.unwrap();
-        let (mut inside, _) = listener.accept().await.unwrap();
-        out.write_all(b"hello").await.unwrap();
-        let mut got = [0; 5];
-        inside.read_exact(&mut got).await.unwrap();
-        assert_eq!(&got, b"hello");
+        let mut client = TcpNet.connect(&addr, Duration::from_secs(5)).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        client.write_all(b"hello").await.unwrap();
+        let mut received = [0; 5];
+        server.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"hello");
         drop(listener);
         let refused = TcpNet.connect(&addr, Duration::from_secs(5)).await.err().unwrap();
         assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);

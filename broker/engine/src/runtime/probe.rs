@@ -19,37 +19,37 @@ pub enum ProbeEvent {
     /// A replica granted its vote to a candidate.
     Voted {
         /// The voter.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The vote.
         vote: Vote,
     },
     /// A replica became leader.
-    Leads {
+    BecameLeader {
         /// The leader.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The leader's term.
         term: u64,
     },
     /// A partition replica was opened from its local files.
     Opened {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// Last entry that the files contain.
         applied: Option<LogPosition>,
         /// The end offset of the replica's partition log.
         end: u64,
     },
     /// A replica was not opened because its files have lost data. It must be rebuilt from its peers.
-    Unfit {
+    DataLost {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// A description of the missing data.
         reason: String,
     },
     /// A batch is present in a replica's partition log.
     Stored {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The batch's base offset.
         base: u64,
         /// The offset that follows the batch.
@@ -62,7 +62,7 @@ pub enum ProbeEvent {
     /// An entry was applied.
     Applied {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The entry.
         position: LogPosition,
         /// The end offset of the partition log after the entry, or 0 for the metadata group.
@@ -71,51 +71,51 @@ pub enum ProbeEvent {
     /// A replica's high watermark changed.
     Watermark {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The new high watermark.
         to: u64,
     },
     /// A replica started to replace its local files with a peer's snapshot.
     Installing {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// Last entry that the snapshot covers.
-        upto: Option<LogPosition>,
+        last_included: Option<LogPosition>,
     },
     /// A replica finished installing a snapshot.
     Installed {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// Last entry that the snapshot covers.
-        upto: Option<LogPosition>,
+        last_included: Option<LogPosition>,
         /// The end offset of the partition log, or 0 for the metadata group.
         end: u64,
     },
     /// The metadata group found a snapshot among its files; it survives restarts without a checkpoint.
     SnapshotFound {
         /// The replica.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// Last entry that the snapshot covers.
-        upto: LogPosition,
+        last_included: LogPosition,
     },
     /// A leader started a leadership transfer.
-    TransferBegun {
+    TransferStarted {
         /// The leader.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The target of the transfer.
         to: u64,
     },
     /// The old leader observed that the target replica has become leader.
     TransferDone {
         /// The old leader.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The new leader.
         to: u64,
     },
     /// A leader reports its in-sync replica set (ISR).
     InSync {
         /// The leader.
-        of: GroupReplica,
+        replica: GroupReplica,
         /// The leader's term.
         term: u64,
         /// The replicas, including the leader.
@@ -132,7 +132,7 @@ pub enum ProbeEvent {
         index: u64,
     },
     /// A consumer group member was evicted. Reported when this broker applies the entry.
-    Expelled {
+    MemberEvicted {
         /// The member.
         member: MemberId,
         /// Index of that entry in the metadata log.
@@ -156,19 +156,19 @@ impl Probe {
 
     /// Returns true if the probe has a listener.
     #[must_use]
-    pub fn listens(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
     /// Reports an event. The event is constructed only if the probe has a listener.
-    pub(crate) fn note(&self, event: impl FnOnce() -> ProbeEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> ProbeEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());
         }
     }
 
     /// Returns a WAL observer that forwards its events to this probe.
-    pub fn of_wal(&self) -> Observer {
+    pub fn wal_observer(&self) -> Observer {
         match self.0.clone() {
             Some(listener) => Observer::new(move |event| listener(&ProbeEvent::Wal(event.clone()))),
             None => Observer::default(),
@@ -176,14 +176,14 @@ impl Probe {
     }
 
     /// A probe that reports events of one replica.
-    pub(crate) fn of_replica(&self, group: u64, replica: u64) -> ReplicaProbe {
-        ReplicaProbe { probe: self.clone(), of: GroupReplica { group, replica } }
+    pub(crate) fn for_replica(&self, group: u64, replica: u64) -> ReplicaProbe {
+        ReplicaProbe { probe: self.clone(), replica: GroupReplica { group, replica } }
     }
 }
 
 impl fmt::Debug for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.listens() { "Probe(listening)" } else { "Probe(disabled)" })
+        f.write_str(if self.is_enabled() { "Probe(listening)" } else { "Probe(disabled)" })
     }
 }
 
@@ -191,18 +191,18 @@ impl fmt::Debug for Probe {
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaProbe {
     probe: Probe,
-    of: GroupReplica,
+    replica: GroupReplica,
 }
 
 impl ReplicaProbe {
     /// See [`Probe::is_enabled`].
-    pub(crate) fn listens(&self) -> bool {
-        self.probe.listens()
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.probe.is_enabled()
     }
 
     /// Like [`Probe::emit`], but passes this probe's replica to `event`.
-    pub(crate) fn note(&self, event: impl FnOnce(GroupReplica) -> ProbeEvent) {
-        self.probe.note(|| event(self.of));
+    pub(crate) fn emit(&self, event: impl FnOnce(GroupReplica) -> ProbeEvent) {
+        self.probe.emit(|| event(self.replica));
     }
 }
 
@@ -213,13 +213,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_made_only_for_a_listener() {
-        Probe::default().of_replica(1, 2).note(|_| unreachable!("the probe has no listener"));
-        let heard: Arc<Mutex<Vec<ProbeEvent>>> = Arc::default();
-        let ear = heard.clone();
-        let probe = Probe::new(move |event| ear.lock().unwrap().push(event.clone()));
-        probe.of_replica(1, 2).note(|of| ProbeEvent::Leads { of, term: 3 });
-        let of = GroupReplica { group: 1, replica: 2 };
-        assert_eq!(*heard.lock().unwrap(), [ProbeEvent::Leads { of, term: 3 }]);
+    fn event_is_constructed_only_if_probe_has_listener() {
+        Probe::default().for_replica(1, 2).emit(|_| unreachable!("the probe has no listener"));
+        let events: Arc<Mutex<Vec<ProbeEvent>>> = Arc::default();
+        let sink = events.clone();
+        let probe = Probe::new(move |event| sink.lock().unwrap().push(event.clone()));
+        probe
+            .for_replica(1, 2)
+            .emit(|group_replica| ProbeEvent::BecameLeader { replica: group_replica, term: 3 });
+        let group_replica = GroupReplica { group: 1, replica: 2 };
+        assert_eq!(*events.lock().unwrap(), [ProbeEvent::BecameLeader { replica: group_replica, term: 3 }]);
     }
 }

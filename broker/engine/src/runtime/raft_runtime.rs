@@ -143,7 +143,7 @@ mod tests {
     use super::{AsyncRuntime, RaftRuntime, set_raft_seed};
 
     #[test]
-    fn one_seed_gives_openraft_one_stream() {
+    fn same_seed_gives_openraft_same_random_sequence() {
         let draw = || -> [u64; 3] { std::array::from_fn(|_| RaftRuntime::thread_rng().next_u64()) };
         set_raft_seed(5);
         let first = draw();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_s_runtime_suite_passes() {
+    fn openraft_runtime_suite_passes() {
         openraft::testing::runtime::Suite::<RaftRuntime>::test_all();
     }
 }

@@ -39,9 +39,9 @@ impl Random {
     #[must_use]
     pub fn nonzero_u64(&self) -> u64 {
         loop {
-            let drawn = self.u64();
-            if drawn != 0 {
-                return drawn;
+            let value = self.u64();
+            if value != 0 {
+                return value;
             }
         }
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::Random;
 
     #[test]
-    fn one_seed_gives_one_stream() {
+    fn same_seed_gives_same_sequence() {
         let (a, b) = (Random::from_seed(7), Random::from_seed(7));
         assert_eq!(a.u64(), b.u64());
         assert_eq!(a.uuid(), b.uuid());
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn range_stays_inside_and_accepts_an_empty_one() {
+    fn range_stays_in_bounds_and_accepts_empty_range() {
         let random = Random::from_os().unwrap();
         assert!((0..100).all(|_| (3..5).contains(&random.range(3..5))));
         assert_eq!(random.range(9..9), 9);

@@ -32,27 +32,27 @@ struct Scope {
     name: &'static str,
     token: CancellationToken,
     fatal: Fatal,
-    live: Mutex<Live>,
+    live: Mutex<LiveTasks>,
     /// Notified when the last live task of this scope ends.
     idle: Notify,
     children: Mutex<Vec<Weak<Scope>>>,
 }
 
 #[derive(Default)]
-struct Live {
-    next: u64,
+struct LiveTasks {
+    next_id: u64,
     killed: bool,
     /// The abort handle of each task, by ID. The handle is `None` while the task is being spawned.
     tasks: BTreeMap<u64, Option<AbortHandle>>,
 }
 
 /// Removes a task from its scope's list of live tasks when the task completes, is aborted or panics.
-struct Leaving {
+struct TaskGuard {
     scope: Arc<Scope>,
     id: u64,
 }
 
-impl Drop for Leaving {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         let mut live = locked(&self.scope.live);
         live.tasks.remove(&self.id);
@@ -63,10 +63,10 @@ impl Drop for Leaving {
 }
 
 impl Scope {
-    fn enlist(&self) -> u64 {
+    fn register_task(&self) -> u64 {
         let mut live = locked(&self.live);
-        let id = live.next;
-        live.next += 1;
+        let id = live.next_id;
+        live.next_id += 1;
         live.tasks.insert(id, None);
         id
     }
@@ -152,11 +152,11 @@ impl Tasks {
         // Register the task before spawning it, so that even a task that completes immediately finds its
         // entry. The lock is not held during the spawn: a runtime that is shutting down drops the task
         // immediately, and the task's guard takes the lock.
-        let id = self.0.enlist();
-        let leaving = Leaving { scope: self.0.clone(), id };
+        let id = self.0.register_task();
+        let guard = TaskGuard { scope: self.0.clone(), id };
         let fatal = self.0.fatal.clone();
         let guarded = async move {
-            let _leaving = leaving;
+            let _guard = guard;
             AssertUnwindSafe(task).catch_unwind().await.map_err(|panic| {
                 let message = panic_message(panic.as_ref());
                 fatal.stop(format!("task {name} panicked: {message}"));
@@ -177,7 +177,7 @@ impl Tasks {
     }
 
     /// Runs a future in this scope, so that every task that openraft spawns from it belongs to the scope.
-    pub(crate) async fn owning<F: Future>(&self, future: F) -> F::Output {
+    pub(crate) async fn run_in_scope<F: Future>(&self, future: F) -> F::Output {
         OWNER.scope(self.clone(), future).await
     }
 
@@ -215,15 +215,15 @@ impl Tasks {
     }
 
     fn descendants(&self) -> Vec<Arc<Scope>> {
-        let mut all = vec![self.0.clone()];
+        let mut scopes = vec![self.0.clone()];
         let mut next = 0;
-        while let Some(scope) = all.get(next).cloned() {
+        while let Some(scope) = scopes.get(next).cloned() {
             let children = locked(&scope.children);
-            all.extend(children.iter().filter_map(Weak::upgrade));
+            scopes.extend(children.iter().filter_map(Weak::upgrade));
             drop(children);
             next += 1;
         }
-        all
+        scopes
     }
 }
 
@@ -264,7 +264,7 @@ mod tests {
     use super::{Fatal, Tasks};
 
     #[tokio::test]
-    async fn shutdown_waits_for_tasks_that_heed_the_token() {
+    async fn shutdown_waits_for_tasks_that_honor_cancellation() {
         let tasks = Tasks::root(Fatal::new());
         let child = tasks.child("child");
         let token = child.token();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_stops_the_broker_with_the_task_s_name() {
+    async fn panic_stops_broker_and_reports_task_name() {
         let fatal = Fatal::new();
         let tasks = Tasks::root(fatal.clone());
         tasks.spawn("bad", 0, async { panic!("boom") });
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_spawns_while_its_runtime_goes_down_does_not_block_it() {
+    fn spawn_during_runtime_shutdown_does_not_deadlock() {
         // Spawns a task when it is dropped, which happens while the runtime shuts down.
         struct SpawnsInDrop(Tasks);
         impl Drop for SpawnsInDrop {
@@ -303,25 +303,25 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let tasks = Tasks::root(Fatal::new());
         let guard = SpawnsInDrop(tasks.clone());
-        let inside = runtime.enter();
+        let enter_guard = runtime.enter();
         tasks.spawn("early", 0, async move {
             let _guard = guard;
             std::future::pending::<()>().await;
         });
-        drop(inside);
+        drop(enter_guard);
         drop(runtime);
         assert!(tasks.is_empty());
     }
 
     #[tokio::test]
-    async fn a_task_spawned_after_a_kill_never_runs() {
+    async fn task_spawned_after_kill_never_runs() {
         let tasks = Tasks::root(Fatal::new());
         tasks.kill();
-        let (ran, mut seen) = tokio::sync::oneshot::channel::<()>();
+        let (sender, mut receiver) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("late", 0, async move {
-            let _ = ran.send(());
+            let _ = sender.send(());
         });
         super::wait_idle(&tasks.0).await;
-        assert!(seen.try_recv().is_err());
+        assert!(receiver.try_recv().is_err());
     }
 }

@@ -33,11 +33,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::net::{BoxStream, Listener, Net};
 
 /// Connections that have not completed the handshake within this time are closed.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS handshake. None of the broker's plaintext protocols starts with it.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// The ALPN protocol name for inter-broker connections.
-const PEERS: &str = "altair-peer";
+const PEER_ALPN: &str = "altair-peer";
 
 /// Which connections use TLS.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub enum TlsMode {
 
 /// The field of a client certificate that provides the user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum UserFrom {
+pub enum UserNameSource {
     /// The subject's common name.
     #[default]
     CommonName,
@@ -62,7 +62,7 @@ pub enum UserFrom {
     /// The first email address among the subject alternative names.
     Email,
     /// Client certificates do not authenticate users.
-    Nothing,
+    Disabled,
 }
 
 /// The contents of the PEM files with certificates and private keys.
@@ -92,24 +92,24 @@ pub enum TlsError {
     File(&'static str),
     /// The certificates or keys were rejected, for example because a key does not match its certificate.
     #[error("invalid TLS certificate or key: {0}")]
-    Unfit(#[from] Error),
+    Invalid(#[from] Error),
 }
 
 /// The rustls configurations built from one set of certificates.
-struct Made {
-    clients: ServerConfig,
-    brokers: ServerConfig,
-    to_brokers: Arc<ClientConfig>,
-    judge: Arc<BrokerJudge>,
+struct TlsConfigs {
+    client_listener: ServerConfig,
+    peer_listener: ServerConfig,
+    peer_connector: Arc<ClientConfig>,
+    broker_verifier: Arc<BrokerCertVerifier>,
     /// The earliest expiry time among the broker's certificates, as Unix time in milliseconds.
-    ends_ms: i64,
+    expires_ms: i64,
 }
 
 /// The broker's TLS mode and its reloadable certificates.
 pub struct Tls {
     mode: TlsMode,
-    user_from: UserFrom,
-    made: ArcSwap<Made>,
+    user_from: UserNameSource,
+    configs: ArcSwap<TlsConfigs>,
 }
 
 impl fmt::Debug for Tls {
@@ -119,33 +119,36 @@ impl fmt::Debug for Tls {
 }
 
 /// An accepted connection, with its encryption status and the user authenticated by its client certificate.
-pub struct Accepted {
+pub struct AcceptedConnection {
     /// The stream, which carries decrypted data if TLS is used.
     pub stream: BoxStream,
     /// True if the connection uses TLS.
-    pub is_private: bool,
+    pub is_encrypted: bool,
     /// The user named by the client certificate, if any.
     pub user: Option<Arc<str>>,
 }
 
-fn certificates(pem: &[u8], fault: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    found.ok().filter(|found| !found.is_empty()).ok_or(TlsError::File(fault))
+fn parse_certificates(
+    pem: &[u8],
+    error_message: &'static str,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or(TlsError::File(error_message))
 }
 
 /// A certificate chain and its private key.
-type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Returns true if the first certificate in `pem` is valid for client authentication, or cannot be parsed.
 #[must_use]
-pub fn lets_in(pem: &[u8]) -> bool {
-    certificates(pem, "")
+pub fn pem_allows_client_auth(pem: &[u8]) -> bool {
+    parse_certificates(pem, "")
         .ok()
         .and_then(|chain| chain.into_iter().next())
-        .is_none_or(|own| is_for_clients(&own))
+        .is_none_or(|end_entity| allows_client_auth(&end_entity))
 }
 
-fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
+fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
     use x509_parser::prelude::{FromDer as _, X509Certificate};
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return true };
     let usage = certificate.extended_key_usage().ok().flatten();
@@ -154,59 +157,69 @@ fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
 
 impl TlsFiles {
     /// Returns the certificate chain and key that this broker presents to other brokers.
-    fn own(&self) -> Result<Pair, TlsError> {
-        let chain = certificates(&self.certificate, "tls.cert does not contain a PEM certificate")?;
+    fn broker_identity(&self) -> Result<ChainAndKey, TlsError> {
+        let chain = parse_certificates(&self.certificate, "tls.cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&self.key);
         Ok((chain, key.map_err(|_| TlsError::File("tls.key does not contain a PEM private key"))?))
     }
 
     /// Returns the certificate chain and key that this broker presents to clients.
-    fn shown(&self) -> Result<Pair, TlsError> {
-        let Some((certificate, key)) = &self.for_clients else { return self.own() };
-        let chain = certificates(certificate, "tls.clients_cert does not contain a PEM certificate")?;
+    fn client_facing_identity(&self) -> Result<ChainAndKey, TlsError> {
+        let Some((certificate, key)) = &self.for_clients else { return self.broker_identity() };
+        let chain = parse_certificates(certificate, "tls.clients_cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(key);
         Ok((chain, key.map_err(|_| TlsError::File("tls.clients_key does not contain a PEM private key"))?))
     }
 }
 
-impl Made {
+impl TlsConfigs {
     fn new(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(default_provider());
-        let (chain, key) = files.own()?;
-        let shown = files.shown()?;
+        let (chain, key) = files.broker_identity()?;
+        let client_facing = files.client_facing_identity()?;
         let mut roots = RootCertStore::empty();
-        for root in certificates(&files.authorities, "tls.ca does not contain a PEM certificate")? {
+        for root in parse_certificates(&files.authorities, "tls.ca does not contain a PEM certificate")? {
             roots.add(root)?;
         }
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let unfit = |_| TlsError::File("tls.ca cannot be used to verify certificates");
-        let server = |verifier, (chain, key): Pair| -> Result<ServerConfig, TlsError> {
+        let invalid_ca = |_| TlsError::File("tls.ca cannot be used to verify certificates");
+        let server = |verifier, (chain, key): ChainAndKey| -> Result<ServerConfig, TlsError> {
             Ok(ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(chain, key)?)
         };
-        let ends_ms = chain.iter().chain(&shown.0).filter_map(end_of).min().unwrap_or(i64::MAX);
+        let expires_ms =
+            chain.iter().chain(&client_facing.0).filter_map(certificate_expiry_ms).min().unwrap_or(i64::MAX);
         let inner = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let to_clients = files.for_clients.as_ref().and_then(|_| shown.0.first().cloned());
-        let judge = Arc::new(BrokerJudge(inner.build().map_err(unfit)?, to_clients));
-        let clients = server(verifier().allow_unauthenticated().build().map_err(unfit)?, shown)?;
-        let mut brokers = server(verifier().build().map_err(unfit)?, (chain.clone(), key.clone_key()))?;
-        brokers.alpn_protocols = vec![PEERS.into()];
-        let to_brokers = ClientConfig::builder_with_provider(provider.clone())
+        let client_facing_cert = files.for_clients.as_ref().and_then(|_| client_facing.0.first().cloned());
+        let broker_verifier =
+            Arc::new(BrokerCertVerifier(inner.build().map_err(invalid_ca)?, client_facing_cert));
+        let client_listener =
+            server(verifier().allow_unauthenticated().build().map_err(invalid_ca)?, client_facing)?;
+        let mut peer_listener =
+            server(verifier().build().map_err(invalid_ca)?, (chain.clone(), key.clone_key()))?;
+        peer_listener.alpn_protocols = vec![PEER_ALPN.into()];
+        let peer_connector = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?
             .dangerous()
-            .with_custom_certificate_verifier(judge.clone());
-        let mut to_brokers = if chain.first().is_none_or(is_for_clients) {
-            to_brokers.with_client_auth_cert(chain, key)?
+            .with_custom_certificate_verifier(broker_verifier.clone());
+        let mut peer_connector = if chain.first().is_none_or(allows_client_auth) {
+            peer_connector.with_client_auth_cert(chain, key)?
         } else {
             // The certificate is valid only for servers. A single broker connects only to itself, and its
             // client listeners do not require a client certificate.
-            to_brokers.with_no_client_auth()
+            peer_connector.with_no_client_auth()
         };
-        to_brokers.alpn_protocols = vec![PEERS.into()];
-        Ok(Self { clients, brokers, to_brokers: Arc::new(to_brokers), judge, ends_ms })
+        peer_connector.alpn_protocols = vec![PEER_ALPN.into()];
+        Ok(Self {
+            client_listener,
+            peer_listener,
+            peer_connector: Arc::new(peer_connector),
+            broker_verifier,
+            expires_ms,
+        })
     }
 }
 
@@ -215,23 +228,23 @@ impl Tls {
     ///
     /// # Errors
     /// Returns [`TlsError`] if the certificates or keys are invalid.
-    pub fn new(mode: TlsMode, user_from: UserFrom, files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { mode, user_from, made: ArcSwap::from_pointee(Made::new(files)?) })
+    pub fn new(mode: TlsMode, user_from: UserNameSource, files: &TlsFiles) -> Result<Self, TlsError> {
+        Ok(Self { mode, user_from, configs: ArcSwap::from_pointee(TlsConfigs::new(files)?) })
     }
 
     /// Replaces the certificates for new connections.
     ///
     /// # Errors
     /// Returns [`TlsError`] if the certificates or keys are invalid. The previous ones then remain in use.
-    pub fn renew(&self, files: &TlsFiles) -> Result<(), TlsError> {
-        self.made.store(Arc::new(Made::new(files)?));
+    pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
+        self.configs.store(Arc::new(TlsConfigs::new(files)?));
         Ok(())
     }
 
     /// Returns the earliest expiry time among the broker's certificates, including intermediates, as Unix
     /// time in milliseconds.
-    pub fn ends_ms(&self) -> i64 {
-        self.made.load().ends_ms
+    pub fn expires_ms(&self) -> i64 {
+        self.configs.load().expires_ms
     }
 
     /// Accepts a connection with TLS or, in mode `both`, in plaintext. `protocol` is the ALPN name of the
@@ -239,8 +252,8 @@ impl Tls {
     ///
     /// # Errors
     /// Returns an error if the handshake fails or times out.
-    pub async fn accept(&self, stream: BoxStream, protocol: &str) -> io::Result<Accepted> {
-        timeout(HANDSHAKE_WITHIN, self.greet(stream, protocol))
+    pub async fn accept(&self, stream: BoxStream, protocol: &str) -> io::Result<AcceptedConnection> {
+        timeout(HANDSHAKE_TIMEOUT, self.handshake(stream, protocol))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
@@ -250,93 +263,98 @@ impl Tls {
     ///
     /// # Errors
     /// If the handshake fails.
-    pub async fn visit(&self, stream: BoxStream, protocol: &str) -> io::Result<BoxStream> {
-        let mut config = ClientConfig::clone(&self.made.load().to_brokers);
+    pub async fn connect_to_broker(&self, stream: BoxStream, protocol: &str) -> io::Result<BoxStream> {
+        let mut config = ClientConfig::clone(&self.configs.load().peer_connector);
         config.alpn_protocols = vec![protocol.into()];
         let name = ServerName::try_from("altair").map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
     }
 
-    async fn greet(&self, mut stream: BoxStream, protocol: &str) -> io::Result<Accepted> {
+    async fn handshake(&self, mut stream: BoxStream, protocol: &str) -> io::Result<AcceptedConnection> {
         let mut first = [0];
         if stream.read(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let stream = Begun { first: Some(first[0]), stream };
-        if first != [HANDSHAKE] {
+        let stream = PeekedStream { first: Some(first[0]), stream };
+        if first != [TLS_HANDSHAKE_BYTE] {
             if self.mode == TlsMode::Required {
-                if protocol != PEERS {
-                    let _ = tell_plainly(stream).await;
+                if protocol != PEER_ALPN {
+                    let _ = reject_plaintext(stream).await;
                 }
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "this listener requires TLS"));
             }
-            return Ok(Accepted { stream: Box::new(stream), is_private: false, user: None });
+            return Ok(AcceptedConnection { stream: Box::new(stream), is_encrypted: false, user: None });
         }
-        let made = self.made.load_full();
-        let mut config = if protocol == PEERS { made.brokers.clone() } else { made.clients.clone() };
-        if protocol != PEERS {
+        let configs = self.configs.load_full();
+        let mut config = if protocol == PEER_ALPN {
+            configs.peer_listener.clone()
+        } else {
+            configs.client_listener.clone()
+        };
+        if protocol != PEER_ALPN {
             config.alpn_protocols = vec![protocol.into()];
         }
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        if protocol == PEERS {
-            made.judge.is_broker(shown)?;
+        let peer_chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if protocol == PEER_ALPN {
+            configs.broker_verifier.verify_broker(peer_chain)?;
         }
-        let user = shown.first().and_then(|shown| user_of(shown, self.user_from));
-        Ok(Accepted { stream: Box::new(stream), is_private: true, user })
+        let user = peer_chain.first().and_then(|certificate| certificate_user(certificate, self.user_from));
+        Ok(AcceptedConnection { stream: Box::new(stream), is_encrypted: true, user })
     }
 }
 
 /// The response to a plaintext client on a TLS-only listener. It is HTTP, but is human-readable whichever
 /// protocol the client uses.
-const ONLY_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\naltair-tls: required\r\ncontent-type: text/plain\r\n\
+const TLS_REQUIRED_RESPONSE: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\naltair-tls: required\r\ncontent-type: text/plain\r\n\
     content-length: 46\r\nconnection: close\r\n\r\nthis port speaks TLS only: use it, with https\n";
 
-async fn tell_plainly(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    stream.write_all(ONLY_TLS).await?;
+async fn reject_plaintext(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    stream.write_all(TLS_REQUIRED_RESPONSE).await?;
     stream.shutdown().await?;
     // Drain the input: closing a socket with unread data resets the connection, and the client would lose the
     // response.
-    let mut heard = [0; 1024];
-    while stream.read(&mut heard).await? > 0 {}
+    let mut discard = [0; 1024];
+    while stream.read(&mut discard).await? > 0 {}
     Ok(())
 }
 
 /// Returns a certificate's expiry time, as Unix time in milliseconds.
-fn end_of(certificate: &CertificateDer<'_>) -> Option<i64> {
+fn certificate_expiry_ms(certificate: &CertificateDer<'_>) -> Option<i64> {
     use x509_parser::prelude::{FromDer as _, X509Certificate};
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     Some(certificate.validity().not_after.timestamp().saturating_mul(1_000))
 }
 
-fn user_of(certificate: &CertificateDer<'_>, from: UserFrom) -> Option<Arc<str>> {
+fn certificate_user(certificate: &CertificateDer<'_>, from: UserNameSource) -> Option<Arc<str>> {
     use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
-    let found = match from {
-        UserFrom::Nothing => None,
-        UserFrom::CommonName => {
+    let user = match from {
+        UserNameSource::Disabled => None,
+        UserNameSource::CommonName => {
             certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok())
         }
-        UserFrom::Dns => names
+        UserNameSource::Dns => names
             .iter()
             .find_map(|name| if let GeneralName::DNSName(name) = name { Some(*name) } else { None }),
-        UserFrom::Email => names
+        UserNameSource::Email => names
             .iter()
             .find_map(|name| if let GeneralName::RFC822Name(name) = name { Some(*name) } else { None }),
     };
-    found.filter(|found| !found.is_empty()).map(Into::into)
+    user.filter(|user| !user.is_empty()).map(Into::into)
 }
 
 /// Verifies that a certificate belongs to a broker, ignoring host names. The separate client-facing
 /// certificate, if there is one, is also accepted, regardless of its issuer.
 #[derive(Debug)]
-struct BrokerJudge(Arc<WebPkiServerVerifier>, Option<CertificateDer<'static>>);
+struct BrokerCertVerifier(Arc<WebPkiServerVerifier>, Option<CertificateDer<'static>>);
 
-impl BrokerJudge {
-    fn is_broker(&self, shown: &[CertificateDer<'_>]) -> io::Result<()> {
-        let Some((own, between)) = shown.split_first() else {
+impl BrokerCertVerifier {
+    fn verify_broker(&self, peer_chain: &[CertificateDer<'_>]) -> io::Result<()> {
+        let Some((end_entity, intermediates)) = peer_chain.split_first() else {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "peer did not present a broker certificate",
@@ -344,7 +362,7 @@ impl BrokerJudge {
         };
         let now = UnixTime::now();
         let name = ServerName::try_from("altair").map_err(io::Error::other)?;
-        self.verify_server_cert(own, between, &name, &[], now).map(drop).map_err(|error| {
+        self.verify_server_cert(end_entity, intermediates, &name, &[], now).map(drop).map_err(|error| {
             io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 format!("peer certificate does not belong to a broker of this cluster: {error}"),
@@ -353,43 +371,43 @@ impl BrokerJudge {
     }
 }
 
-impl ServerCertVerifier for BrokerJudge {
+impl ServerCertVerifier for BrokerCertVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.1.as_ref() == Some(own) {
+        if self.1.as_ref() == Some(end_entity) {
             return Ok(ServerCertVerified::assertion());
         }
         // The name is verified last, so a name mismatch implies that all other checks passed.
-        match self.0.verify_server_cert(own, between, name, ocsp, now) {
+        match self.0.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
-            judged => judged,
+            result => result,
         }
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, own, signature)
+        self.0.verify_tls12_signature(message, end_entity, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, own, signature)
+        self.0.verify_tls13_signature(message, end_entity, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -424,7 +442,7 @@ impl Net for PeerNet {
         async move {
             let secured = async {
                 let stream = self.net.connect(addr, deadline).await?;
-                let connector = TlsConnector::from(self.tls.made.load().to_brokers.clone());
+                let connector = TlsConnector::from(self.tls.configs.load().peer_connector.clone());
                 let name = ServerName::try_from("altair").map_err(io::Error::other)?;
                 Ok::<_, io::Error>(Box::new(connector.connect(name, stream).await?) as BoxStream)
             };
@@ -457,8 +475,8 @@ impl Listener for PeerListener {
             let (stream, from) = self.inner.accept().await?;
             let tls = self.tls.clone();
             // Run the handshake lazily, so that it does not delay accepting the next connection.
-            let greeting = async move { Ok(tls.accept(stream, PEERS).await?.stream) }.boxed();
-            Ok((Box::new(Promised::Greeting(greeting)) as BoxStream, from))
+            let handshake = async move { Ok(tls.accept(stream, PEER_ALPN).await?.stream) }.boxed();
+            Ok((Box::new(HandshakingStream::Handshaking(handshake)) as BoxStream, from))
         }
         .boxed()
     }
@@ -469,30 +487,30 @@ impl Listener for PeerListener {
 }
 
 /// A stream that completes its TLS handshake on first use.
-enum Promised {
-    Greeting(BoxFuture<'static, io::Result<BoxStream>>),
+enum HandshakingStream {
+    Handshaking(BoxFuture<'static, io::Result<BoxStream>>),
     Open(BoxStream),
 }
 
-impl Promised {
+impl HandshakingStream {
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut BoxStream>>> {
-        if let Self::Greeting(greeting) = self {
-            match std::task::ready!(greeting.as_mut().poll(cx)) {
+        if let Self::Handshaking(handshake) = self {
+            match std::task::ready!(handshake.as_mut().poll(cx)) {
                 Ok(stream) => *self = Self::Open(stream),
                 Err(error) => {
-                    *self = Self::Greeting(ready(Err(error.kind().into())).boxed());
+                    *self = Self::Handshaking(ready(Err(error.kind().into())).boxed());
                     return Poll::Ready(Err(error));
                 }
             }
         }
         match self {
             Self::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Greeting(_) => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+            Self::Handshaking(_) => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
 }
 
-impl AsyncRead for Promised {
+impl AsyncRead for HandshakingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -502,7 +520,7 @@ impl AsyncRead for Promised {
     }
 }
 
-impl AsyncWrite for Promised {
+impl AsyncWrite for HandshakingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         std::task::ready!(self.poll_open(cx))?.poll_write(cx, buf)
     }
@@ -517,12 +535,12 @@ impl AsyncWrite for Promised {
 }
 
 /// A stream whose first byte was read to detect TLS, and is returned again by the first read.
-struct Begun {
+struct PeekedStream {
     first: Option<u8>,
     stream: BoxStream,
 }
 
-impl AsyncRead for Begun {
+impl AsyncRead for PeekedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -538,7 +556,7 @@ impl AsyncRead for Begun {
     }
 }
 
-impl AsyncWrite for Begun {
+impl AsyncWrite for PeekedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

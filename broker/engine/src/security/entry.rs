@@ -16,15 +16,15 @@ use serde_json::{Value, json};
 use wire::scram::Verifier;
 
 use super::quota::{Quota, QuotaKind, Quotas};
-use super::rule::{ROLE, Rule, Rules};
+use super::rule::{AclIndex, AclRule, ROLE_PREFIX};
 use crate::metadata::secret_text::SecretText;
 
 /// The prefix of every API key, so that people and secret scanners can recognize one.
-pub const KEY: &str = "altair_key_";
+pub const API_KEY_PREFIX: &str = "altair_key_";
 /// The prefix of every session token.
-pub const SESSION: &str = "altair_session_";
+pub const SESSION_PREFIX: &str = "altair_session_";
 /// Lifetime of a session, in milliseconds.
-pub const SESSION_MS: i64 = 12 * 3_600_000;
+pub const SESSION_TTL_MS: i64 = 12 * 3_600_000;
 
 /// A stored user account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct User {
 
 /// A stored API key, with which an application authenticates as a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub struct ApiKey {
     /// The user that the key authenticates as.
     pub user: String,
     /// The base64-encoded SHA-256 digest of the key. The key has 256 random bits, so it cannot be
@@ -59,12 +59,13 @@ pub struct Key {
     /// True for the initial administrator's bootstrap key, which is valid only until that user has a
     /// password.
     #[serde(default)]
-    pub is_first: bool,
+    #[serde(rename = "is_first")]
+    pub is_bootstrap: bool,
 }
 
 /// A session that was revoked by logging out before it expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndedSession {
+pub struct RevokedSession {
     /// The user that the session belonged to.
     pub user: String,
     /// The session's original expiry time, as Unix time in milliseconds. The revocation is kept until then.
@@ -74,15 +75,15 @@ pub struct EndedSession {
 /// The cluster-wide HMAC key that signs session tokens, so that any broker can verify a token issued by
 /// another.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal(String);
+pub struct SigningKey(String);
 
-impl fmt::Debug for Seal {
+impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SigningKey")
     }
 }
 
-impl Seal {
+impl SigningKey {
     /// Creates a key from random bytes.
     #[must_use]
     pub fn new(random: [u8; 32]) -> Self {
@@ -92,26 +93,26 @@ impl Seal {
     /// Computes an HMAC over `text`, domain-separated by `purpose`. Only brokers of this cluster can compute
     /// it.
     #[must_use]
-    pub fn code(&self, what: &str, text: &str) -> Vec<u8> {
+    pub fn mac(&self, purpose: &str, text: &str) -> Vec<u8> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
-        hmac::sign(&key, format!("{what}\0{text}").as_bytes()).as_ref().to_vec()
+        hmac::sign(&key, format!("{purpose}\0{text}").as_bytes()).as_ref().to_vec()
     }
 
     /// Issues a signed session token for a user who has logged in.
     #[must_use]
-    pub fn session(&self, user: &str, stamp: u64, until_ms: i64) -> String {
-        let told = format!("{stamp:x}.{until_ms}.{}", BASE64.encode(user));
-        let code = BASE64.encode(self.code("session", &told));
-        format!("{SESSION}{told}.{code}")
+    pub fn issue_session(&self, user: &str, stamp: u64, until_ms: i64) -> String {
+        let payload = format!("{stamp:x}.{until_ms}.{}", BASE64.encode(user));
+        let mac = BASE64.encode(self.mac("session", &payload));
+        format!("{SESSION_PREFIX}{payload}.{mac}")
     }
 
     /// Verifies a session token's signature, and returns its user, password stamp and expiry time.
     #[must_use]
-    pub fn open_session(&self, text: &str) -> Option<(String, u64, i64)> {
-        let (told, code) = text.strip_prefix(SESSION)?.rsplit_once('.')?;
-        let code = BASE64.decode(code).ok()?;
-        constant_time::verify_slices_are_equal(&code, &self.code("session", told)).ok()?;
-        let mut fields = told.split('.');
+    pub fn verify_session(&self, text: &str) -> Option<(String, u64, i64)> {
+        let (payload, mac) = text.strip_prefix(SESSION_PREFIX)?.rsplit_once('.')?;
+        let mac = BASE64.decode(mac).ok()?;
+        constant_time::verify_slices_are_equal(&mac, &self.mac("session", payload)).ok()?;
+        let mut fields = payload.split('.');
         let stamp = u64::from_str_radix(fields.next()?, 16).ok()?;
         let until_ms = fields.next()?.parse().ok()?;
         let user = String::from_utf8(BASE64.decode(fields.next()?).ok()?).ok()?;
@@ -122,52 +123,55 @@ impl Seal {
 /// One entry of the stored security state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Entry {
+pub enum SecurityEntry {
     /// A user, stored at `user/NAME`.
     User(User),
     /// An ACL, stored at `rule/ID`.
-    Rule(Rule),
+    Rule(AclRule),
     /// An API key, stored at `key/ID`.
-    Key(Key),
+    Key(ApiKey),
     /// The session signing key, stored at `seal`.
-    Seal(Seal),
+    #[serde(rename = "seal")]
+    SigningKey(SigningKey),
     /// A quota, stored at `quota/KIND/NAME`.
     Quota(Quota),
     /// A revoked session, stored at `ended/ID`.
-    Ended(EndedSession),
+    #[serde(rename = "ended")]
+    Revoked(RevokedSession),
     /// The time since which idempotency keys are scoped per user, as Unix time in milliseconds. Stored at
     /// `keys-own`.
-    KeysOwn(i64),
+    #[serde(rename = "keys_own")]
+    PerUserKeysSince(i64),
 }
 
 /// Path of the entry that records since when idempotency keys are scoped per user.
-pub const KEYS_OWN: &str = "keys-own";
+pub const PER_USER_KEYS_PATH: &str = "keys-own";
 
 /// Path of the session signing key's entry.
-pub const SEAL: &str = "seal";
+pub const SIGNING_KEY_PATH: &str = "seal";
 
 /// Returns the path of a user's entry.
 #[must_use]
-pub fn user_at(name: &str) -> String {
+pub fn user_path(name: &str) -> String {
     format!("user/{name}")
 }
 
 /// Returns the path of an API key's entry.
 #[must_use]
-pub fn key_at(id: &str) -> String {
+pub fn api_key_path(id: &str) -> String {
     format!("key/{id}")
 }
 
 /// Returns the path of a revoked session's entry.
 #[must_use]
-pub fn ended_at(id: &str) -> String {
+pub fn revoked_session_path(id: &str) -> String {
     format!("ended/{id}")
 }
 
 /// The pseudo session ID of a user's revocation cutoff, which revokes all of their sessions that expire no
 /// later than it does. No real session ID starts with `@`.
 #[must_use]
-pub fn ended_before(user: &str) -> String {
+pub fn revocation_cutoff_id(user: &str) -> String {
     format!("@{user}")
 }
 
@@ -179,19 +183,19 @@ pub fn session_id(session: &str) -> String {
 
 /// Returns the path of a quota's entry.
 #[must_use]
-pub fn quota_at(kind: QuotaKind, name: &str) -> String {
+pub fn quota_path(kind: QuotaKind, name: &str) -> String {
     format!("quota/{}/{name}", kind.name())
 }
 
 /// Returns the path of an ACL's entry. Identical ACLs have the same path.
 #[must_use]
-pub fn rule_at(rule: &Rule) -> String {
-    format!("rule/{}", rule_id(rule))
+pub fn acl_path(rule: &AclRule) -> String {
+    format!("rule/{}", acl_id(rule))
 }
 
 /// An ACL's ID, which is derived from its content and used to delete it.
 #[must_use]
-pub fn rule_id(rule: &Rule) -> String {
+pub fn acl_id(rule: &AclRule) -> String {
     let text = serde_json::to_string(rule).unwrap_or_default();
     digest::digest(&digest::SHA256, text.as_bytes())
         .as_ref()
@@ -208,132 +212,137 @@ pub fn key_digest(key: &str) -> String {
 }
 
 /// A copy-on-write map by name. Unchanged values are shared between copies.
-type Shared<T> = Arc<BTreeMap<String, Arc<T>>>;
+type SharedMap<T> = Arc<BTreeMap<String, Arc<T>>>;
 
 /// The parsed security state of the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Vault {
+pub struct SecurityState {
     /// Users by name.
-    pub users: Shared<User>,
+    pub users: SharedMap<User>,
     /// ACLs by ID.
-    pub rules: Shared<Rule>,
+    pub acls: SharedMap<AclRule>,
     /// API keys by ID.
-    pub keys: Shared<Key>,
+    pub api_keys: SharedMap<ApiKey>,
     /// Revoked sessions by ID.
-    pub ended: Shared<EndedSession>,
+    pub revoked_sessions: SharedMap<RevokedSession>,
     /// The time since which idempotency keys are scoped per user, as Unix time in milliseconds. Set only on
     /// clusters that were upgraded to per-user keys.
-    pub keys_own_since_ms: Option<i64>,
+    pub per_user_keys_since_ms: Option<i64>,
     /// The session signing key. It exists as soon as there is a user.
-    pub seal: Option<Seal>,
+    pub signing_key: Option<SigningKey>,
     /// The ACLs, indexed for authorization.
-    pub arranged: Rules,
+    pub acl_index: AclIndex,
     /// All quotas.
     pub quotas: Quotas,
     /// The roles of each user, prefixed with `role:`.
-    pub roles: Shared<Vec<String>>,
+    pub roles: SharedMap<Vec<String>>,
 }
 
 /// Compares two sets of raw entries. Returns each changed path with its new text, or `None` if it was
 /// removed.
 #[must_use]
-pub fn differences<'t>(
+pub fn diff_entries<'t>(
     before: &'t BTreeMap<String, SecretText>,
     after: &'t BTreeMap<String, SecretText>,
 ) -> Vec<(&'t str, Option<&'t SecretText>)> {
-    let (mut old, mut found) = (before.iter().peekable(), Vec::new());
-    for (at, text) in after {
-        while let Some((gone, _)) = old.next_if(|(known, _)| *known < at) {
-            found.push((gone.as_str(), None));
+    let (mut old, mut changes) = (before.iter().peekable(), Vec::new());
+    for (path, text) in after {
+        while let Some((removed, _)) = old.next_if(|(previous, _)| *previous < path) {
+            changes.push((removed.as_str(), None));
         }
-        if old.next_if(|(known, _)| *known == at).is_none_or(|(_, known)| known != text) {
-            found.push((at.as_str(), Some(text)));
+        if old.next_if(|(previous, _)| *previous == path).is_none_or(|(_, previous)| previous != text) {
+            changes.push((path.as_str(), Some(text)));
         }
     }
-    found.extend(old.map(|(gone, _)| (gone.as_str(), None)));
-    found
+    changes.extend(old.map(|(removed, _)| (removed.as_str(), None)));
+    changes
 }
 
-fn set<T>(all: &mut Shared<T>, id: &str, value: T) {
+fn set<T>(all: &mut SharedMap<T>, id: &str, value: T) {
     Arc::make_mut(all).insert(id.to_owned(), Arc::new(value));
 }
 
-fn unset<T>(all: &mut Shared<T>, id: &str) -> Option<Arc<T>> {
+fn unset<T>(all: &mut SharedMap<T>, id: &str) -> Option<Arc<T>> {
     if all.contains_key(id) { Arc::make_mut(all).remove(id) } else { None }
 }
 
-impl Vault {
+impl SecurityState {
     /// The entry at `path` as JSON for the audit log, without any secrets.
     #[must_use]
-    pub fn shown(&self, at: &str) -> Value {
-        let Some((kind, id)) = at.split_once('/') else { return Value::Null };
-        let shown = match kind {
+    pub fn redacted_entry(&self, path: &str) -> Value {
+        let Some((kind, id)) = path.split_once('/') else { return Value::Null };
+        let value = match kind {
             "user" => self.users.get(id).map(|user| {
                 json!({ "roles": user.roles, "has_password": !user.verifiers.is_empty(), "stamp": format!("{:x}", user.stamp) })
             }),
-            "rule" => self.rules.get(id).map(|rule| Value::String(rule.to_string())),
-            "key" => self.keys.get(id).map(
+            "rule" => self.acls.get(id).map(|rule| Value::String(rule.to_string())),
+            "key" => self.api_keys.get(id).map(
                 |key| json!({ "user": key.user, "note": key.note, "expires_ms": key.expires_ms }),
             ),
             "quota" => {
-                let quota = self.quotas.all().find(|quota| quota_at(quota.kind, &quota.name) == at);
+                let quota = self.quotas.all().find(|quota| quota_path(quota.kind, &quota.name) == path);
                 quota.and_then(|quota| serde_json::to_value(quota).ok())
             }
             _ => None,
         };
-        shown.unwrap_or_default()
+        value.unwrap_or_default()
     }
 
     /// Returns a copy with the changed entries applied. Unchanged entries are not parsed again.
     #[must_use]
-    pub fn with<'t>(&self, changes: impl IntoIterator<Item = (&'t str, Option<&'t SecretText>)>) -> Self {
-        let mut vault = self.clone();
+    pub fn with_changes<'t>(
+        &self,
+        changes: impl IntoIterator<Item = (&'t str, Option<&'t SecretText>)>,
+    ) -> Self {
+        let mut state = self.clone();
         // The principals whose ACLs have changed.
-        let mut whose = BTreeSet::new();
-        for (at, text) in changes {
-            whose.extend(vault.forget(at).map(|rule| rule.who.clone()));
+        let mut changed_principals = BTreeSet::new();
+        for (path, text) in changes {
+            changed_principals.extend(state.remove_entry(path).map(|rule| rule.principal.clone()));
             let Some(text) = text else { continue };
-            let id = at.split_once('/').map_or("", |(_, id)| id);
+            let id = path.split_once('/').map_or("", |(_, id)| id);
             match serde_json::from_str(&text.0) {
-                Ok(Entry::User(user)) => {
-                    let roles = user.roles.iter().map(|role| format!("{ROLE}{role}")).collect();
-                    set(&mut vault.roles, id, roles);
-                    set(&mut vault.users, id, user);
+                Ok(SecurityEntry::User(user)) => {
+                    let roles = user.roles.iter().map(|role| format!("{ROLE_PREFIX}{role}")).collect();
+                    set(&mut state.roles, id, roles);
+                    set(&mut state.users, id, user);
                 }
-                Ok(Entry::Rule(rule)) => {
-                    whose.insert(rule.who.clone());
-                    set(&mut vault.rules, id, rule);
+                Ok(SecurityEntry::Rule(rule)) => {
+                    changed_principals.insert(rule.principal.clone());
+                    set(&mut state.acls, id, rule);
                 }
-                Ok(Entry::Key(key)) => set(&mut vault.keys, id, key),
-                Ok(Entry::Ended(ended)) => set(&mut vault.ended, id, ended),
-                Ok(Entry::Seal(seal)) => vault.seal = Some(seal),
-                Ok(Entry::KeysOwn(since_ms)) => vault.keys_own_since_ms = Some(since_ms),
-                Ok(Entry::Quota(quota)) => vault.quotas.insert(quota),
+                Ok(SecurityEntry::Key(key)) => set(&mut state.api_keys, id, key),
+                Ok(SecurityEntry::Revoked(revoked)) => set(&mut state.revoked_sessions, id, revoked),
+                Ok(SecurityEntry::SigningKey(signing_key)) => state.signing_key = Some(signing_key),
+                Ok(SecurityEntry::PerUserKeysSince(since_ms)) => {
+                    state.per_user_keys_since_ms = Some(since_ms)
+                }
+                Ok(SecurityEntry::Quota(quota)) => state.quotas.insert(quota),
                 // The entry was written by a newer broker.
-                Err(_) => tracing::debug!(%at, "ignoring unrecognized security entry"),
+                Err(_) => tracing::debug!(at = %path, "ignoring unrecognized security entry"),
             }
         }
-        if !whose.is_empty() {
-            vault.arranged.replace(&whose, vault.rules.values());
+        if !changed_principals.is_empty() {
+            state.acl_index.reindex(&changed_principals, state.acls.values());
         }
-        vault
+        state
     }
 
     /// Removes the entry at `path`, and returns it if it was an ACL.
-    fn forget(&mut self, at: &str) -> Option<Arc<Rule>> {
-        if at == SEAL {
-            self.seal = None;
+    fn remove_entry(&mut self, path: &str) -> Option<Arc<AclRule>> {
+        if path == SIGNING_KEY_PATH {
+            self.signing_key = None;
         }
-        let (kind, id) = at.split_once('/')?;
+        let (kind, id) = path.split_once('/')?;
         match kind {
             "user" => {
                 unset(&mut self.roles, id);
                 unset(&mut self.users, id);
             }
-            "rule" => return unset(&mut self.rules, id),
-            "key" => _ = unset(&mut self.keys, id),
-            "ended" => _ = unset(&mut self.ended, id),
-            "quota" => self.quotas.retain(|quota| quota_at(quota.kind, &quota.name) != at),
+            "rule" => return unset(&mut self.acls, id),
+            "key" => _ = unset(&mut self.api_keys, id),
+            "ended" => _ = unset(&mut self.revoked_sessions, id),
+            "quota" => self.quotas.retain(|quota| quota_path(quota.kind, &quota.name) != path),
             _ => {}
         }
         None
@@ -345,105 +354,108 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::security::rule::{ANY, ResourceKind, Right};
+    use crate::security::rule::{AclOperation, ResourceKind, WILDCARD};
 
     #[test]
-    fn a_session_is_good_at_each_broker_and_cannot_be_changed() {
-        let seal = Seal::new([7; 32]);
-        let session = seal.session("alice.b", 0xab, 99);
-        assert_eq!(seal.open_session(&session), Some(("alice.b".into(), 0xab, 99)));
-        assert_eq!(Seal::new([8; 32]).open_session(&session), None);
-        for at in SESSION.len()..session.len() {
-            let mut other = session.clone().into_bytes();
-            other[at] = if other[at] == b'x' { b'y' } else { b'x' };
-            let other = String::from_utf8(other).unwrap();
+    fn session_token_verifies_only_with_same_key_and_unmodified() {
+        let signing_key = SigningKey::new([7; 32]);
+        let session = signing_key.issue_session("alice.b", 0xab, 99);
+        assert_eq!(signing_key.verify_session(&session), Some(("alice.b".into(), 0xab, 99)));
+        assert_eq!(SigningKey::new([8; 32]).verify_session(&session), None);
+        for index in SESSION_PREFIX.len()..session.len() {
+            let mut tampered = session.clone().into_bytes();
+            tampered[index] = if tampered[index] == b'x' { b'y' } else { b'x' };
+            let tampered = String::from_utf8(tampered).unwrap();
             // The last base64 character may contain unused bits.
-            assert!(seal.open_session(&other).is_none() || at + 1 == session.len(), "{at}");
+            assert!(signing_key.verify_session(&tampered).is_none() || index + 1 == session.len(), "{index}");
         }
-        assert!(!format!("{seal:?}").contains("Bw"));
+        assert!(!format!("{signing_key:?}").contains("Bw"));
     }
 
     #[test]
-    fn what_a_newer_broker_wrote_is_left_alone() {
-        let rule = Rule {
-            who: "alice".into(),
+    fn unknown_entry_from_newer_broker_is_ignored() {
+        let rule = AclRule {
+            principal: "alice".into(),
             kind: ResourceKind::Topic,
             name: "orders".into(),
             prefix: false,
-            right: Right::Read,
+            permission: AclOperation::Read,
             allow: true,
-            host: ANY.into(),
+            host: WILDCARD.into(),
         };
-        let text = SecretText(serde_json::to_string(&Entry::Rule(rule.clone())).unwrap());
-        let later = SecretText(r#"{"passkey":{"id":7}}"#.into());
-        let vault = Vault::default().with([(&*rule_at(&rule), Some(&text)), ("passkey/1", Some(&later))]);
-        assert_eq!(vault.rules.values().map(|rule| (**rule).clone()).collect::<Vec<_>>(), [rule]);
-        assert!(vault.users.is_empty());
+        let text = SecretText(serde_json::to_string(&SecurityEntry::Rule(rule.clone())).unwrap());
+        let unknown = SecretText(r#"{"passkey":{"id":7}}"#.into());
+        let state = SecurityState::default()
+            .with_changes([(&*acl_path(&rule), Some(&text)), ("passkey/1", Some(&unknown))]);
+        assert_eq!(state.acls.values().map(|rule| (**rule).clone()).collect::<Vec<_>>(), [rule]);
+        assert!(state.users.is_empty());
     }
 
-    fn entry(at: u8, value: u8) -> (String, SecretText) {
-        let who = ["alice", "role:ops", "*"][usize::from(value % 3)].to_owned();
-        let (at, entry) = match at % 5 {
+    fn entry(seed: u8, value: u8) -> (String, SecretText) {
+        let principal = ["alice", "role:ops", "*"][usize::from(value % 3)].to_owned();
+        let (path, entry) = match seed % 5 {
             0 => {
-                let user = User { stamp: value.into(), verifiers: vec![], roles: vec![who], created_ms: 0 };
-                (user_at(&format!("user{at}")), Entry::User(user))
+                let user =
+                    User { stamp: value.into(), verifiers: vec![], roles: vec![principal], created_ms: 0 };
+                (user_path(&format!("user{seed}")), SecurityEntry::User(user))
             }
             1 => {
-                let key = Key {
-                    user: who,
+                let key = ApiKey {
+                    user: principal,
                     digest: String::new(),
                     created_ms: 0,
                     expires_ms: None,
                     note: String::new(),
-                    is_first: false,
+                    is_bootstrap: false,
                 };
-                (key_at(&at.to_string()), Entry::Key(key))
+                (api_key_path(&seed.to_string()), SecurityEntry::Key(key))
             }
             2 => {
                 let quota = Quota {
                     kind: QuotaKind::User,
-                    name: at.to_string(),
+                    name: seed.to_string(),
                     produced: Some(value.into()),
                     fetched: None,
                     requests: None,
                     connections: None,
                 };
-                (quota_at(quota.kind, &quota.name), Entry::Quota(quota))
+                (quota_path(quota.kind, &quota.name), SecurityEntry::Quota(quota))
             }
             _ => {
-                let (kind, right, name) = (ResourceKind::Topic, Right::Read, format!("t{}", at % 7));
-                let rule = Rule {
-                    who,
+                let (kind, permission, name) =
+                    (ResourceKind::Topic, AclOperation::Read, format!("t{}", seed % 7));
+                let rule = AclRule {
+                    principal,
                     kind,
                     name,
-                    prefix: at.is_multiple_of(2),
-                    right,
+                    prefix: seed.is_multiple_of(2),
+                    permission,
                     allow: !value.is_multiple_of(4),
-                    host: ANY.into(),
+                    host: WILDCARD.into(),
                 };
-                (format!("rule/{at}"), Entry::Rule(rule))
+                (format!("rule/{seed}"), SecurityEntry::Rule(rule))
             }
         };
-        (at, SecretText(serde_json::to_string(&entry).unwrap()))
+        (path, SecretText(serde_json::to_string(&entry).unwrap()))
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
         #[test]
-        fn reading_what_changed_gives_the_same_as_reading_all(
+        fn incremental_update_equals_full_parse(
             before in prop::collection::vec((0..40_u8, any::<u8>()), 0..30),
             after in prop::collection::vec((0..40_u8, any::<u8>()), 0..30),
         ) {
             let texts = |all: Vec<(u8, u8)>| -> BTreeMap<_, _> {
                 all.into_iter().map(|(at, value)| entry(at, value)).collect()
             };
-            let (before, after, nothing) = (texts(before), texts(after), BTreeMap::new());
-            let changed = differences(&before, &after);
+            let (before, after, empty) = (texts(before), texts(after), BTreeMap::new());
+            let changed = diff_entries(&before, &after);
             let same = after.iter().filter(|(at, text)| before.get(*at) == Some(*text)).count();
             prop_assert!(changed.iter().filter(|(_, text)| text.is_some()).count() == after.len() - same);
-            let step = Vault::default().with(differences(&nothing, &before)).with(changed);
-            let whole = Vault::default().with(differences(&nothing, &after));
-            prop_assert_eq!(format!("{step:?}"), format!("{whole:?}"));
+            let incremental = SecurityState::default().with_changes(diff_entries(&empty, &before)).with_changes(changed);
+            let full = SecurityState::default().with_changes(diff_entries(&empty, &after));
+            prop_assert_eq!(format!("{incremental:?}"), format!("{full:?}"));
         }
     }
 }

@@ -8,11 +8,13 @@ mod rule;
 mod signature;
 
 pub use entry::{
-    EndedSession, Entry, KEY, KEYS_OWN, Key, SEAL, SESSION, SESSION_MS, Seal, User, Vault, differences,
-    ended_at, ended_before, key_at, key_digest, quota_at, rule_at, rule_id, session_id, user_at,
+    API_KEY_PREFIX, ApiKey, PER_USER_KEYS_PATH, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS,
+    SIGNING_KEY_PATH, SecurityEntry, SecurityState, SigningKey, User, acl_id, acl_path, api_key_path,
+    diff_entries, key_digest, quota_path, revocation_cutoff_id, revoked_session_path, session_id, user_path,
 };
-pub use issuer::{Bearer, Issuer, IssuerConfig, NoToken, is_token};
-pub use quota::{Balance, Meter, Quota, QuotaKind, Quotas};
+pub use issuer::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
+pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
 pub use rule::{
-    ADMIN, ANY, Decision, Hosts, NoHost, Question, ROLE, ResourceKind, Right, Rule, Rules, is_user,
+    ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, HostPattern,
+    InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
 };

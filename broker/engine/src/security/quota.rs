@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rule::ANY;
+use super::rule::WILDCARD;
 
 /// The type of entity that a quota applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub enum QuotaKind {
 
 impl QuotaKind {
     /// All quota kinds.
-    pub const EVERY: [Self; 3] = [Self::User, Self::Client, Self::Topic];
+    pub const ALL: [Self; 3] = [Self::User, Self::Client, Self::Topic];
 
     /// The name shown to users.
     #[must_use]
@@ -36,7 +36,7 @@ impl QuotaKind {
 
 /// The quantity that a rate quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Meter {
+pub enum QuotaMetric {
     /// Bytes of produced records.
     Produced,
     /// Bytes of fetched records.
@@ -75,26 +75,26 @@ impl Quota {
 
     /// The per-second limit for `metric`, if one is set.
     #[must_use]
-    pub fn rate(&self, meter: Meter) -> Option<u64> {
-        match meter {
-            Meter::Produced => self.produced,
-            Meter::Fetched => self.fetched,
-            Meter::Requests => self.requests,
+    pub fn rate(&self, metric: QuotaMetric) -> Option<u64> {
+        match metric {
+            QuotaMetric::Produced => self.produced,
+            QuotaMetric::Fetched => self.fetched,
+            QuotaMetric::Requests => self.requests,
         }
     }
 
     /// Sets the per-second limit for `metric`. `None` removes the limit.
-    pub fn set_rate(&mut self, meter: Meter, rate: Option<u64>) {
-        match meter {
-            Meter::Produced => self.produced = rate,
-            Meter::Fetched => self.fetched = rate,
-            Meter::Requests => self.requests = rate,
+    pub fn set_rate(&mut self, metric: QuotaMetric, rate: Option<u64>) {
+        match metric {
+            QuotaMetric::Produced => self.produced = rate,
+            QuotaMetric::Fetched => self.fetched = rate,
+            QuotaMetric::Requests => self.requests = rate,
         }
     }
 
     /// True if no limit is set.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub fn has_no_limits(&self) -> bool {
         let rates = [self.produced, self.fetched, self.requests];
         rates.iter().all(Option::is_none) && self.connections.is_none()
     }
@@ -117,9 +117,9 @@ impl Quotas {
     }
 
     /// Keeps only the quotas for which `keep` returns true.
-    pub fn retain(&mut self, fits: impl Fn(&Quota) -> bool) {
-        self.0.values_mut().for_each(|named| named.retain(|_, quota| fits(quota)));
-        self.0.retain(|_, named| !named.is_empty());
+    pub fn retain(&mut self, keep: impl Fn(&Quota) -> bool) {
+        self.0.values_mut().for_each(|by_name| by_name.retain(|_, quota| keep(quota)));
+        self.0.retain(|_, by_name| !by_name.is_empty());
     }
 
     /// Iterates over all quotas.
@@ -131,35 +131,35 @@ impl Quotas {
     /// name does not lift the defaults of the others. An empty name has no limits.
     #[must_use]
     pub fn resolve<T>(&self, kind: QuotaKind, name: &str, limit: impl Fn(&Quota) -> Option<T>) -> Option<T> {
-        let named = self.0.get(&kind).filter(|_| !name.is_empty())?;
-        [name, ANY].into_iter().find_map(|name| limit(named.get(name)?))
+        let by_name = self.0.get(&kind).filter(|_| !name.is_empty())?;
+        [name, WILDCARD].into_iter().find_map(|name| limit(by_name.get(name)?))
     }
 }
 
 /// The wait time reported if the rate is zero.
-const NEVER: Duration = Duration::from_secs(60);
+const ZERO_RATE_WAIT: Duration = Duration::from_secs(60);
 
 /// A token bucket that refills at `rate` per second and holds up to one second's worth. A request may
 /// overdraw it.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Balance {
-    left: f64,
+pub struct TokenBucket {
+    tokens: f64,
     rate: f64,
-    at: Duration,
+    refilled_at: Duration,
 }
 
-impl Balance {
+impl TokenBucket {
     /// Creates a full bucket.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
     pub fn new(rate: u64, now: Duration) -> Self {
-        Self { left: rate as f64, rate: rate as f64, at: now }
+        Self { tokens: rate as f64, rate: rate as f64, refilled_at: now }
     }
 
     /// True if the bucket has refilled completely, and so is equivalent to a new one.
     #[must_use]
     pub fn is_full(&self, now: Duration) -> bool {
-        self.left + self.rate * now.saturating_sub(self.at).as_secs_f64() >= self.rate
+        self.tokens + self.rate * now.saturating_sub(self.refilled_at).as_secs_f64() >= self.rate
     }
 
     /// Refills the bucket and consumes `amount`, which may overdraw it.
@@ -167,36 +167,36 @@ impl Balance {
     /// # Errors
     /// If the bucket is empty, consumes nothing and returns the time until a token is available.
     #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
-    pub fn take(&mut self, rate: u64, amount: u64, now: Duration) -> Result<(), Duration> {
+    pub fn try_consume(&mut self, rate: u64, amount: u64, now: Duration) -> Result<(), Duration> {
         if rate == 0 {
-            return Err(NEVER);
+            return Err(ZERO_RATE_WAIT);
         }
         let rate = rate as f64;
         self.rate = rate;
-        let passed = now.saturating_sub(self.at).as_secs_f64();
-        (self.left, self.at) = (rate.min(self.left + rate * passed), now);
-        let wait = self.wait();
+        let elapsed = now.saturating_sub(self.refilled_at).as_secs_f64();
+        (self.tokens, self.refilled_at) = (rate.min(self.tokens + rate * elapsed), now);
+        let wait = self.wait_time();
         if !wait.is_zero() {
             return Err(wait);
         }
-        self.left -= amount as f64;
+        self.tokens -= amount as f64;
         Ok(())
     }
 
     /// The time until a token is available, or zero if one is available already.
     #[must_use]
-    pub fn wait(&self) -> Duration {
-        if self.left >= 1.0 {
+    pub fn wait_time(&self) -> Duration {
+        if self.tokens >= 1.0 {
             return Duration::ZERO;
         }
-        let wait = Duration::try_from_secs_f64((1.0 - self.left) / self.rate).unwrap_or(Duration::MAX);
+        let wait = Duration::try_from_secs_f64((1.0 - self.tokens) / self.rate).unwrap_or(Duration::MAX);
         wait.max(Duration::from_millis(1))
     }
 
     /// Consumes `amount` unconditionally, for usage that has already occurred.
     #[expect(clippy::cast_precision_loss, reason = "no single read reaches 2^53 bytes")]
     pub fn charge(&mut self, amount: u64) {
-        self.left -= amount as f64;
+        self.tokens -= amount as f64;
     }
 }
 
@@ -209,7 +209,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_name_has_its_own_quota_or_that_for_all() {
+    fn named_quota_overrides_default() {
         let quota = |name: &str, requests| Quota {
             kind: QuotaKind::User,
             name: name.into(),
@@ -220,41 +220,47 @@ mod tests {
         };
         let mut quotas = Quotas::default();
         assert!(quotas.is_empty());
-        for quota in [quota(ANY, 1), quota("alice", 2), quota("alice", 3)] {
+        for quota in [quota(WILDCARD, 1), quota("alice", 2), quota("alice", 3)] {
             quotas.insert(quota);
         }
-        let of = |kind, name| quotas.resolve(kind, name, |quota| quota.rate(Meter::Requests));
-        assert_eq!((of(QuotaKind::User, "alice"), of(QuotaKind::User, "bob")), (Some(3), Some(1)));
-        assert_eq!((of(QuotaKind::User, ""), of(QuotaKind::Topic, "alice")), (None, None));
+        let request_rate = |kind, name| quotas.resolve(kind, name, |quota| quota.rate(QuotaMetric::Requests));
+        assert_eq!(
+            (request_rate(QuotaKind::User, "alice"), request_rate(QuotaKind::User, "bob")),
+            (Some(3), Some(1))
+        );
+        assert_eq!(
+            (request_rate(QuotaKind::User, ""), request_rate(QuotaKind::Topic, "alice")),
+            (None, None)
+        );
     }
 
     #[test]
     fn each_limit_falls_back_to_the_default_separately() {
         let mut quotas = Quotas::default();
-        let default = Quota::new(QuotaKind::User, ANY.into());
+        let default = Quota::new(QuotaKind::User, WILDCARD.into());
         quotas.insert(Quota { produced: Some(20), fetched: Some(30), connections: Some(2), ..default });
         quotas.insert(Quota { fetched: Some(5_000), ..Quota::new(QuotaKind::User, "anna".into()) });
-        let rate = |meter| quotas.resolve(QuotaKind::User, "anna", |quota| quota.rate(meter));
+        let rate = |metric| quotas.resolve(QuotaKind::User, "anna", |quota| quota.rate(metric));
         assert_eq!(
-            [Meter::Produced, Meter::Fetched, Meter::Requests].map(rate),
+            [QuotaMetric::Produced, QuotaMetric::Fetched, QuotaMetric::Requests].map(rate),
             [Some(20), Some(5_000), None]
         );
         assert_eq!(quotas.resolve(QuotaKind::User, "anna", |quota| quota.connections), Some(2));
     }
 
     #[test]
-    fn something_larger_than_a_second_gives_passes_and_is_waited_for_afterwards() {
-        let mut balance = Balance::new(100, Duration::ZERO);
-        assert_eq!(balance.take(100, 350, Duration::ZERO), Ok(()));
-        let wait = balance.take(100, 1, Duration::ZERO).unwrap_err();
+    fn oversized_request_is_allowed_and_delays_later_requests() {
+        let mut bucket = TokenBucket::new(100, Duration::ZERO);
+        assert_eq!(bucket.try_consume(100, 350, Duration::ZERO), Ok(()));
+        let wait = bucket.try_consume(100, 1, Duration::ZERO).unwrap_err();
         assert_eq!(wait.as_millis(), 2_510);
-        assert!(balance.take(100, 1, 2 * SECOND).is_err());
-        assert_eq!(balance.take(100, 1, 3 * SECOND), Ok(()));
-        let mut single = Balance::new(1, Duration::ZERO);
-        assert_eq!(single.take(1, 1, Duration::ZERO), Ok(()));
-        assert!(single.take(1, 1, SECOND / 2).is_err() && single.take(1, 1, SECOND).is_ok());
+        assert!(bucket.try_consume(100, 1, 2 * SECOND).is_err());
+        assert_eq!(bucket.try_consume(100, 1, 3 * SECOND), Ok(()));
+        let mut single = TokenBucket::new(1, Duration::ZERO);
+        assert_eq!(single.try_consume(1, 1, Duration::ZERO), Ok(()));
+        assert!(single.try_consume(1, 1, SECOND / 2).is_err() && single.try_consume(1, 1, SECOND).is_ok());
         assert!(
-            Balance::new(0, Duration::ZERO).take(0, 1, SECOND).is_err(),
+            TokenBucket::new(0, Duration::ZERO).try_consume(0, 1, SECOND).is_err(),
             "a rate of 0 rejects everything"
         );
     }
@@ -262,14 +268,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
         #[test]
-        fn whoever_waits_as_told_gets_the_rate_and_no_more(
+        fn client_that_honors_wait_times_does_not_exceed_rate(
             rate in 1..10_000_u64, amounts in prop::collection::vec(1..20_000_u64, 1..50)
         ) {
-            let (mut balance, mut now, mut taken) = (Balance::new(rate, Duration::ZERO), Duration::ZERO, 0);
+            let (mut balance, mut now, mut taken) = (TokenBucket::new(rate, Duration::ZERO), Duration::ZERO, 0);
             for amount in amounts {
-                if let Err(wait) = balance.take(rate, amount, now) {
+                if let Err(wait) = balance.try_consume(rate, amount, now) {
                     now += wait + Duration::from_micros(1);
-                    prop_assert_eq!(balance.take(rate, amount, now), Ok(()));
+                    prop_assert_eq!(balance.try_consume(rate, amount, now), Ok(()));
                 }
                 taken += amount;
                 // One request may overdraw the bucket.

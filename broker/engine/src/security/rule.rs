@@ -13,26 +13,26 @@ use serde::{Deserialize, Serialize};
 use wire::topic_name;
 
 /// The wildcard that matches any principal, resource or host.
-pub const ANY: &str = "*";
+pub const WILDCARD: &str = "*";
 /// The prefix that distinguishes roles from users in a principal name.
-pub const ROLE: &str = "role:";
+pub const ROLE_PREFIX: &str = "role:";
 /// The role that has all permissions.
-pub const ADMIN: &str = "admin";
+pub const ADMIN_ROLE: &str = "admin";
 /// Maximum length of a user name, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
 /// True if a name from an external source, such as a certificate or token, is a valid user name and not a
 /// role or the wildcard.
 #[must_use]
-pub fn is_user(name: &str) -> bool {
-    let is_name = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
-    is_name && name != ANY && !name.starts_with(ROLE)
+pub fn is_valid_user_name(name: &str) -> bool {
+    let is_well_formed = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
+    is_well_formed && name != WILDCARD && !name.starts_with(ROLE_PREFIX)
 }
 
 /// The operation that an ACL allows or denies on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Right {
+pub enum AclOperation {
     /// All operations.
     All,
     /// Read records or offsets, or join a group.
@@ -72,13 +72,13 @@ pub enum ResourceKind {
     TransactionalId,
 }
 
-impl Right {
+impl AclOperation {
     /// The native permissions, including `All`.
-    pub const EVERY: [Self; 7] =
+    pub const NATIVE: [Self; 7] =
         [Self::All, Self::Read, Self::Write, Self::Create, Self::Delete, Self::Alter, Self::Describe];
     /// The Kafka-specific permissions. They are stored as they are, so that Kafka's tools list their ACLs as
     /// they created them.
-    pub const OF_KAFKA: [Self; 3] = [Self::DescribeConfigs, Self::AlterConfigs, Self::IdempotentWrite];
+    pub const KAFKA_SPECIFIC: [Self; 3] = [Self::DescribeConfigs, Self::AlterConfigs, Self::IdempotentWrite];
 
     /// The name shown to users.
     #[must_use]
@@ -113,7 +113,7 @@ impl Right {
 
 impl ResourceKind {
     /// All resource kinds.
-    pub const EVERY: [Self; 5] =
+    pub const ALL: [Self; 5] =
         [Self::Cluster, Self::Topic, Self::Group, Self::Subscription, Self::TransactionalId];
 
     /// The name shown to users.
@@ -131,9 +131,10 @@ impl ResourceKind {
 
 /// One ACL entry. The field order defines the order in which ACLs are listed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Rule {
+pub struct AclRule {
     /// A user name, `role:NAME`, or `*`.
-    pub who: String,
+    #[serde(rename = "who")]
+    pub principal: String,
     /// The resource type.
     pub kind: ResourceKind,
     /// The resource name, a name prefix, or `*`.
@@ -142,28 +143,29 @@ pub struct Rule {
     #[serde(default)]
     pub prefix: bool,
     /// The operation that is allowed or denied.
-    pub right: Right,
+    #[serde(rename = "right")]
+    pub permission: AclOperation,
     /// True to allow, false to deny.
     pub allow: bool,
     /// The client hosts that the ACL applies to: an IP address, a network such as `10.1.0.0/16`, or `*`.
     pub host: String,
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for AclRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { who, kind, name, prefix, right, allow, host } = self;
+        let Self { principal, kind, name, prefix, permission, allow, host } = self;
         let verb = if *allow { "allow" } else { "deny" };
-        write!(f, "{verb} {who} to {} {}", right.name(), kind.name())?;
+        write!(f, "{verb} {principal} to {} {}", permission.name(), kind.name())?;
         if *kind != ResourceKind::Cluster {
             write!(f, " {name}{}", if *prefix { "…" } else { "" })?;
         }
-        if host == ANY { Ok(()) } else { write!(f, " from {host}") }
+        if host == WILDCARD { Ok(()) } else { write!(f, " from {host}") }
     }
 }
 
 /// The set of IP addresses that an ACL or a setting applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hosts {
+pub enum HostPattern {
     /// Any address.
     Any,
     /// A network address and its prefix length in bits. IPv4 addresses are mapped into IPv6.
@@ -173,68 +175,69 @@ pub enum Hosts {
 /// The text is not an IP address, a network or `*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid host: must be an IP address, a network such as 10.1.0.0/16, or *")]
-pub struct NoHost;
+pub struct InvalidHostPattern;
 
-fn bits(address: IpAddr) -> u128 {
+fn to_ipv6_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().to_bits(),
         IpAddr::V6(v6) => v6.to_bits(),
     }
 }
 
-impl Hosts {
+impl HostPattern {
     /// Parses an IP address, a network such as `10.1.0.0/16`, or `*`.
     ///
     /// # Errors
     /// [`InvalidHostPattern`] if the text is none of these.
-    pub fn parse(text: &str) -> Result<Self, NoHost> {
-        if text == ANY {
+    pub fn parse(text: &str) -> Result<Self, InvalidHostPattern> {
+        if text == WILDCARD {
             return Ok(Self::Any);
         }
         let (address, length) =
             text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
-        let address: IpAddr = address.parse().map_err(|_| NoHost)?;
-        let most: u32 = if address.is_ipv4() { 32 } else { 128 };
-        let length = length.map_or(Ok(most), |length| length.parse().map_err(|_| NoHost))?;
-        let length = (length <= most).then_some(128 - most + length).ok_or(NoHost)?;
-        Ok(Self::Network(bits(address), length))
+        let address: IpAddr = address.parse().map_err(|_| InvalidHostPattern)?;
+        let max_length: u32 = if address.is_ipv4() { 32 } else { 128 };
+        let length =
+            length.map_or(Ok(max_length), |length| length.parse().map_err(|_| InvalidHostPattern))?;
+        let length = (length <= max_length).then_some(128 - max_length + length).ok_or(InvalidHostPattern)?;
+        Ok(Self::Network(to_ipv6_bits(address), length))
     }
 
     /// True if the address matches. An unknown address matches only `Any`.
     #[must_use]
-    pub fn hold(self, host: Option<IpAddr>) -> bool {
+    pub fn matches(self, host: Option<IpAddr>) -> bool {
         match (self, host) {
             (Self::Any, _) => true,
             (Self::Network(..), None) => false,
             (Self::Network(network, length), Some(host)) => {
-                let differs = network ^ bits(host);
-                length == 0 || differs.leading_zeros() >= length
+                let differing_bits = network ^ to_ipv6_bits(host);
+                length == 0 || differing_bits.leading_zeros() >= length
             }
         }
     }
 }
 
-impl Rule {
+impl AclRule {
     /// Validates the `host` field.
     ///
     /// # Errors
     /// [`InvalidHostPattern`] if it cannot be parsed.
-    pub fn check(&self) -> Result<(), NoHost> {
-        Hosts::parse(&self.host).map(drop)
+    pub fn validate_host(&self) -> Result<(), InvalidHostPattern> {
+        HostPattern::parse(&self.host).map(drop)
     }
 }
 
 /// A request to authorize: the principal, the operation and the resource.
 #[derive(Debug, Clone, Copy)]
-pub struct Question<'a> {
+pub struct AuthorizationRequest<'a> {
     /// The user name, or empty if the client is not authenticated.
-    pub who: &'a str,
+    pub principal: &'a str,
     /// The user's roles, prefixed with `role:`.
     pub roles: &'a [String],
     /// The client's IP address.
     pub host: Option<IpAddr>,
     /// The requested operation.
-    pub right: Right,
+    pub permission: AclOperation,
     /// The resource type.
     pub kind: ResourceKind,
     /// The resource name.
@@ -243,117 +246,124 @@ pub struct Question<'a> {
 
 /// The result of evaluating the ACLs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
+pub struct AuthorizationDecision {
     /// Whether the operation is allowed.
     pub allowed: bool,
     /// The ACL that determined the result. `None` if no ACL matches, in which case access is denied.
-    pub rule: Option<Arc<Rule>>,
+    pub rule: Option<Arc<AclRule>>,
 }
 
-type Named = BTreeMap<Cow<'static, str>, Vec<(Hosts, Arc<Rule>)>>;
+type AclsByName = BTreeMap<Cow<'static, str>, Vec<(HostPattern, Arc<AclRule>)>>;
 
 /// The ACLs of one principal (a user, a role or `*`) for one resource kind.
 #[derive(Debug, Clone, Default)]
-struct Shelf {
-    literal: Named,
-    prefixes: Named,
+struct PrincipalAcls {
+    literal: AclsByName,
+    prefixes: AclsByName,
     /// The distinct lengths of the keys in `prefixes`.
-    lengths: BTreeSet<usize>,
+    prefix_lengths: BTreeSet<usize>,
 }
 
 /// All ACLs, indexed by principal and resource so that authorization only examines the relevant ones.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
-    of: BTreeMap<String, Arc<BTreeMap<ResourceKind, Shelf>>>,
+pub struct AclIndex {
+    by_principal: BTreeMap<String, Arc<BTreeMap<ResourceKind, PrincipalAcls>>>,
 }
 
-impl FromIterator<Rule> for Rules {
-    fn from_iter<I: IntoIterator<Item = Rule>>(rules: I) -> Self {
-        let mut all = Self::default();
-        rules.into_iter().for_each(|rule| all.add(Arc::new(rule)));
-        all
+impl FromIterator<AclRule> for AclIndex {
+    fn from_iter<I: IntoIterator<Item = AclRule>>(rules: I) -> Self {
+        let mut index = Self::default();
+        rules.into_iter().for_each(|rule| index.add(Arc::new(rule)));
+        index
     }
 }
 
-impl Shelf {
+impl PrincipalAcls {
     /// The ACLs whose resource pattern matches `name`.
-    fn about<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a (Hosts, Arc<Rule>)> {
-        let literal = [name, ANY].into_iter().filter_map(|name| self.literal.get(name));
-        let begin = self.lengths.iter().filter_map(move |length| name.get(..*length));
-        literal.chain(begin.filter_map(|begin| self.prefixes.get(begin))).flatten()
+    fn matching<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a (HostPattern, Arc<AclRule>)> {
+        let literal = [name, WILDCARD].into_iter().filter_map(|name| self.literal.get(name));
+        let candidates = self.prefix_lengths.iter().filter_map(move |length| name.get(..*length));
+        literal.chain(candidates.filter_map(|prefix| self.prefixes.get(prefix))).flatten()
     }
 }
 
-impl Rules {
+impl AclIndex {
     /// Rebuilds the index for `principals` from the full set of ACLs.
-    pub fn replace<'r>(&mut self, whose: &BTreeSet<String>, all: impl Iterator<Item = &'r Arc<Rule>>) {
-        whose.iter().for_each(|who| _ = self.of.remove(who));
-        all.filter(|rule| whose.contains(&rule.who)).for_each(|rule| self.add(rule.clone()));
+    pub fn reindex<'r>(
+        &mut self,
+        principals: &BTreeSet<String>,
+        all: impl Iterator<Item = &'r Arc<AclRule>>,
+    ) {
+        principals.iter().for_each(|name| _ = self.by_principal.remove(name));
+        all.filter(|rule| principals.contains(&rule.principal)).for_each(|rule| self.add(rule.clone()));
     }
 
-    fn add(&mut self, rule: Arc<Rule>) {
+    fn add(&mut self, rule: Arc<AclRule>) {
         // Fail closed: with an unparsable host, an allow ACL is ignored and a deny ACL applies to every host.
-        let hosts = Hosts::parse(&rule.host);
-        let Some(hosts) = hosts.ok().or((!rule.allow).then_some(Hosts::Any)) else { return };
-        let of = Arc::make_mut(self.of.entry(rule.who.clone()).or_default());
-        let shelf = of.entry(rule.kind).or_default();
-        let is_prefix = rule.prefix && rule.name != ANY;
+        let hosts = HostPattern::parse(&rule.host);
+        let Some(hosts) = hosts.ok().or((!rule.allow).then_some(HostPattern::Any)) else { return };
+        let by_kind = Arc::make_mut(self.by_principal.entry(rule.principal.clone()).or_default());
+        let acls = by_kind.entry(rule.kind).or_default();
+        let is_prefix = rule.prefix && rule.name != WILDCARD;
         if is_prefix {
-            shelf.lengths.insert(rule.name.len());
+            acls.prefix_lengths.insert(rule.name.len());
         }
-        let named = if is_prefix { &mut shelf.prefixes } else { &mut shelf.literal };
-        named.entry(Cow::Owned(rule.name.clone())).or_default().push((hosts, rule));
+        let by_name = if is_prefix { &mut acls.prefixes } else { &mut acls.literal };
+        by_name.entry(Cow::Owned(rule.name.clone())).or_default().push((hosts, rule));
     }
 
     /// True if a deny ACL applies to any resource whose name starts with the name in `request`.
     #[must_use]
-    pub fn denies_below(&self, question: &Question<'_>) -> bool {
-        let Question { who, roles, host, right, kind, name } = *question;
-        let names = std::iter::once(who).chain(roles.iter().map(String::as_str)).chain([ANY]);
-        let shelves = names.filter_map(|who| self.of.get(who)?.get(&kind));
+    pub fn denies_under_prefix(&self, request: &AuthorizationRequest<'_>) -> bool {
+        let AuthorizationRequest { principal, roles, host, permission, kind, name } = *request;
+        let principals = std::iter::once(principal).chain(roles.iter().map(String::as_str)).chain([WILDCARD]);
+        let acl_sets = principals.filter_map(|principal| self.by_principal.get(principal)?.get(&kind));
         let mut rules =
-            shelves.flat_map(|shelf| shelf.literal.values().chain(shelf.prefixes.values())).flatten();
+            acl_sets.flat_map(|acls| acls.literal.values().chain(acls.prefixes.values())).flatten();
         rules.any(|(hosts, rule)| {
-            let speaks = rule.right == Right::All || rule.right == right;
-            !rule.allow && speaks && hosts.hold(host) && rule.name.starts_with(name)
+            let applies = rule.permission == AclOperation::All || rule.permission == permission;
+            !rule.allow && applies && hosts.matches(host) && rule.name.starts_with(name)
         })
     }
 
     /// True if the operation is allowed on at least one possible resource of this kind.
     #[must_use]
-    pub fn decide_anywhere(&self, question: &Question<'_>) -> bool {
-        let names =
-            std::iter::once(question.who).chain(question.roles.iter().map(String::as_str)).chain([ANY]);
-        let shelves = names.filter_map(|who| self.of.get(who)?.get(&question.kind));
-        let rules = shelves.flat_map(|shelf| shelf.literal.values().chain(shelf.prefixes.values())).flatten();
+    pub fn allows_any(&self, request: &AuthorizationRequest<'_>) -> bool {
+        let principals = std::iter::once(request.principal)
+            .chain(request.roles.iter().map(String::as_str))
+            .chain([WILDCARD]);
+        let acl_sets =
+            principals.filter_map(|principal| self.by_principal.get(principal)?.get(&request.kind));
+        let rules = acl_sets.flat_map(|acls| acls.literal.values().chain(acls.prefixes.values())).flatten();
         rules
             .filter(|(_, rule)| rule.allow)
-            .any(|(_, rule)| self.decide(&Question { name: &rule.name, ..*question }).allowed)
+            .any(|(_, rule)| self.authorize(&AuthorizationRequest { name: &rule.name, ..*request }).allowed)
     }
 
     /// Evaluates the ACLs for a request.
     #[must_use]
-    pub fn decide(&self, question: &Question<'_>) -> Decision {
-        let Question { who, roles, host, right, kind, name } = *question;
-        let names = std::iter::once(who).chain(roles.iter().map(String::as_str)).chain([ANY]);
-        let mut allows = None;
-        for (hosts, rule) in
-            names.filter_map(|who| self.of.get(who)?.get(&kind)).flat_map(|shelf| shelf.about(name))
+    pub fn authorize(&self, request: &AuthorizationRequest<'_>) -> AuthorizationDecision {
+        let AuthorizationRequest { principal, roles, host, permission, kind, name } = *request;
+        let principals = std::iter::once(principal).chain(roles.iter().map(String::as_str)).chain([WILDCARD]);
+        let mut allowing_acl = None;
+        for (hosts, rule) in principals
+            .filter_map(|principal| self.by_principal.get(principal)?.get(&kind))
+            .flat_map(|acls| acls.matching(name))
         {
-            let speaks = rule.right == Right::All
-                || rule.right == right
-                || rule.allow && rule.right.implies(right, kind);
+            let applies = rule.permission == AclOperation::All
+                || rule.permission == permission
+                || rule.allow && rule.permission.implies(permission, kind);
             // A wildcard allow ACL does not cover internal topics.
-            let is_beyond = rule.allow && rule.name == ANY && topic_name::is_own(name);
-            if !speaks || is_beyond || !hosts.hold(host) {
+            let is_excluded = rule.allow && rule.name == WILDCARD && topic_name::is_own(name);
+            if !applies || is_excluded || !hosts.matches(host) {
                 continue;
             }
             if !rule.allow {
-                return Decision { allowed: false, rule: Some(rule.clone()) };
+                return AuthorizationDecision { allowed: false, rule: Some(rule.clone()) };
             }
-            allows.get_or_insert(rule);
+            allowing_acl.get_or_insert(rule);
         }
-        Decision { allowed: allows.is_some(), rule: allows.cloned() }
+        AuthorizationDecision { allowed: allowing_acl.is_some(), rule: allowing_acl.cloned() }
     }
 }
 
@@ -363,133 +373,173 @@ mod tests {
 
     use super::*;
 
-    fn rule(who: &str, allow: bool, right: Right, name: &str) -> Rule {
+    fn rule(principal: &str, allow: bool, permission: AclOperation, name: &str) -> AclRule {
         let (name, prefix) = name.strip_suffix("..").map_or((name, false), |name| (name, true));
-        Rule {
-            who: who.into(),
+        AclRule {
+            principal: principal.into(),
             kind: ResourceKind::Topic,
             name: name.into(),
             prefix,
-            right,
+            permission,
             allow,
-            host: ANY.into(),
+            host: WILDCARD.into(),
         }
     }
 
-    fn may(rules: &[Rule], who: &str, right: Right, name: &str) -> bool {
-        let rules: Rules = rules.iter().cloned().collect();
-        let roles = [format!("{ROLE}ops")];
-        let question = Question { who, roles: &roles, host: None, right, kind: ResourceKind::Topic, name };
-        rules.decide(&question).allowed
+    fn is_allowed(rules: &[AclRule], principal: &str, permission: AclOperation, name: &str) -> bool {
+        let rules: AclIndex = rules.iter().cloned().collect();
+        let roles = [format!("{ROLE_PREFIX}ops")];
+        let request = AuthorizationRequest {
+            principal,
+            roles: &roles,
+            host: None,
+            permission,
+            kind: ResourceKind::Topic,
+            name,
+        };
+        rules.authorize(&request).allowed
     }
 
     #[test]
-    fn nothing_is_allowed_without_a_rule_and_a_denial_wins() {
-        assert!(!may(&[], "alice", Right::Read, "orders"));
+    fn access_is_denied_by_default_and_deny_overrides_allow() {
+        assert!(!is_allowed(&[], "alice", AclOperation::Read, "orders"));
         let rules = [
-            rule("alice", true, Right::Read, "shop..."),
-            rule("alice", false, Right::Read, "shop.secret"),
-            rule("role:ops", true, Right::All, "ops"),
-            rule("*", true, Right::Describe, "*"),
+            rule("alice", true, AclOperation::Read, "shop..."),
+            rule("alice", false, AclOperation::Read, "shop.secret"),
+            rule("role:ops", true, AclOperation::All, "ops"),
+            rule("*", true, AclOperation::Describe, "*"),
         ];
-        assert!(may(&rules, "alice", Right::Read, "shop.orders"));
+        assert!(is_allowed(&rules, "alice", AclOperation::Read, "shop.orders"));
         assert!(
-            !may(&rules, "alice", Right::Read, "shop.secret") && !may(&rules, "alice", Right::Read, "shop")
+            !is_allowed(&rules, "alice", AclOperation::Read, "shop.secret")
+                && !is_allowed(&rules, "alice", AclOperation::Read, "shop")
         );
-        assert!(!may(&rules, "bob", Right::Read, "shop.orders") && may(&rules, "bob", Right::Delete, "ops"));
-        assert!(may(&rules, "", Right::Describe, "anything"));
-        assert!(!may(&rules, "", Right::Describe, "__audit"), "internal topics need an explicit ACL");
-        let rules: Rules = rules.into_iter().collect();
-        let anywhere = |who, right| {
+        assert!(
+            !is_allowed(&rules, "bob", AclOperation::Read, "shop.orders")
+                && is_allowed(&rules, "bob", AclOperation::Delete, "ops")
+        );
+        assert!(is_allowed(&rules, "", AclOperation::Describe, "anything"));
+        assert!(
+            !is_allowed(&rules, "", AclOperation::Describe, "__audit"),
+            "internal topics need an explicit ACL"
+        );
+        let rules: AclIndex = rules.into_iter().collect();
+        let allowed_on_any = |principal, permission| {
             let (kind, name) = (ResourceKind::Topic, "");
-            rules.decide_anywhere(&Question { who, roles: &[], host: None, right, kind, name })
+            rules.allows_any(&AuthorizationRequest {
+                principal,
+                roles: &[],
+                host: None,
+                permission,
+                kind,
+                name,
+            })
         };
-        assert!(anywhere("alice", Right::Read) && !anywhere("alice", Right::Write));
+        assert!(allowed_on_any("alice", AclOperation::Read) && !allowed_on_any("alice", AclOperation::Write));
         let denies = |name| {
-            let (who, right, kind) = ("alice", Right::Read, ResourceKind::Topic);
-            rules.denies_below(&Question { who, roles: &[], host: None, right, kind, name })
+            let (principal, permission, kind) = ("alice", AclOperation::Read, ResourceKind::Topic);
+            rules.denies_under_prefix(&AuthorizationRequest {
+                principal,
+                roles: &[],
+                host: None,
+                permission,
+                kind,
+                name,
+            })
         };
         assert!(denies("shop.") && denies("") && !denies("shop.orders"));
     }
 
     #[test]
-    fn who_may_read_may_see_and_who_may_not_read_may_still_see() {
-        assert!(may(&[rule("a", true, Right::Write, "t")], "a", Right::Describe, "t"));
-        assert!(!may(&[rule("a", true, Right::Create, "t")], "a", Right::Describe, "t"));
-        let rules = [rule("a", true, Right::Describe, "t"), rule("a", false, Right::Read, "t")];
-        assert!(may(&rules, "a", Right::Describe, "t") && !may(&rules, "a", Right::Read, "t"));
+    fn write_implies_describe_and_denying_read_does_not_deny_describe() {
+        assert!(is_allowed(&[rule("a", true, AclOperation::Write, "t")], "a", AclOperation::Describe, "t"));
+        assert!(!is_allowed(&[rule("a", true, AclOperation::Create, "t")], "a", AclOperation::Describe, "t"));
+        let rules = [rule("a", true, AclOperation::Describe, "t"), rule("a", false, AclOperation::Read, "t")];
+        assert!(
+            is_allowed(&rules, "a", AclOperation::Describe, "t")
+                && !is_allowed(&rules, "a", AclOperation::Read, "t")
+        );
     }
 
     #[test]
-    fn the_words_of_kafka_allow_what_they_say_and_nothing_else() {
-        let allowed = |right| {
-            let rules = [rule("a", true, right, "t")];
-            Right::EVERY.into_iter().filter(|asked| may(&rules, "a", *asked, "t")).collect::<Vec<_>>()
+    fn kafka_specific_permissions_imply_only_their_native_equivalents() {
+        let allowed = |permission| {
+            let rules = [rule("a", true, permission, "t")];
+            AclOperation::NATIVE
+                .into_iter()
+                .filter(|requested| is_allowed(&rules, "a", *requested, "t"))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(allowed(Right::DescribeConfigs), [Right::Describe]);
-        assert_eq!(allowed(Right::AlterConfigs), [Right::Alter, Right::Describe]);
-        assert_eq!(allowed(Right::IdempotentWrite), []);
+        assert_eq!(allowed(AclOperation::DescribeConfigs), [AclOperation::Describe]);
+        assert_eq!(allowed(AclOperation::AlterConfigs), [AclOperation::Alter, AclOperation::Describe]);
+        assert_eq!(allowed(AclOperation::IdempotentWrite), []);
     }
 
     #[test]
-    fn a_rule_may_hold_for_some_addresses_only() {
-        let from = |host: &str, address: Option<&str>| {
-            let rule = Rule { host: host.into(), ..rule("a", true, Right::Read, "t") };
-            let question = Question {
-                who: "a",
+    fn acl_can_be_restricted_to_hosts() {
+        let allowed_from = |host: &str, address: Option<&str>| {
+            let rule = AclRule { host: host.into(), ..rule("a", true, AclOperation::Read, "t") };
+            let request = AuthorizationRequest {
+                principal: "a",
                 roles: &[],
                 host: address.map(|address| address.parse().unwrap()),
-                right: Right::Read,
+                permission: AclOperation::Read,
                 kind: ResourceKind::Topic,
                 name: "t",
             };
-            [rule].into_iter().collect::<Rules>().decide(&question).allowed
+            [rule].into_iter().collect::<AclIndex>().authorize(&request).allowed
         };
-        assert!(from("10.1.0.0/16", Some("10.1.2.3")) && !from("10.1.0.0/16", Some("10.2.0.1")));
-        assert!(from("10.1.2.3", Some("::ffff:10.1.2.3")) && from("::/0", Some("10.1.2.3")));
-        assert!(from("fd00::/8", Some("fd12::1")) && !from("fd00::/8", Some("fe80::1")));
-        assert!(!from("10.0.0.0/8", None) && !from("nonsense", Some("10.1.2.3")));
-        for wrong in ["", "10.1.2", "10.0.0.0/33", "::/129", "a/8", "10.0.0.0/"] {
+        assert!(
+            allowed_from("10.1.0.0/16", Some("10.1.2.3")) && !allowed_from("10.1.0.0/16", Some("10.2.0.1"))
+        );
+        assert!(allowed_from("10.1.2.3", Some("::ffff:10.1.2.3")) && allowed_from("::/0", Some("10.1.2.3")));
+        assert!(allowed_from("fd00::/8", Some("fd12::1")) && !allowed_from("fd00::/8", Some("fe80::1")));
+        assert!(!allowed_from("10.0.0.0/8", None) && !allowed_from("nonsense", Some("10.1.2.3")));
+        for invalid in ["", "10.1.2", "10.0.0.0/33", "::/129", "a/8", "10.0.0.0/"] {
             assert!(
-                Rule { host: wrong.into(), ..rule("a", true, Right::Read, "t") }.check().is_err(),
-                "{wrong:?}"
+                AclRule { host: invalid.into(), ..rule("a", true, AclOperation::Read, "t") }
+                    .validate_host()
+                    .is_err(),
+                "{invalid:?}"
             );
         }
     }
 
     /// Reference implementation that evaluates the ACLs with a linear scan.
-    fn plainly(rules: &[Rule], question: &Question<'_>) -> bool {
-        let speaks = |rule: &&Rule| {
-            let who = rule.who == question.who || question.roles.contains(&rule.who) || rule.who == ANY;
-            let name = rule.name == ANY
-                || rule.name == question.name
-                || rule.prefix && question.name.starts_with(&rule.name);
-            let right = rule.right == Right::All
-                || rule.right == question.right
-                || rule.allow && rule.right.implies(question.right, question.kind);
-            who && name && right && rule.kind == question.kind
+    fn authorize_by_scan(rules: &[AclRule], request: &AuthorizationRequest<'_>) -> bool {
+        let applies = |rule: &&AclRule| {
+            let principal_matches = rule.principal == request.principal
+                || request.roles.contains(&rule.principal)
+                || rule.principal == WILDCARD;
+            let name = rule.name == WILDCARD
+                || rule.name == request.name
+                || rule.prefix && request.name.starts_with(&rule.name);
+            let permission_matches = rule.permission == AclOperation::All
+                || rule.permission == request.permission
+                || rule.allow && rule.permission.implies(request.permission, request.kind);
+            principal_matches && name && permission_matches && rule.kind == request.kind
         };
-        let about: Vec<&Rule> = rules.iter().filter(speaks).collect();
-        !about.is_empty() && about.iter().all(|rule| rule.allow)
+        let matching: Vec<&AclRule> = rules.iter().filter(applies).collect();
+        !matching.is_empty() && matching.iter().all(|rule| rule.allow)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
         #[test]
-        fn the_arranged_rules_decide_as_a_look_at_all_does(
+        fn indexed_authorization_matches_linear_scan(
             rules in prop::collection::vec(
                 ("[ab*]|role:[r]", any::<bool>(), 0..7_usize, "[xyé]{0,3}|[*]", any::<bool>()), 0..8),
             who in "[abc]?", name in "[xyé]{0,4}", right in 1..7_usize,
         ) {
-            let rules: Vec<Rule> = rules.into_iter().map(|(who, allow, right, name, prefix)| Rule {
-                prefix, ..rule(&who, allow, Right::EVERY[right], &name)
+            let rules: Vec<AclRule> = rules.into_iter().map(|(who, allow, right, name, prefix)| AclRule {
+                prefix, ..rule(&who, allow, AclOperation::NATIVE[right], &name)
             }).collect();
             let roles = ["role:r".to_owned()];
-            let question = Question {
-                who: &who, roles: &roles, host: None, right: Right::EVERY[right], kind: ResourceKind::Topic, name: &name,
+            let question = AuthorizationRequest {
+                principal: &who, roles: &roles, host: None, permission: AclOperation::NATIVE[right], kind: ResourceKind::Topic, name: &name,
             };
-            let arranged: Rules = rules.iter().cloned().collect();
-            prop_assert_eq!(arranged.decide(&question).allowed, plainly(&rules, &question));
+            let index: AclIndex = rules.iter().cloned().collect();
+            prop_assert_eq!(index.authorize(&question).allowed, authorize_by_scan(&rules, &question));
         }
     }
 }

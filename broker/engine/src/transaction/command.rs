@@ -9,11 +9,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::owner::ProducerOwner;
-use crate::group::{CommitOffset, Committer, Refused};
+use crate::group::{CommitOffset, Committer, RejectedOffset};
 
 /// The producer ID and epoch that a producer writes with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Identity {
+pub struct ProducerIdentity {
     /// The producer ID.
     pub id: ProducerId,
     /// The producer epoch. It is incremented to fence earlier producers with the same ID.
@@ -22,7 +22,7 @@ pub struct Identity {
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum TxnOutcome {
     /// All of the transaction's records become visible to consumers.
     Commit,
     /// None of the transaction's records become visible to consumers.
@@ -34,43 +34,43 @@ pub enum Outcome {
 pub enum TransactionCommand {
     /// Initializes a producer. Fences the previous producer with this transactional ID and aborts its open
     /// transaction.
-    Begin {
+    InitProducer {
         /// The producer's previous identity, if it resumes after an error.
-        known: Option<Identity>,
+        previous: Option<ProducerIdentity>,
         /// The transaction timeout. A transaction that stays open for longer is aborted.
         timeout_ms: u32,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
         /// The checksum of an atomic request with an idempotency key. If the same request has already been
         /// committed, the reply reports that instead.
-        request: Option<u32>,
+        request_checksum: Option<u32>,
     },
     /// Adds partitions to the transaction, and opens one if none is open.
-    Join {
+    AddPartitions {
         /// The producer that sent the request.
-        by: Identity,
+        producer: ProducerIdentity,
         /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
         /// proposer saw. It keeps a delayed command from affecting the next transaction.
-        after: u64,
+        last_ended: u64,
         /// The partitions to add.
         partitions: Vec<TopicIdPartition>,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
     /// Adds a consumer group's offsets to the open transaction.
-    Hold {
+    AddOffsets {
         /// The producer that sent the request.
-        by: Identity,
+        producer: ProducerIdentity,
         /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
         /// proposer saw. It keeps a delayed command from affecting the next transaction.
-        after: u64,
+        last_ended: u64,
         /// The consumer group.
         group: GroupId,
         /// The member that read the records. If `None`, the producer named no member and membership is not
         /// checked.
         member: Option<Committer>,
         /// True if the member must still own the partitions when the transaction commits.
-        is_owner: bool,
+        requires_ownership: bool,
         /// The offsets to add. Each is accepted or rejected individually.
         offsets: Vec<CommitOffset>,
         /// Cluster time, as Unix time in milliseconds.
@@ -79,15 +79,15 @@ pub enum TransactionCommand {
     /// Commits or aborts the transaction.
     End {
         /// The producer that sent the request.
-        by: Identity,
+        producer: ProducerIdentity,
         /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
         /// proposer saw. It keeps a delayed command from affecting the next transaction.
-        after: u64,
+        last_ended: u64,
         /// Whether to commit or abort.
-        outcome: Outcome,
+        outcome: TxnOutcome,
         /// True if the producer's next transaction uses a higher epoch, which the reply contains. Delayed
         /// writes then cannot become part of it.
-        renews: bool,
+        bump_epoch: bool,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
@@ -108,17 +108,17 @@ pub enum TransactionCommand {
     },
     /// Like [`TransactionCommand::InitProducer`], but a new transactional ID has an owner, and a full table
     /// evicts by owner. Requires feature level 12.
-    BeginAs {
+    InitProducerWithOwner {
         /// The user who sent the request; `None` for an anonymous client.
         owner: Option<ProducerOwner>,
         /// The producer's previous identity, if it resumes after an error.
-        known: Option<Identity>,
+        previous: Option<ProducerIdentity>,
         /// The transaction timeout.
         timeout_ms: u32,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
         /// The checksum of an atomic request with an idempotency key.
-        request: Option<u32>,
+        request_checksum: Option<u32>,
     },
 }
 
@@ -126,13 +126,13 @@ impl TransactionCommand {
     /// Returns the command's cluster time, as Unix time in milliseconds.
     pub(crate) fn time_ms(&self) -> i64 {
         match self {
-            Self::Begin { time_ms, .. }
-            | Self::Join { time_ms, .. }
-            | Self::Hold { time_ms, .. }
+            Self::InitProducer { time_ms, .. }
+            | Self::AddPartitions { time_ms, .. }
+            | Self::AddOffsets { time_ms, .. }
             | Self::End { time_ms, .. }
             | Self::TimeOut { time_ms, .. }
             | Self::Expire { time_ms, .. }
-            | Self::BeginAs { time_ms, .. } => *time_ms,
+            | Self::InitProducerWithOwner { time_ms, .. } => *time_ms,
         }
     }
 }
@@ -141,18 +141,18 @@ impl TransactionCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionReply {
     /// The producer must write with this identity from now on.
-    Begun(Identity),
+    Initialized(ProducerIdentity),
     /// The previous transaction is still ending. Retry when it has completed.
-    Wait,
+    RetryLater,
     /// The partitions were added to the open transaction.
     Open {
         /// The transaction number.
         number: u64,
     },
     /// All offsets were added to the transaction except the rejected ones.
-    Held {
+    OffsetsAdded {
         /// The rejected offsets, in command order.
-        refused: Vec<Refused>,
+        rejected: Vec<RejectedOffset>,
     },
     /// The transaction has ended with the requested outcome, through this command or an earlier one.
     Ended,
@@ -175,20 +175,20 @@ pub enum TransactionError {
     #[error("no transaction is open")]
     NotOpen,
     /// The transaction would exceed the partition limit.
-    #[error("a transaction can include at most {most} partitions")]
+    #[error("a transaction can include at most {limit} partitions")]
     TooManyPartitions {
         /// The maximum number of partitions.
-        most: u32,
+        limit: u32,
     },
     /// The transaction's pending offsets would exceed the size limit.
-    #[error("the offsets in a transaction are limited to {most} bytes")]
+    #[error("the offsets in a transaction are limited to {limit} bytes")]
     TooManyOffsets {
         /// The maximum size, in bytes.
-        most: u32,
+        limit: u32,
     },
     /// The idempotency key has already been used by a request with different records.
     #[error("the idempotency key was used for other records")]
-    OtherRequest,
+    IdempotencyKeyReused,
 }
 
 impl From<TransactionError> for ApiError {
@@ -197,7 +197,7 @@ impl From<TransactionError> for ApiError {
             TransactionError::Unknown => ErrorCode::UnknownProducer,
             TransactionError::Fenced => ErrorCode::ProducerFenced,
             TransactionError::NotOpen => ErrorCode::TransactionNotOpen,
-            TransactionError::OtherRequest => ErrorCode::KeyReused,
+            TransactionError::IdempotencyKeyReused => ErrorCode::KeyReused,
             TransactionError::TooManyPartitions { .. } | TransactionError::TooManyOffsets { .. } => {
                 ErrorCode::InvalidRequest
             }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::one::{State, Transaction};
+use super::one::{TransactionMetadata, TxnState};
 use super::owner::ProducerOwner;
 
 /// Ids that have been idle for this long are evicted first. Kafka expires them after the same time.
@@ -14,14 +14,14 @@ const EXPIRY_MS: i64 = 7 * 24 * 3_600_000;
 /// Each owner has two groups, the ids that have run a transaction and those that have not. The second one protects working producers
 /// where all clients are anonymous. Ids with a transaction in progress count towards the size of their group but are never returned.
 pub(super) fn select_victims<'a>(
-    entries: impl Iterator<Item = (&'a String, &'a Transaction)>,
+    entries: impl Iterator<Item = (&'a String, &'a TransactionMetadata)>,
     count: usize,
     now_ms: i64,
 ) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (id, entry) in entries {
-        let is_idle = entry.state == State::Idle;
-        let key = (ProducerOwner::from_producer(entry.producer.id), entry.ended != 0 || !is_idle);
+        let is_idle = entry.state == TxnState::Idle;
+        let key = (ProducerOwner::from_producer(entry.producer.id), entry.last_ended != 0 || !is_idle);
         groups.entry(key).or_default().push((is_idle, Reverse(entry.changed_ms), id));
     }
     let mut ranked = Vec::new();
@@ -32,22 +32,26 @@ pub(super) fn select_victims<'a>(
         }));
     }
     ranked.sort_unstable();
-    let last = ranked.into_iter().rev().take(count);
-    last.filter(|(.., is_idle)| *is_idle).map(|(_, _, id, _)| id.clone()).collect()
+    let highest_ranked = ranked.into_iter().rev().take(count);
+    highest_ranked.filter(|(.., is_idle)| *is_idle).map(|(_, _, id, _)| id.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::{IDS_MAX, TransactionCommand, Transactions};
+    use super::super::{MAX_TRANSACTIONAL_IDS, TransactionCommand, TransactionRegistry};
     use super::*;
 
-    fn entry(user: &str, changed_ms: i64) -> Transaction {
-        Transaction::new((1, None), ProducerOwner::from_user(user), changed_ms, &mut 1)
+    fn entry(user: &str, changed_ms: i64) -> TransactionMetadata {
+        TransactionMetadata::new((1, None), ProducerOwner::from_user(user), changed_ms, &mut 1)
     }
 
-    fn victims(entries: impl IntoIterator<Item = Transaction>, count: usize, now_ms: i64) -> Vec<String> {
+    fn victims(
+        entries: impl IntoIterator<Item = TransactionMetadata>,
+        count: usize,
+        now_ms: i64,
+    ) -> Vec<String> {
         let entries: Vec<_> =
             entries.into_iter().map(|entry| (entry.changed_ms.to_string(), entry)).collect();
         select_victims(entries.iter().map(|(id, entry)| (id, entry)), count, now_ms)
@@ -62,7 +66,7 @@ mod tests {
 
     #[test]
     fn unused_anonymous_ids_do_not_evict_a_working_producer() {
-        let working = Transaction { ended: 9, ..entry("", 0) };
+        let working = TransactionMetadata { last_ended: 9, ..entry("", 0) };
         assert_eq!(victims([working, entry("", 1), entry("", 2)], 1, 3), ["1"]);
     }
 
@@ -70,24 +74,29 @@ mod tests {
     fn open_transactions_do_not_shift_eviction_to_another_user() {
         let open = |changed_ms| {
             let (partitions, offsets) = (BTreeSet::new(), BTreeMap::new());
-            let state = State::Open { number: 9, began_ms: 0, partitions, offsets };
-            Transaction { state, ..entry("eve", changed_ms) }
+            let state = TxnState::Open { number: 9, began_ms: 0, partitions, offsets };
+            TransactionMetadata { state, ..entry("eve", changed_ms) }
         };
         assert_eq!(victims([entry("anna", 0), open(1), open(2), open(3)], 2, 4), [""; 0]);
     }
 
     #[test]
     fn a_user_who_fills_the_table_evicts_only_their_own_ids() {
-        let (mut registry, mut next) = (Transactions::default(), 1);
-        for index in 0..=IDS_MAX {
+        let (mut registry, mut next) = (TransactionRegistry::default(), 1);
+        for index in 0..=MAX_TRANSACTIONAL_IDS {
             let owner = ProducerOwner::from_user(if index == 0 { "anna" } else { "eve" });
             let time_ms = i64::try_from(index).unwrap();
-            let begin =
-                TransactionCommand::BeginAs { owner, known: None, timeout_ms: 1, time_ms, request: None };
+            let begin = TransactionCommand::InitProducerWithOwner {
+                owner,
+                previous: None,
+                timeout_ms: 1,
+                time_ms,
+                request_checksum: None,
+            };
             registry.apply(&index.to_string(), &begin, &[], &mut next).unwrap();
         }
         let is_known = |index: usize| registry.get(&index.to_string()).is_some();
-        assert_eq!((is_known(0), is_known(1), is_known(IDS_MAX)), (true, false, true));
-        assert_eq!(registry.iter().count(), IDS_MAX + 1 - IDS_MAX / 16);
+        assert_eq!((is_known(0), is_known(1), is_known(MAX_TRANSACTIONAL_IDS)), (true, false, true));
+        assert_eq!(registry.iter().count(), MAX_TRANSACTIONAL_IDS + 1 - MAX_TRANSACTIONAL_IDS / 16);
     }
 }

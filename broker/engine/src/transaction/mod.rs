@@ -25,19 +25,19 @@ mod one;
 mod owner;
 mod registry;
 mod spread;
-pub use command::{Identity, Outcome, TransactionCommand, TransactionError, TransactionReply};
-pub use one::{Held, HeldOffsets, State, Transaction};
+pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
+pub use one::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 pub use owner::{ProducerOwner, tag_producer_id, untag_producer_id};
-pub use registry::Transactions;
+pub use registry::TransactionRegistry;
 
 /// The prefix of internal transactional IDs. Brokers create one such ID for each atomic produce request.
-pub const ONCE: char = '\u{1}';
+pub const INTERNAL_ID_PREFIX: char = '\u{1}';
 /// Maximum number of transactional IDs, counted separately for producers and for atomic requests. Above the
 /// limit, idle IDs are evicted. Every broker keeps all of them in memory.
-pub const IDS_MAX: usize = 100_000;
+pub const MAX_TRANSACTIONAL_IDS: usize = 100_000;
 /// Maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 100_000;
 /// Maximum total size of the pending offsets in one transaction, in bytes.
-pub const HELD_BYTES_MAX: usize = 4 << 20;
+pub const MAX_PENDING_OFFSET_BYTES: usize = 4 << 20;
 /// Maximum transaction timeout, in milliseconds. Sinks that commit at checkpoints request timeouts this long.
 pub const TIMEOUT_MAX_MS: u32 = 3_600_000;

@@ -5,56 +5,56 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
-use super::command::{Identity, Outcome, TransactionCommand, TransactionError, TransactionReply};
+use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
 use super::owner::{ProducerOwner, tag_producer_id};
-use super::{HELD_BYTES_MAX, PARTITIONS_MAX, TIMEOUT_MAX_MS};
-use crate::group::{CommitOffset, Committed, Committer, Refused};
+use super::{MAX_PENDING_OFFSET_BYTES, PARTITIONS_MAX, TIMEOUT_MAX_MS};
+use crate::group::{CommitOffset, Committer, OffsetAndMetadata, RejectedOffset};
 
 /// The highest producer epoch that is issued. Epochs are signed 16-bit values in the record format, and
 /// `i16::MAX` has a special meaning to clients.
-const EPOCH_LAST: u16 = i16::MAX.cast_unsigned() - 1;
+const MAX_PRODUCER_EPOCH: u16 = i16::MAX.cast_unsigned() - 1;
 
 /// One consumer group's offsets that will be committed with a transaction. Field order is part of the stored
 /// format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Held {
+pub struct PendingOffsets {
     /// The member that must still own the partitions when the transaction commits. If `None`, a new owner
     /// waits for the transaction to end instead.
     pub owner: Option<Committer>,
     /// The offsets to commit, by partition.
-    pub offsets: BTreeMap<TopicIdPartition, Committed>,
+    pub offsets: BTreeMap<TopicIdPartition, OffsetAndMetadata>,
 }
 
 /// A transaction's pending offsets, by consumer group.
-pub type HeldOffsets = BTreeMap<GroupId, Held>;
+pub type PendingOffsetsByGroup = BTreeMap<GroupId, PendingOffsets>;
 
 /// The state of one transactional ID. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transaction {
+pub struct TransactionMetadata {
     /// The only producer identity that may currently write.
-    pub producer: Identity,
+    pub producer: ProducerIdentity,
     /// The same producer's identity before its last epoch bump, so that it can retry the request that caused
     /// the bump. `None` if a different producer was initialized.
-    pub before: Option<Identity>,
+    pub previous_producer: Option<ProducerIdentity>,
     /// The transaction timeout. A transaction that stays open for longer is aborted.
     pub timeout_ms: u32,
     /// The time of the last change, as Unix time in milliseconds.
     pub changed_ms: i64,
     /// The number of the last transaction whose outcome was decided, or 0 if there is none.
-    pub ended: u64,
+    pub last_ended: u64,
     /// The outcome of the producer's last transaction, which may have been empty. Reset to `None` when a
     /// producer is initialized.
-    pub last: Option<Outcome>,
+    pub last_outcome: Option<TxnOutcome>,
     /// The state of the current transaction.
-    pub state: State,
+    pub state: TxnState,
     /// For an internal ID, the checksum of the only request that may write under it. `None` for a producer's
     /// transactional ID.
-    pub request: Option<u32>,
+    pub request_checksum: Option<u32>,
 }
 
 /// The state of a transaction. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum TxnState {
     /// No transaction is in progress.
     Idle,
     /// The transaction is open and accepts records and offsets.
@@ -66,23 +66,23 @@ pub enum State {
         /// The partitions that the transaction writes to.
         partitions: BTreeSet<TopicIdPartition>,
         /// The consumer group offsets to commit with the transaction.
-        offsets: HeldOffsets,
+        offsets: PendingOffsetsByGroup,
     },
     /// The outcome is decided, and transaction markers are being written.
     Ending {
         /// The transaction number.
         number: u64,
         /// Whether the transaction commits or aborts.
-        outcome: Outcome,
+        outcome: TxnOutcome,
         /// The producer identity to write in the markers. The partitions then fence producers with an older
         /// epoch.
-        producer: Identity,
+        producer: ProducerIdentity,
         /// The partitions that have not written their marker yet.
         partitions: BTreeSet<TopicIdPartition>,
     },
 }
 
-impl State {
+impl TxnState {
     /// Returns the transaction number, unless the state is idle.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
@@ -109,59 +109,63 @@ impl State {
     }
 }
 
-impl Transaction {
+impl TransactionMetadata {
     /// Creates the state for a new transactional ID. `counter` holds the next unused number, from which the
     /// producer ID is allocated.
     pub(super) fn new(
-        (timeout_ms, request): (u32, Option<u32>),
+        (timeout_ms, request_checksum): (u32, Option<u32>),
         owner: Option<ProducerOwner>,
         time_ms: i64,
-        next: &mut u64,
+        counter: &mut u64,
     ) -> Self {
         Self {
-            producer: new_identity(owner, next),
-            before: None,
+            producer: new_identity(owner, counter),
+            previous_producer: None,
             timeout_ms: timeout_ms.min(TIMEOUT_MAX_MS),
             changed_ms: time_ms,
-            ended: 0,
-            last: None,
-            state: State::Idle,
-            request,
+            last_ended: 0,
+            last_outcome: None,
+            state: TxnState::Idle,
+            request_checksum,
         }
     }
 
     /// Returns a relative estimate of the stored size, based on the number of partitions and pending offsets.
     pub(crate) fn weight(&self) -> usize {
         match &self.state {
-            State::Idle => 0,
-            State::Open { partitions, offsets, .. } => {
+            TxnState::Idle => 0,
+            TxnState::Open { partitions, offsets, .. } => {
                 // An offset with its metadata string can be as large as a few hundred partition entries.
-                partitions.len() + offsets.values().map(|held| held.offsets.len()).sum::<usize>() * 200
+                partitions.len() + offsets.values().map(|pending| pending.offsets.len()).sum::<usize>() * 200
             }
-            State::Ending { partitions, .. } => partitions.len(),
+            TxnState::Ending { partitions, .. } => partitions.len(),
         }
     }
 
     /// If `command` commits the open transaction, returns the pending offsets whose member must still own
     /// their partitions. Otherwise returns an empty list.
-    pub(crate) fn owners(
+    pub(crate) fn offsets_requiring_ownership(
         &self,
         command: &TransactionCommand,
     ) -> Vec<(&GroupId, Committer, Vec<CommitOffset>)> {
-        let State::Open { offsets, .. } = &self.state else { return Vec::new() };
-        if !matches!(command, TransactionCommand::End { by, after, outcome: Outcome::Commit, .. }
-            if *by == self.producer && *after == self.ended)
+        let TxnState::Open { offsets, .. } = &self.state else { return Vec::new() };
+        if !matches!(command, TransactionCommand::End { producer, last_ended, outcome: TxnOutcome::Commit, .. }
+            if *producer == self.producer && *last_ended == self.last_ended)
         {
             return Vec::new();
         }
-        let commit = |(at, committed): (&TopicIdPartition, &Committed)| CommitOffset {
-            at: *at,
+        let to_commit_offset = |(tp, committed): (&TopicIdPartition, &OffsetAndMetadata)| CommitOffset {
+            topic_partition: *tp,
             offset: committed.offset,
             leader_epoch: committed.leader_epoch,
             metadata: String::new(),
         };
-        let owned = offsets.iter().filter_map(|(group, held)| Some((group, held.owner?, held)));
-        owned.map(|(group, owner, held)| (group, owner, held.offsets.iter().map(commit).collect())).collect()
+        let owned = offsets.iter().filter_map(|(group, pending)| Some((group, pending.owner?, pending)));
+        owned
+            .map(|(group, owner, pending)| {
+                (group, owner, pending.offsets.iter().map(to_commit_offset).collect())
+            })
+            .collect()
     }
 
     /// Applies a command, and returns the reply and the offsets that the command commits. `rejected` lists
@@ -169,58 +173,67 @@ impl Transaction {
     pub(super) fn apply(
         &mut self,
         command: &TransactionCommand,
-        refused: &[Refused],
-        next: &mut u64,
-    ) -> Result<(TransactionReply, HeldOffsets), TransactionError> {
-        let mut committed = HeldOffsets::new();
+        rejected: &[RejectedOffset],
+        counter: &mut u64,
+    ) -> Result<(TransactionReply, PendingOffsetsByGroup), TransactionError> {
+        let mut committed = PendingOffsetsByGroup::new();
         let reply = match command {
-            TransactionCommand::Begin { known, timeout_ms, request, .. }
-            | TransactionCommand::BeginAs { known, timeout_ms, request, .. } => match request {
-                Some(request) if self.is_taken_from(*request) => return Err(TransactionError::OtherRequest),
-                Some(_) if self.is_committed() => TransactionReply::Ended,
-                _ => {
-                    let reply = self.begin(*known, *timeout_ms, next)?;
-                    self.request = *request;
-                    reply
-                }
-            },
-            TransactionCommand::Join { by, after, partitions, time_ms } => {
-                self.check(*by, *after)?;
-                self.join(partitions, *time_ms, next)?
-            }
-            TransactionCommand::Hold { by, after, .. } => {
-                self.check(*by, *after)?;
-                self.hold(command, refused)?
-            }
-            TransactionCommand::End { by, after, outcome, renews, .. } => {
-                let is_open = matches!(self.state, State::Open { .. });
-                let has_ended_so = self.last == Some(*outcome);
-                match (*by == self.producer, is_open) {
-                    // A retry after the response was lost.
-                    (false, false) if *renews && has_ended_so && self.before == Some(*by) => {}
-                    (false, _) => return Err(TransactionError::Fenced),
-                    (true, true) if *after == self.ended && *renews => {
-                        committed = self.renew(*outcome, Some(*by), next);
+            TransactionCommand::InitProducer { previous, timeout_ms, request_checksum, .. }
+            | TransactionCommand::InitProducerWithOwner { previous, timeout_ms, request_checksum, .. } => {
+                match request_checksum {
+                    Some(request_checksum) if self.is_used_by_other_request(*request_checksum) => {
+                        return Err(TransactionError::IdempotencyKeyReused);
                     }
-                    (true, true) if *after == self.ended => committed = self.end(*outcome),
+                    Some(_) if self.is_committed() => TransactionReply::Ended,
+                    _ => {
+                        let reply = self.init_producer(*previous, *timeout_ms, counter)?;
+                        self.request_checksum = *request_checksum;
+                        reply
+                    }
+                }
+            }
+            TransactionCommand::AddPartitions { producer, last_ended, partitions, time_ms } => {
+                self.validate_producer(*producer, *last_ended)?;
+                self.add_partitions(partitions, *time_ms, counter)?
+            }
+            TransactionCommand::AddOffsets { producer, last_ended, .. } => {
+                self.validate_producer(*producer, *last_ended)?;
+                self.add_offsets(command, rejected)?
+            }
+            TransactionCommand::End { producer, last_ended, outcome, bump_epoch, .. } => {
+                let is_open = matches!(self.state, TxnState::Open { .. });
+                let has_same_outcome = self.last_outcome == Some(*outcome);
+                match (*producer == self.producer, is_open) {
+                    // A retry after the response was lost.
+                    (false, false)
+                        if *bump_epoch && has_same_outcome && self.previous_producer == Some(*producer) => {}
+                    (false, _) => return Err(TransactionError::Fenced),
+                    (true, true) if *last_ended == self.last_ended && *bump_epoch => {
+                        committed = self.end_and_bump_epoch(*outcome, Some(*producer), counter);
+                    }
+                    (true, true) if *last_ended == self.last_ended => committed = self.end(*outcome),
                     // The producer aborts without knowing whether it wrote anything.
-                    (true, false) if *renews && *outcome == Outcome::Abort => {
-                        (self.before, self.last) = (Some(*by), Some(*outcome));
-                        self.raise(next);
+                    (true, false) if *bump_epoch && *outcome == TxnOutcome::Abort => {
+                        (self.previous_producer, self.last_outcome) = (Some(*producer), Some(*outcome));
+                        self.increment_epoch(counter);
                     }
                     // The transaction already ended with this outcome. Either the response was lost, or the
                     // command was delayed and another transaction is now open.
-                    _ if has_ended_so && !*renews => {}
+                    _ if has_same_outcome && !*bump_epoch => {}
                     _ => return Err(TransactionError::NotOpen),
                 }
-                if *renews { TransactionReply::Begun(self.producer) } else { TransactionReply::Ended }
+                if *bump_epoch {
+                    TransactionReply::Initialized(self.producer)
+                } else {
+                    TransactionReply::Ended
+                }
             }
             TransactionCommand::TimeOut { number, .. } | TransactionCommand::Expire { number, .. } => {
-                if !matches!(&self.state, State::Open { number: open, .. } if open == number) {
+                if !matches!(&self.state, TxnState::Open { number: open, .. } if open == number) {
                     return Err(TransactionError::NotOpen);
                 }
                 let can_resume = matches!(command, TransactionCommand::Expire { .. });
-                self.fence(can_resume.then_some(self.producer), next);
+                self.fence(can_resume.then_some(self.producer), counter);
                 TransactionReply::Ended
             }
         };
@@ -229,118 +242,124 @@ impl Transaction {
     }
 
     /// Records that a partition has written its transaction marker.
-    pub(super) fn mark(&mut self, at: &TopicIdPartition) {
-        if let State::Ending { partitions, .. } = &mut self.state {
-            partitions.remove(at);
+    pub(super) fn on_marker_written(&mut self, tp: &TopicIdPartition) {
+        if let TxnState::Ending { partitions, .. } = &mut self.state {
+            partitions.remove(tp);
             if partitions.is_empty() {
-                self.state = State::Idle;
+                self.state = TxnState::Idle;
             }
         }
     }
 
     fn is_committed(&self) -> bool {
-        self.last == Some(Outcome::Commit) && !matches!(self.state, State::Open { .. })
+        self.last_outcome == Some(TxnOutcome::Commit) && !matches!(self.state, TxnState::Open { .. })
     }
 
     /// Returns true if a different request has written, or is about to write, under this ID.
-    fn is_taken_from(&self, request: u32) -> bool {
-        self.request != Some(request) && (self.is_committed() || matches!(self.state, State::Open { .. }))
+    fn is_used_by_other_request(&self, request_checksum: u32) -> bool {
+        self.request_checksum != Some(request_checksum)
+            && (self.is_committed() || matches!(self.state, TxnState::Open { .. }))
     }
 
-    fn begin(
+    fn init_producer(
         &mut self,
-        known: Option<Identity>,
+        previous: Option<ProducerIdentity>,
         timeout_ms: u32,
-        next: &mut u64,
+        counter: &mut u64,
     ) -> Result<TransactionReply, TransactionError> {
-        let is_current = known == Some(self.producer);
-        let is_repeated = known.is_some() && known == self.before;
-        if known.is_some() && !is_current && !is_repeated {
+        let is_current = previous == Some(self.producer);
+        let is_retry = previous.is_some() && previous == self.previous_producer;
+        if previous.is_some() && !is_current && !is_retry {
             return Err(TransactionError::Fenced);
         }
         match self.state {
-            State::Ending { .. } => return Ok(TransactionReply::Wait),
-            State::Open { .. } => {
+            TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
+            TxnState::Open { .. } => {
                 // The epoch is bumped twice, here and on the retry. Otherwise the old producer could learn
                 // its successor's epoch by repeating its end request.
-                self.fence(known, next);
-                return Ok(TransactionReply::Wait);
+                self.fence(previous, counter);
+                return Ok(TransactionReply::RetryLater);
             }
-            State::Idle if is_repeated => {}
-            State::Idle => {
-                (self.before, self.last) = (known, None);
-                self.raise(next);
+            TxnState::Idle if is_retry => {}
+            TxnState::Idle => {
+                (self.previous_producer, self.last_outcome) = (previous, None);
+                self.increment_epoch(counter);
             }
         }
         self.timeout_ms = timeout_ms.min(TIMEOUT_MAX_MS);
-        Ok(TransactionReply::Begun(self.producer))
+        Ok(TransactionReply::Initialized(self.producer))
     }
 
-    fn join(
+    fn add_partitions(
         &mut self,
-        more: &[TopicIdPartition],
+        new_partitions: &[TopicIdPartition],
         time_ms: i64,
-        next: &mut u64,
+        counter: &mut u64,
     ) -> Result<TransactionReply, TransactionError> {
-        let known = match &self.state {
-            State::Open { partitions, .. } => partitions.len(),
-            State::Idle => 0,
-            State::Ending { .. } => return Ok(TransactionReply::Wait),
+        let current_count = match &self.state {
+            TxnState::Open { partitions, .. } => partitions.len(),
+            TxnState::Idle => 0,
+            TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
         };
-        if known + more.len() > PARTITIONS_MAX {
-            let most = u32::try_from(PARTITIONS_MAX).unwrap_or(u32::MAX);
-            return Err(TransactionError::TooManyPartitions { most });
+        if current_count + new_partitions.len() > PARTITIONS_MAX {
+            let limit = u32::try_from(PARTITIONS_MAX).unwrap_or(u32::MAX);
+            return Err(TransactionError::TooManyPartitions { limit });
         }
-        if self.state == State::Idle {
-            let (partitions, offsets) = (BTreeSet::new(), HeldOffsets::new());
-            self.state = State::Open { number: take(next), began_ms: time_ms, partitions, offsets };
+        if self.state == TxnState::Idle {
+            let (partitions, offsets) = (BTreeSet::new(), PendingOffsetsByGroup::new());
+            self.state =
+                TxnState::Open { number: allocate_number(counter), began_ms: time_ms, partitions, offsets };
         }
-        let State::Open { number, partitions, .. } = &mut self.state else {
+        let TxnState::Open { number, partitions, .. } = &mut self.state else {
             return Err(TransactionError::NotOpen);
         };
-        partitions.extend(more);
+        partitions.extend(new_partitions);
         Ok(TransactionReply::Open { number: *number })
     }
 
-    fn hold(
+    fn add_offsets(
         &mut self,
         command: &TransactionCommand,
-        refused: &[Refused],
+        rejected: &[RejectedOffset],
     ) -> Result<TransactionReply, TransactionError> {
-        let TransactionCommand::Hold { group, member, is_owner, offsets, time_ms, .. } = command else {
+        let TransactionCommand::AddOffsets { group, member, requires_ownership, offsets, time_ms, .. } =
+            command
+        else {
             return Err(TransactionError::NotOpen);
         };
-        let held = match &mut self.state {
-            State::Open { offsets, .. } => offsets,
-            State::Ending { .. } => return Ok(TransactionReply::Wait),
-            State::Idle => return Err(TransactionError::NotOpen),
+        let pending = match &mut self.state {
+            TxnState::Open { offsets, .. } => offsets,
+            TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
+            TxnState::Idle => return Err(TransactionError::NotOpen),
         };
-        let bytes = |committed: &Committed| committed.bytes();
-        let before: usize = held.values().flat_map(|held| held.offsets.values()).map(bytes).sum();
-        let more: usize = offsets.iter().map(|offset| Committed::bytes_with(&offset.metadata)).sum();
-        if before + more > HELD_BYTES_MAX {
-            let most = u32::try_from(HELD_BYTES_MAX).unwrap_or(u32::MAX);
-            return Err(TransactionError::TooManyOffsets { most });
+        let bytes = |committed: &OffsetAndMetadata| committed.bytes();
+        let current_bytes: usize =
+            pending.values().flat_map(|pending| pending.offsets.values()).map(bytes).sum();
+        let added_bytes: usize =
+            offsets.iter().map(|offset| OffsetAndMetadata::bytes_with_metadata(&offset.metadata)).sum();
+        if current_bytes + added_bytes > MAX_PENDING_OFFSET_BYTES {
+            let limit = u32::try_from(MAX_PENDING_OFFSET_BYTES).unwrap_or(u32::MAX);
+            return Err(TransactionError::TooManyOffsets { limit });
         }
-        let held = held.entry(group.clone()).or_default();
-        held.owner = member.filter(|_| *is_owner);
-        let is_refused = |at: u32| refused.iter().any(|refused| refused.at == at);
-        for (_, offset) in (0..).zip(offsets).filter(|(at, _)| !is_refused(*at)) {
-            let committed = Committed {
+        let pending = pending.entry(group.clone()).or_default();
+        pending.owner = member.filter(|_| *requires_ownership);
+        let is_rejected = |index: u32| rejected.iter().any(|rejected| rejected.index == index);
+        for (_, offset) in (0..).zip(offsets).filter(|(index, _)| !is_rejected(*index)) {
+            let committed = OffsetAndMetadata {
                 offset: offset.offset,
                 leader_epoch: offset.leader_epoch,
                 metadata: offset.metadata.clone(),
                 time_ms: *time_ms,
             };
-            held.offsets.insert(offset.at, committed);
+            pending.offsets.insert(offset.topic_partition, committed);
         }
-        Ok(TransactionReply::Held { refused: refused.to_vec() })
+        Ok(TransactionReply::OffsetsAdded { rejected: rejected.to_vec() })
     }
 
     /// Rejects commands from any producer but the current one, and commands for a transaction that has
     /// already ended.
-    fn check(&self, by: Identity, after: u64) -> Result<(), TransactionError> {
-        match (by == self.producer, after == self.ended) {
+    fn validate_producer(&self, producer: ProducerIdentity, last_ended: u64) -> Result<(), TransactionError> {
+        match (producer == self.producer, last_ended == self.last_ended) {
             (false, _) => Err(TransactionError::Fenced),
             (true, false) => Err(TransactionError::NotOpen),
             (true, true) => Ok(()),
@@ -348,51 +367,58 @@ impl Transaction {
     }
 
     /// Ends the open transaction. Returns the offsets to commit, which are empty on abort.
-    fn end(&mut self, outcome: Outcome) -> HeldOffsets {
-        let ended = std::mem::replace(&mut self.state, State::Idle);
-        let State::Open { number, partitions, offsets, .. } = ended else { return HeldOffsets::new() };
-        assert!(self.ended < number, "the transactions of one ID must end in order of their numbers");
-        (self.ended, self.last) = (number, Some(outcome));
+    fn end(&mut self, outcome: TxnOutcome) -> PendingOffsetsByGroup {
+        let previous_state = std::mem::replace(&mut self.state, TxnState::Idle);
+        let TxnState::Open { number, partitions, offsets, .. } = previous_state else {
+            return PendingOffsetsByGroup::new();
+        };
+        assert!(self.last_ended < number, "the transactions of one ID must end in order of their numbers");
+        (self.last_ended, self.last_outcome) = (number, Some(outcome));
         if !partitions.is_empty() {
-            self.state = State::Ending { number, outcome, producer: self.producer, partitions };
+            self.state = TxnState::Ending { number, outcome, producer: self.producer, partitions };
         }
-        if outcome == Outcome::Commit { offsets } else { HeldOffsets::new() }
+        if outcome == TxnOutcome::Commit { offsets } else { PendingOffsetsByGroup::new() }
     }
 
     /// Aborts the open transaction and fences its producer.
-    fn fence(&mut self, known: Option<Identity>, next: &mut u64) {
-        self.renew(Outcome::Abort, known, next);
+    fn fence(&mut self, previous: Option<ProducerIdentity>, counter: &mut u64) {
+        self.end_and_bump_epoch(TxnOutcome::Abort, previous, counter);
     }
 
     /// Ends the open transaction and bumps the producer epoch, so that no more writes with the old epoch are
     /// accepted. Returns the offsets to commit.
-    fn renew(&mut self, outcome: Outcome, before: Option<Identity>, next: &mut u64) -> HeldOffsets {
+    fn end_and_bump_epoch(
+        &mut self,
+        outcome: TxnOutcome,
+        previous_producer: Option<ProducerIdentity>,
+        counter: &mut u64,
+    ) -> PendingOffsetsByGroup {
         let committed = self.end(outcome);
-        if let State::Ending { producer, .. } = &mut self.state {
+        if let TxnState::Ending { producer, .. } = &mut self.state {
             producer.epoch += 1;
         }
-        self.before = before;
-        self.raise(next);
+        self.previous_producer = previous_producer;
+        self.increment_epoch(counter);
         committed
     }
 
-    fn raise(&mut self, next: &mut u64) {
-        let Identity { id, epoch } = self.producer;
+    fn increment_epoch(&mut self, counter: &mut u64) {
+        let ProducerIdentity { id, epoch } = self.producer;
         self.producer = match epoch {
-            EPOCH_LAST.. => new_identity(ProducerOwner::from_producer(id), next),
-            _ => Identity { id, epoch: epoch + 1 },
+            MAX_PRODUCER_EPOCH.. => new_identity(ProducerOwner::from_producer(id), counter),
+            _ => ProducerIdentity { id, epoch: epoch + 1 },
         };
     }
 }
 
-fn new_identity(owner: Option<ProducerOwner>, next: &mut u64) -> Identity {
-    Identity { id: tag_producer_id(ProducerId(take(next)), owner), epoch: 0 }
+fn new_identity(owner: Option<ProducerOwner>, counter: &mut u64) -> ProducerIdentity {
+    ProducerIdentity { id: tag_producer_id(ProducerId(allocate_number(counter)), owner), epoch: 0 }
 }
 
 /// Allocates the next number. Producer IDs and transaction numbers share one counter, so neither is ever
 /// reused.
-fn take(next: &mut u64) -> u64 {
-    let taken = *next;
-    *next += 1;
-    taken
+fn allocate_number(counter: &mut u64) -> u64 {
+    let number = *counter;
+    *counter += 1;
+    number
 }

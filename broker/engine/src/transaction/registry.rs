@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 
-use super::command::{Identity, TransactionCommand, TransactionError, TransactionReply};
+use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply};
 use super::eviction::select_victims;
-use super::one::{Held, HeldOffsets, State, Transaction};
-use super::spread::Spread;
-use super::{IDS_MAX, ONCE};
-use crate::group::Refused;
+use super::one::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
+use super::spread::ShardedMap;
+use super::{INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS};
+use crate::group::RejectedOffset;
 
 /// The state of all transactional IDs, with indexes for lookups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Transactions {
-    ids: Spread<String, Arc<Transaction>>,
+pub struct TransactionRegistry {
+    ids: ShardedMap<String, Arc<TransactionMetadata>>,
     /// The transactional ID of each producer ID.
-    producers: Spread<u64, String>,
+    producers: ShardedMap<u64, String>,
     /// The number of producer transactional IDs (index 0) and of internal IDs for atomic requests (index 1).
     counts: [usize; 2],
     /// The transactional IDs of open transactions, by transaction number.
@@ -26,18 +26,18 @@ pub struct Transactions {
     /// The transactional IDs of transactions whose markers are still being written, by transaction number.
     ending: Arc<BTreeMap<u64, String>>,
     /// The group and transaction number for each open transaction that has pending offsets for that group.
-    holding: Arc<BTreeSet<(GroupId, u64)>>,
+    pending_by_group: Arc<BTreeSet<(GroupId, u64)>>,
 }
 
-impl Transactions {
+impl TransactionRegistry {
     /// Looks up the state of a transactional ID.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<&Arc<Transaction>> {
+    pub fn get(&self, id: &str) -> Option<&Arc<TransactionMetadata>> {
         self.ids.get(&id.to_owned())
     }
 
     /// Iterates over all transactional IDs and their state.
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &Arc<Transaction>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &Arc<TransactionMetadata>)> {
         self.ids.iter()
     }
 
@@ -48,24 +48,24 @@ impl Transactions {
     }
 
     /// The open transactions, oldest first.
-    pub fn open(&self) -> impl Iterator<Item = (&String, &Arc<Transaction>)> {
+    pub fn open(&self) -> impl Iterator<Item = (&String, &Arc<TransactionMetadata>)> {
         self.open.values().filter_map(|id| Some((id, self.get(id)?)))
     }
 
     /// Returns the transactions whose markers are still being written, oldest first.
-    pub fn ending(&self) -> impl Iterator<Item = (&String, &Arc<Transaction>)> {
+    pub fn ending(&self) -> impl Iterator<Item = (&String, &Arc<TransactionMetadata>)> {
         self.ending.values().filter_map(|id| Some((id, self.get(id)?)))
     }
 
     /// Returns true if the transaction with this number is open or ending.
     #[must_use]
-    pub fn is_under_way(&self, number: u64) -> bool {
+    pub fn is_in_progress(&self, number: u64) -> bool {
         self.open.contains_key(&number) || self.ending.contains_key(&number)
     }
 
     /// Returns true if the set of ending transactions is unchanged since the earlier state `before`.
     #[must_use]
-    pub fn is_ending_as(&self, before: &Self) -> bool {
+    pub fn has_same_ending_set(&self, before: &Self) -> bool {
         Arc::ptr_eq(&self.ending, &before.ending)
     }
 
@@ -79,12 +79,16 @@ impl Transactions {
     ///
     /// # Errors
     /// [`TransactionError::Unknown`], [`TransactionError::Fenced`], [`TransactionError::NotOpen`].
-    pub fn number_of(&self, by: Identity, at: &TopicIdPartition) -> Result<u64, TransactionError> {
-        let id = self.producers.get(&by.id.0).ok_or(TransactionError::Unknown)?;
-        let one = self.get(id).ok_or(TransactionError::Unknown)?;
-        match &one.state {
-            _ if one.producer != by => Err(TransactionError::Fenced),
-            State::Open { number, partitions, .. } if partitions.contains(at) => Ok(*number),
+    pub fn open_transaction_number(
+        &self,
+        producer: ProducerIdentity,
+        tp: &TopicIdPartition,
+    ) -> Result<u64, TransactionError> {
+        let id = self.producers.get(&producer.id.0).ok_or(TransactionError::Unknown)?;
+        let entry = self.get(id).ok_or(TransactionError::Unknown)?;
+        match &entry.state {
+            _ if entry.producer != producer => Err(TransactionError::Fenced),
+            TxnState::Open { number, partitions, .. } if partitions.contains(tp) => Ok(*number),
             _ => Err(TransactionError::NotOpen),
         }
     }
@@ -92,25 +96,25 @@ impl Transactions {
     /// Returns true if an open transaction has a pending offset for this group and partition, so that the
     /// committed offset is not stable yet.
     #[must_use]
-    pub fn holds(&self, group: &GroupId, at: &TopicIdPartition) -> bool {
-        self.pending_offsets(group).any(|held| held.offsets.contains_key(at))
+    pub fn has_pending_offset(&self, group: &GroupId, tp: &TopicIdPartition) -> bool {
+        self.pending_offsets(group).any(|pending| pending.offsets.contains_key(tp))
     }
 
     /// Returns true if an open transaction can still commit an offset for this partition after the partition has changed its owner.
     #[must_use]
-    pub fn blocks_new_owner(&self, group: &GroupId, at: &TopicIdPartition) -> bool {
-        self.pending_offsets(group).any(|held| held.owner.is_none() && held.offsets.contains_key(at))
+    pub fn blocks_new_owner(&self, group: &GroupId, tp: &TopicIdPartition) -> bool {
+        self.pending_offsets(group).any(|pending| pending.owner.is_none() && pending.offsets.contains_key(tp))
     }
 
-    fn pending_offsets<'a>(&'a self, group: &'a GroupId) -> impl Iterator<Item = &'a Held> {
-        self.holding(group).filter_map(move |id| match &self.get(id)?.state {
-            State::Open { offsets, .. } => offsets.get(group),
+    fn pending_offsets<'a>(&'a self, group: &'a GroupId) -> impl Iterator<Item = &'a PendingOffsets> {
+        self.ids_with_pending_offsets(group).filter_map(move |id| match &self.get(id)?.state {
+            TxnState::Open { offsets, .. } => offsets.get(group),
             _ => None,
         })
     }
 
-    fn holding(&self, group: &GroupId) -> impl Iterator<Item = &String> {
-        let numbers = self.holding.range((group.clone(), 0)..=(group.clone(), u64::MAX));
+    fn ids_with_pending_offsets(&self, group: &GroupId) -> impl Iterator<Item = &String> {
+        let numbers = self.pending_by_group.range((group.clone(), 0)..=(group.clone(), u64::MAX));
         numbers.filter_map(|(_, number)| self.open.get(number))
     }
 
@@ -124,70 +128,75 @@ impl Transactions {
         &mut self,
         id: &str,
         command: &TransactionCommand,
-        refused: &[Refused],
-        next: &mut u64,
-    ) -> Result<(TransactionReply, HeldOffsets), TransactionError> {
-        let Some(known) = self.get(id) else {
+        rejected: &[RejectedOffset],
+        next_number: &mut u64,
+    ) -> Result<(TransactionReply, PendingOffsetsByGroup), TransactionError> {
+        let Some(existing) = self.get(id) else {
             let (settings, owner) = match *command {
-                TransactionCommand::Begin { timeout_ms, request, .. } => ((timeout_ms, request), None),
-                TransactionCommand::BeginAs { timeout_ms, request, owner, .. } => {
-                    ((timeout_ms, request), owner)
+                TransactionCommand::InitProducer { timeout_ms, request_checksum: request, .. } => {
+                    ((timeout_ms, request), None)
                 }
+                TransactionCommand::InitProducerWithOwner {
+                    timeout_ms,
+                    request_checksum: request,
+                    owner,
+                    ..
+                } => ((timeout_ms, request), owner),
                 _ => return Err(TransactionError::Unknown),
             };
-            let begun = Transaction::new(settings, owner, command.time_ms(), next);
-            let reply = TransactionReply::Begun(begun.producer);
-            self.put(id, begun);
-            self.forget_unused(is_once(id), command);
-            return Ok((reply, HeldOffsets::new()));
+            let created = TransactionMetadata::new(settings, owner, command.time_ms(), next_number);
+            let reply = TransactionReply::Initialized(created.producer);
+            self.put(id, created);
+            self.evict_idle_ids(is_internal_id(id), command);
+            return Ok((reply, PendingOffsetsByGroup::new()));
         };
-        let (mut changed, mut counter) = (Transaction::clone(known), *next);
-        let applied = changed.apply(command, refused, &mut counter)?;
-        *next = counter;
+        let (mut changed, mut counter) = (TransactionMetadata::clone(existing), *next_number);
+        let applied = changed.apply(command, rejected, &mut counter)?;
+        *next_number = counter;
         self.put(id, changed);
         Ok(applied)
     }
 
     /// Records that partitions have written their markers. Each element is a transaction number and a
     /// partition.
-    pub fn mark(&mut self, marked: &[(u64, TopicIdPartition)]) {
-        for (number, at) in marked {
+    pub fn on_markers_written(&mut self, markers: &[(u64, TopicIdPartition)]) {
+        for (number, tp) in markers {
             let Some(id) = self.ending.get(number).cloned() else { continue };
-            self.change(&id, |one| one.mark(at));
+            self.update(&id, |entry| entry.on_marker_written(tp));
         }
     }
 
     /// Removes a purged topic's partitions from all transactions, because they will never write a marker.
     pub fn topic_purged(&mut self, topic: TopicId) {
-        let concerned = self.open.values().chain(self.ending.values()).cloned().collect::<Vec<String>>();
-        for id in concerned {
-            let gone: Vec<TopicIdPartition> = match self.get(&id).map(|one| &one.state) {
-                Some(State::Open { partitions, .. } | State::Ending { partitions, .. }) => {
-                    partitions.iter().filter(|at| at.topic == topic).copied().collect()
+        let in_progress = self.open.values().chain(self.ending.values()).cloned().collect::<Vec<String>>();
+        for id in in_progress {
+            let purged: Vec<TopicIdPartition> = match self.get(&id).map(|entry| &entry.state) {
+                Some(TxnState::Open { partitions, .. } | TxnState::Ending { partitions, .. }) => {
+                    partitions.iter().filter(|tp| tp.topic == topic).copied().collect()
                 }
                 _ => continue,
             };
-            if gone.is_empty() {
+            if purged.is_empty() {
                 continue;
             }
-            self.change(&id, |one| {
-                if let State::Open { partitions, .. } = &mut one.state {
-                    partitions.retain(|at| at.topic != topic);
+            self.update(&id, |entry| {
+                if let TxnState::Open { partitions, .. } = &mut entry.state {
+                    partitions.retain(|tp| tp.topic != topic);
                 }
-                gone.iter().for_each(|at| one.mark(at));
+                purged.iter().for_each(|tp| entry.on_marker_written(tp));
             });
         }
     }
 
     /// Discards a group's pending offsets for these partitions, or for all partitions if the list is empty.
     /// Called when the offsets were committed or deleted outside the transaction, which takes precedence.
-    pub fn give_up(&mut self, group: &GroupId, partitions: &[TopicIdPartition]) {
-        for id in self.holding(group).cloned().collect::<Vec<String>>() {
-            self.change(&id, |one| {
-                let State::Open { offsets, .. } = &mut one.state else { return };
-                let Some(held) = offsets.get_mut(group) else { return };
-                held.offsets.retain(|at, _| !partitions.is_empty() && !partitions.contains(at));
-                if held.offsets.is_empty() {
+    pub fn discard_pending_offsets(&mut self, group: &GroupId, partitions: &[TopicIdPartition]) {
+        for id in self.ids_with_pending_offsets(group).cloned().collect::<Vec<String>>() {
+            self.update(&id, |entry| {
+                let TxnState::Open { offsets, .. } = &mut entry.state else { return };
+                let Some(pending) = offsets.get_mut(group) else { return };
+                pending.offsets.retain(|tp, _| !partitions.is_empty() && !partitions.contains(tp));
+                if pending.offsets.is_empty() {
                     offsets.remove(group);
                 }
             });
@@ -196,55 +205,58 @@ impl Transactions {
 
     /// Inserts or replaces the state of a transactional ID and updates the indexes. Also used when loading
     /// from storage.
-    pub fn put(&mut self, id: &str, one: Transaction) {
+    pub fn put(&mut self, id: &str, entry: TransactionMetadata) {
         if let Some(before) = self.get(id).cloned() {
-            self.leave_out(&before, &one);
+            self.remove_stale_index_entries(&before, &entry);
         } else {
-            self.counts[usize::from(is_once(id))] += 1;
+            self.counts[usize::from(is_internal_id(id))] += 1;
         }
-        let number = one.state.number();
-        match &one.state {
-            State::Idle => {}
-            State::Open { number, offsets, .. } => {
-                insert(&mut self.open, *number, id);
+        let number = entry.state.number();
+        match &entry.state {
+            TxnState::Idle => {}
+            TxnState::Open { number, offsets, .. } => {
+                insert_if_absent(&mut self.open, *number, id);
                 for group in offsets.keys() {
-                    let place = (group.clone(), *number);
-                    if !self.holding.contains(&place) {
-                        Arc::make_mut(&mut self.holding).insert(place);
+                    let key = (group.clone(), *number);
+                    if !self.pending_by_group.contains(&key) {
+                        Arc::make_mut(&mut self.pending_by_group).insert(key);
                     }
                 }
             }
-            State::Ending { number, .. } => insert(&mut self.ending, *number, id),
+            TxnState::Ending { number, .. } => insert_if_absent(&mut self.ending, *number, id),
         }
         assert!(
-            number.is_none_or(|number| self.is_under_way(number)),
+            number.is_none_or(|number| self.is_in_progress(number)),
             "a transaction in progress must be indexed"
         );
-        if self.producers.get(&one.producer.id.0).is_none() {
-            self.producers.insert(one.producer.id.0, id.to_owned());
+        if self.producers.get(&entry.producer.id.0).is_none() {
+            self.producers.insert(entry.producer.id.0, id.to_owned());
         }
-        self.ids.insert(id.to_owned(), Arc::new(one));
+        self.ids.insert(id.to_owned(), Arc::new(entry));
     }
 
     /// Removes the index entries of `before` that no longer apply to `after`.
-    fn leave_out(&mut self, before: &Transaction, after: &Transaction) {
+    fn remove_stale_index_entries(&mut self, before: &TransactionMetadata, after: &TransactionMetadata) {
         match &before.state {
-            State::Idle => {}
-            State::Open { number, offsets, .. } => {
-                let held = match &after.state {
-                    State::Open { number: same, offsets, .. } if same == number => Some(offsets),
+            TxnState::Idle => {}
+            TxnState::Open { number, offsets, .. } => {
+                let pending = match &after.state {
+                    TxnState::Open { number: new_number, offsets, .. } if new_number == number => {
+                        Some(offsets)
+                    }
                     _ => None,
                 };
-                if held.is_none() {
+                if pending.is_none() {
                     Arc::make_mut(&mut self.open).remove(number);
                 }
-                let gone = |group: &&GroupId| held.is_none_or(|held| !held.contains_key(*group));
-                for group in offsets.keys().filter(gone) {
-                    Arc::make_mut(&mut self.holding).remove(&(group.clone(), *number));
+                let is_dropped =
+                    |group: &&GroupId| pending.is_none_or(|pending| !pending.contains_key(*group));
+                for group in offsets.keys().filter(is_dropped) {
+                    Arc::make_mut(&mut self.pending_by_group).remove(&(group.clone(), *number));
                 }
             }
-            State::Ending { number, .. } => {
-                if !matches!(after.state, State::Ending { .. }) {
+            TxnState::Ending { number, .. } => {
+                if !matches!(after.state, TxnState::Ending { .. }) {
                     Arc::make_mut(&mut self.ending).remove(number);
                 }
             }
@@ -254,46 +266,48 @@ impl Transactions {
         }
     }
 
-    fn change(&mut self, id: &str, change: impl FnOnce(&mut Transaction)) {
-        if let Some(known) = self.get(id) {
-            let mut changed = Transaction::clone(known);
-            change(&mut changed);
+    fn update(&mut self, id: &str, update: impl FnOnce(&mut TransactionMetadata)) {
+        if let Some(existing) = self.get(id) {
+            let mut changed = TransactionMetadata::clone(existing);
+            update(&mut changed);
             self.put(id, changed);
         }
     }
 
     /// Evicts idle IDs if the limit is exceeded. It evicts a batch at a time, so that this is rarely needed.
     /// Producer and internal IDs are limited separately and never evict each other.
-    fn forget_unused(&mut self, once: bool, begin: &TransactionCommand) {
-        if self.counts[usize::from(once)] <= IDS_MAX {
+    fn evict_idle_ids(&mut self, internal: bool, init_command: &TransactionCommand) {
+        if self.counts[usize::from(internal)] <= MAX_TRANSACTIONAL_IDS {
             return;
         }
-        let entries = self.iter().filter(|(id, _)| is_once(id) == once).map(|(id, one)| (id, &**one));
-        let victims: Vec<String> = if let TransactionCommand::BeginAs { time_ms, .. } = begin {
-            select_victims(entries, IDS_MAX / 16, *time_ms)
-        } else {
-            // Brokers at feature level 11 evict the least recently used IDs across all users.
-            let idle = entries.filter(|(_, one)| one.state == State::Idle);
-            let mut idle: Vec<_> = idle.map(|(id, one)| (one.changed_ms, id)).collect();
-            idle.sort_unstable();
-            idle.into_iter().take(IDS_MAX / 16).map(|(_, id)| id.clone()).collect()
-        };
+        let entries =
+            self.iter().filter(|(id, _)| is_internal_id(id) == internal).map(|(id, entry)| (id, &**entry));
+        let victims: Vec<String> =
+            if let TransactionCommand::InitProducerWithOwner { time_ms, .. } = init_command {
+                select_victims(entries, MAX_TRANSACTIONAL_IDS / 16, *time_ms)
+            } else {
+                // Brokers at feature level 11 evict the least recently used IDs across all users.
+                let idle = entries.filter(|(_, entry)| entry.state == TxnState::Idle);
+                let mut idle: Vec<_> = idle.map(|(id, entry)| (entry.changed_ms, id)).collect();
+                idle.sort_unstable();
+                idle.into_iter().take(MAX_TRANSACTIONAL_IDS / 16).map(|(_, id)| id.clone()).collect()
+            };
         for id in victims {
-            if let Some(gone) = self.ids.remove(&id) {
-                self.producers.remove(&gone.producer.id.0);
-                self.counts[usize::from(once)] -= 1;
+            if let Some(evicted) = self.ids.remove(&id) {
+                self.producers.remove(&evicted.producer.id.0);
+                self.counts[usize::from(internal)] -= 1;
             }
         }
     }
 }
 
-fn insert(index: &mut Arc<BTreeMap<u64, String>>, number: u64, id: &str) {
+fn insert_if_absent(index: &mut Arc<BTreeMap<u64, String>>, number: u64, id: &str) {
     if !index.contains_key(&number) {
         Arc::make_mut(index).insert(number, id.to_owned());
     }
 }
 
 /// Returns true for the internal ID of an atomic request.
-fn is_once(id: &str) -> bool {
-    id.starts_with(ONCE)
+fn is_internal_id(id: &str) -> bool {
+    id.starts_with(INTERNAL_ID_PREFIX)
 }

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Acks, Api, Client, Door, FetchItem, FetchRequest, Isolation, PlainRecord, ProduceItem, ProducePayload,
-    ProduceRequest, RequestContext, Serve,
+    AcceptedClient, Acks, Api, ConnectionHandler, FetchItem, FetchRequest, Frontend, Isolation, PlainRecord,
+    ProduceItem, ProducePayload, ProduceRequest, RequestContext,
 };
 use bytes::Bytes;
 use engine::runtime::BoxStream;
@@ -32,55 +32,56 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::decode_records;
 
 /// Maximum length of a request line, in bytes.
-const LINE_MAX: usize = 64 << 10;
+const MAX_LINE_BYTES: usize = 64 << 10;
 /// A client that does not complete its next line within this time is disconnected.
-const LINE_WITHIN: Duration = Duration::from_secs(5 * 60);
+const READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A client that does not read its response within this time is disconnected.
-const TAKEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for handling one request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fetch size for reading one record. One byte is enough, because the first batch is always returned in full.
 const FETCH_BYTES: usize = 1;
 
 const USAGE: &str = "commands are: PUT topic key value, GET topic partition offset, TOPICS";
 
 /// Creates the text frontend, which will listen on `address`.
-pub fn door(address: SocketAddr) -> Door {
-    Door::new("text", address, |api, _| Ok(Arc::new(TextDoor(api.clone()))))
+pub fn frontend(address: SocketAddr) -> Frontend {
+    Frontend::new("text", address, |api, _| Ok(Arc::new(TextHandler(api.clone()))))
 }
 
-struct TextDoor(Api);
+struct TextHandler(Api);
 
-impl Serve for TextDoor {
-    fn serve(&self, client: Client) -> BoxFuture<'static, ()> {
-        talk(self.0.clone(), client).boxed()
+impl ConnectionHandler for TextHandler {
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
+        serve_connection(self.0.clone(), client).boxed()
     }
 
-    fn refusal(&self, why: &ApiError) -> Bytes {
-        error_line(why).into()
+    fn rejection_response(&self, error: &ApiError) -> Bytes {
+        error_line(error).into()
     }
 }
 
 /// Handles one request per line until the client disconnects or the broker shuts down.
-async fn talk(api: Api, client: Client) {
+async fn serve_connection(api: Api, client: AcceptedClient) {
     let stop = client.tasks.token();
     let mut stream = BufReader::new(client.stream);
-    let asker = RequestContext {
-        host: Some(client.from.ip()),
+    let base_context = RequestContext {
+        host: Some(client.peer_addr.ip()),
         ..RequestContext::anonymous(client.listener, Instant::now())
     };
     loop {
         let line = tokio::select! {
             () = stop.cancelled() => return,
-            line = tokio::time::timeout(LINE_WITHIN, next_line(&mut stream)) => line,
+            line = tokio::time::timeout(READ_TIMEOUT, next_line(&mut stream)) => line,
         };
         let Ok(Ok(Some(line))) = line else { return };
-        let answer = answer(&api, &asker.until(Instant::now() + ANSWER_WITHIN), &line)
-            .await
-            .unwrap_or_else(|error| error_line(&error));
-        let sent = tokio::time::timeout(TAKEN_WITHIN, stream.write_all(answer.as_bytes())).await;
+        let response =
+            handle_line(&api, &base_context.with_deadline(Instant::now() + REQUEST_TIMEOUT), &line)
+                .await
+                .unwrap_or_else(|error| error_line(&error));
+        let sent = tokio::time::timeout(WRITE_TIMEOUT, stream.write_all(response.as_bytes())).await;
         if !matches!(sent, Ok(Ok(()))) {
-            return client.admission.note_error();
+            return client.admission.record_error();
         }
     }
 }
@@ -90,34 +91,34 @@ async fn talk(api: Api, client: Client) {
 async fn next_line(stream: &mut BufReader<BoxStream>) -> std::io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     loop {
-        let read = stream.fill_buf().await?;
-        if read.is_empty() {
+        let buffered = stream.fill_buf().await?;
+        if buffered.is_empty() {
             return Ok(None);
         }
-        let end = read.iter().position(|byte| *byte == b'\n');
-        let taken = end.map_or(read.len(), |at| at + 1);
+        let end = buffered.iter().position(|byte| *byte == b'\n');
+        let consumed = end.map_or(buffered.len(), |index| index + 1);
         // Keep one byte more than the limit, so that the caller can detect an overlong line.
-        let room = (LINE_MAX + 1).saturating_sub(line.len());
-        line.extend(read.iter().take(taken.min(room)));
-        stream.consume(taken);
+        let capacity = (MAX_LINE_BYTES + 1).saturating_sub(line.len());
+        line.extend(buffered.iter().take(consumed.min(capacity)));
+        stream.consume(consumed);
         if end.is_some() {
             return Ok(Some(line));
         }
     }
 }
 
-async fn answer(api: &Api, context: &RequestContext, line: &[u8]) -> Result<String, ApiError> {
-    if line.len() > LINE_MAX {
-        return Err(invalid(format!("line is too long: the limit is {LINE_MAX} bytes")));
+async fn handle_line(api: &Api, context: &RequestContext, line: &[u8]) -> Result<String, ApiError> {
+    if line.len() > MAX_LINE_BYTES {
+        return Err(invalid(format!("line is too long: the limit is {MAX_LINE_BYTES} bytes")));
     }
     let line = std::str::from_utf8(line).map_err(|_| invalid("line is not valid UTF-8"))?;
-    let mut words = line.trim_end_matches(['\r', '\n']).splitn(4, ' ');
-    match (words.next(), words.next(), words.next(), words.next()) {
+    let mut tokens = line.trim_end_matches(['\r', '\n']).splitn(4, ' ');
+    match (tokens.next(), tokens.next(), tokens.next(), tokens.next()) {
         (Some("PUT"), Some(topic), Some(key), Some(value)) => put(api, context, topic, [key, value]).await,
         (Some("GET"), Some(topic), Some(partition), Some(offset)) => {
             get(api, context, topic, [partition, offset]).await
         }
-        (Some("TOPICS"), None, ..) => topics(api, context),
+        (Some("TOPICS"), None, ..) => list_topics(api, context),
         _ => Err(invalid(USAGE)),
     }
 }
@@ -136,8 +137,8 @@ async fn put(
         payload: ProducePayload::Records(vec![record]),
     };
     let request = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
-    let outcome = api.produce(context, request).await?.pop().ok_or_else(nothing_came)?;
-    let offset = outcome.result?.base_offset.ok_or_else(nothing_came)?;
+    let outcome = api.produce(context, request).await?.pop().ok_or_else(missing_result)?;
+    let offset = outcome.result?.base_offset.ok_or_else(missing_result)?;
     Ok(format!("OK {} {}\n", outcome.partition.0, offset.0))
 }
 
@@ -166,20 +167,20 @@ async fn get(
         isolation: Isolation::Committed,
         filter: None,
     };
-    let fetched = api.fetch(context, request).await?.pop().ok_or_else(nothing_came)?.result?;
+    let fetched = api.fetch(context, request).await?.pop().ok_or_else(missing_result)?.result?;
     let Some(batch) = fetched.batches.first() else { return Ok("NOTHING\n".to_owned()) };
     let records = decode_records(batch, INFLATED_BYTES_MAX)?;
     let Some(record) = records.into_iter().find(|record| record.offset >= offset) else {
         return Ok("NOTHING\n".to_owned());
     };
-    let text = |bytes: Option<Bytes>| shown(&bytes.unwrap_or_default());
+    let text = |bytes: Option<Bytes>| sanitize(&bytes.unwrap_or_default());
     Ok(format!("RECORD {} {} {}\n", record.offset.0, text(record.key), text(record.value)))
 }
 
-fn topics(api: &Api, context: &RequestContext) -> Result<String, ApiError> {
+fn list_topics(api: &Api, context: &RequestContext) -> Result<String, ApiError> {
     let topics = api.describe_topics(context, &[])?.into_iter();
-    let lines = topics.map(|named| {
-        let topic = named.result?;
+    let lines = topics.map(|entry| {
+        let topic = entry.result?;
         Ok(format!("TOPIC {} {}\n", topic.name, topic.partitions.len()))
     });
     Ok(lines.collect::<Result<String, ApiError>>()? + "END\n")
@@ -187,18 +188,18 @@ fn topics(api: &Api, context: &RequestContext) -> Result<String, ApiError> {
 
 /// Converts bytes to text that is safe inside a response line, replacing control characters and invalid
 /// UTF-8.
-fn shown(bytes: &[u8]) -> String {
+fn sanitize(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
 }
 
 fn error_line(error: &ApiError) -> String {
-    format!("ERROR {}\n", shown(format!("{error:#}").as_bytes()))
+    format!("ERROR {}\n", sanitize(format!("{error:#}").as_bytes()))
 }
 
 fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
-fn nothing_came() -> ApiError {
+fn missing_result() -> ApiError {
     ApiError::new(ErrorCode::Internal, "the request returned no result")
 }

@@ -1,80 +1,82 @@
 //! Protobuf conversions for brokers and cluster status.
 
 use api::{
-    BrokerDescription, BrokerInspection, BrokerPartitions, BrokerState, ClusterMap, ClusterRecovery,
-    ClusterStatus, KnownSetting, Loss, UpgradeStatus,
+    BrokerDescription, BrokerInspection, BrokerPartitions, BrokerSetting, BrokerState, ClusterMetadata,
+    ClusterRecovery, ClusterStatus, RecoveryLoss, UpgradeStatus,
 };
-use engine::raft::{GRPC, HTTP};
+use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use wire::pb;
 
-use super::{millis, numbers, references, topics};
+use super::{broker_ids, millis, partitions_to_proto, topics};
 
-pub(crate) fn map(map: ClusterMap) -> pb::GetMetadataResponse {
+pub(crate) fn cluster_map(cluster_map: ClusterMetadata) -> pb::GetMetadataResponse {
     pb::GetMetadataResponse {
-        cluster_id: map.cluster_id.to_string(),
-        cluster_name: map.cluster_name,
-        version: map.version,
-        brokers: all(map.brokers),
-        topics: topics::named(map.topics),
-        controller_id: map.controller.map(|broker| broker.0),
+        cluster_id: cluster_map.cluster_id.to_string(),
+        cluster_name: cluster_map.cluster_name,
+        version: cluster_map.version,
+        brokers: brokers_to_proto(cluster_map.brokers),
+        topics: topics::topics_to_proto(cluster_map.topics),
+        controller_id: cluster_map.controller.map(|broker| broker.0),
     }
 }
 
-pub(crate) fn all(brokers: Vec<BrokerDescription>) -> Vec<pb::BrokerInfo> {
+pub(crate) fn brokers_to_proto(brokers: Vec<BrokerDescription>) -> Vec<pb::BrokerInfo> {
     brokers.into_iter().map(broker).collect()
 }
 
-pub(crate) fn with_partitions(described: BrokerPartitions) -> pb::DescribeBrokerResponse {
+pub(crate) fn describe_response(description: BrokerPartitions) -> pb::DescribeBrokerResponse {
     pb::DescribeBrokerResponse {
-        broker: Some(broker(described.broker)),
-        leads: references(described.leads),
-        follows: references(described.follows),
+        broker: Some(broker(description.broker)),
+        leads: partitions_to_proto(description.leads),
+        follows: partitions_to_proto(description.follows),
     }
 }
 
-pub(crate) fn status(status: ClusterStatus, secured: bool) -> pb::ClusterStatusResponse {
+pub(crate) fn cluster_status(cluster_status: ClusterStatus, secured: bool) -> pb::ClusterStatusResponse {
     pb::ClusterStatusResponse {
-        cluster_id: status.cluster_id.to_string(),
-        cluster_name: status.cluster_name,
-        controller_id: status.controller.map(|broker| broker.0),
-        metadata_version: status.metadata_version,
-        brokers: all(status.brokers),
-        topics: status.topics,
-        partitions: status.partitions,
-        leaderless: references(status.leaderless),
-        without_majority: references(status.without_majority),
-        under_replicated: references(status.under_replicated),
-        verdict: status.verdict.name().to_owned(),
-        reasons: status.reasons,
-        feature_level: status.feature_level,
-        feature_level_known: status.feature_level_known,
-        time_ms: status.time_ms,
-        stale_ms: status.stale.map(millis),
+        cluster_id: cluster_status.cluster_id.to_string(),
+        cluster_name: cluster_status.cluster_name,
+        controller_id: cluster_status.controller.map(|broker| broker.0),
+        metadata_version: cluster_status.metadata_version,
+        brokers: brokers_to_proto(cluster_status.brokers),
+        topics: cluster_status.topics,
+        partitions: cluster_status.partitions,
+        leaderless: partitions_to_proto(cluster_status.leaderless),
+        without_majority: partitions_to_proto(cluster_status.without_majority),
+        under_replicated: partitions_to_proto(cluster_status.under_replicated),
+        verdict: cluster_status.health.name().to_owned(),
+        reasons: cluster_status.reasons,
+        feature_level: cluster_status.feature_level,
+        feature_level_known: cluster_status.max_feature_level,
+        time_ms: cluster_status.time_ms,
+        stale_ms: cluster_status.stale_for.map(millis),
         secured,
     }
 }
 
-pub(crate) fn inspected(found: BrokerInspection) -> pb::InspectBrokerResponse {
-    let BrokerInspection { health, metrics, settings, log } = found;
-    let setting = |KnownSetting { key, value, origin }| pb::KnownSetting { key, value, origin };
+pub(crate) fn inspect_response(inspection: BrokerInspection) -> pb::InspectBrokerResponse {
+    let BrokerInspection { health, metrics, settings, log } = inspection;
+    let setting = |BrokerSetting { key, value, origin }| pb::KnownSetting { key, value, origin };
     pb::InspectBrokerResponse { health, metrics, settings: settings.into_iter().map(setting).collect(), log }
 }
 
-pub(crate) fn upgrade(status: UpgradeStatus) -> pb::UpgradeStatusResponse {
+pub(crate) fn upgrade_status_response(status: UpgradeStatus) -> pb::UpgradeStatusResponse {
     let brokers = status.brokers.into_iter().map(|broker| pb::BrokerVersion {
         id: broker.id.0,
         version: broker.version,
         feature_level: broker.feature_level,
     });
-    let gain =
-        |(feature_level, what): (u32, &str)| pb::FeatureGain { feature_level, description: what.into() };
+    let gain = |(feature_level, description): (u32, &str)| pb::FeatureGain {
+        feature_level,
+        description: description.into(),
+    };
     pb::UpgradeStatusResponse {
         phase: status.phase.name().to_owned(),
         feature_level: status.feature_level,
         feature_level_next: status.feature_level_next,
         brokers: brokers.collect(),
-        gains: status.gains.into_iter().map(gain).collect(),
-        back_to: status.back_to.map(str::to_owned),
+        gains: status.new_features.into_iter().map(gain).collect(),
+        back_to: status.oldest_downgrade.map(str::to_owned),
         stale_ms: status.stale.map(millis),
     }
 }
@@ -88,8 +90,8 @@ fn broker(broker: BrokerDescription) -> pb::BrokerInfo {
     let address = |listener| broker.listeners.address(listener).unwrap_or_default().to_owned();
     pb::BrokerInfo {
         id: broker.id.0,
-        grpc_address: address(GRPC),
-        http_address: address(HTTP),
+        grpc_address: address(GRPC_LISTENER),
+        http_address: address(HTTP_LISTENER),
         rack: broker.rack,
         state: state.into(),
         incarnation: broker.incarnation.to_string(),
@@ -100,13 +102,13 @@ fn broker(broker: BrokerDescription) -> pb::BrokerInfo {
     }
 }
 
-pub(crate) fn recovered(recovery: ClusterRecovery) -> pb::RecoverClusterResponse {
+pub(crate) fn recovery_response(recovery: ClusterRecovery) -> pb::RecoverClusterResponse {
     pb::RecoverClusterResponse {
         survivor: recovery.survivor.0,
-        gone: numbers(&recovery.gone),
-        living: numbers(&recovery.living),
+        gone: broker_ids(&recovery.gone),
+        living: broker_ids(&recovery.reachable),
         metadata_version: recovery.version,
         missing: recovery.loss.name().to_owned(),
-        missing_entries: if let Loss::AtLeast { entries } = recovery.loss { entries } else { 0 },
+        missing_entries: if let RecoveryLoss::AtLeast { entries } = recovery.loss { entries } else { 0 },
     }
 }

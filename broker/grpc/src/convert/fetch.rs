@@ -1,7 +1,7 @@
 //! Protobuf conversions for fetch requests and responses. Data is returned as record batches or as decoded
 //! records.
 
-use api::{FetchItem, Fetched, FetchedItem};
+use api::{FetchItem, FetchResult, FetchedItem};
 use bytes::Bytes;
 use prost::Message as _;
 use wire::api_error::ApiError;
@@ -10,16 +10,16 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::pb;
 use wire::record::{BatchHeader, OwnedRecord, decode_records, dense};
 
-use super::bounded;
+use super::check_partition_count;
 
 /// Maximum protobuf overhead per record in a response: the field tag and the length prefix.
-pub(crate) const FRAME_BYTES: usize = 6;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 6;
 /// Per-partition fetch size if the client sets no limit.
 const PARTITION_BYTES_DEFAULT: usize = 1 << 20;
 
 /// Validates and converts the partitions of a fetch request.
-pub(crate) fn items(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem>, ApiError> {
-    bounded(partitions.len())?;
+pub(crate) fn items_from_proto(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem>, ApiError> {
+    check_partition_count(partitions.len())?;
     let items = partitions.into_iter().map(|item| FetchItem {
         topic: item.topic,
         partition: PartitionIndex(item.partition),
@@ -34,23 +34,23 @@ pub(crate) fn items(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem
 }
 
 /// The number of bytes that remain for records in a response.
-pub(crate) struct Room {
-    left: usize,
-    is_whole: bool,
+pub(crate) struct ResponseBudget {
+    remaining: usize,
+    is_unused: bool,
 }
 
-impl Room {
-    pub(crate) fn new(left: usize) -> Self {
-        Self { left, is_whole: true }
+impl ResponseBudget {
+    pub(crate) fn new(remaining: usize) -> Self {
+        Self { remaining, is_unused: true }
     }
 
     /// Reserves space for a record if enough remains. The first record of a response always fits; otherwise
     /// an oversized record could never be read.
-    pub(crate) fn take(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.left || self.is_whole;
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= self.remaining || self.is_unused;
         if fits {
-            self.left = self.left.saturating_sub(bytes);
-            self.is_whole = false;
+            self.remaining = self.remaining.saturating_sub(bytes);
+            self.is_unused = false;
         }
         fits
     }
@@ -59,14 +59,14 @@ impl Room {
 /// Converts the data fetched from one partition, starting at `offset`. With `plain`, returns decoded records
 /// for as long as they fit in `budget`. Otherwise returns batches, which are rewritten to have no offset gaps
 /// unless `gaps` is set. The result includes the next offset to fetch.
-pub(crate) fn fetched(
+pub(crate) fn partition_to_proto(
     item: FetchedItem,
     offset: Offset,
     (plain, gaps): (bool, bool),
-    room: &mut Room,
+    budget: &mut ResponseBudget,
 ) -> pb::PartitionFetched {
     let FetchedItem { topic, partition, shape, result } = item;
-    let blank = pb::PartitionFetched {
+    let base = pb::PartitionFetched {
         topic,
         partition: partition.0,
         topic_id: shape.map(|shape| shape.id.to_string()).unwrap_or_default(),
@@ -75,21 +75,23 @@ pub(crate) fn fetched(
     };
     let fetched = match result {
         Ok(fetched) => fetched,
-        Err(error) => return pb::PartitionFetched { error: Some(error.into()), ..blank },
+        Err(error) => return pb::PartitionFetched { error: Some(error.into()), ..base },
     };
-    let known = pb::PartitionFetched {
+    let with_offsets = pb::PartitionFetched {
         high_watermark: fetched.high_watermark.0,
         log_start_offset: fetched.log_start.0,
         leader_epoch: fetched.leader_epoch.0,
-        ..blank
+        ..base
     };
     let next = fetched.batches.last().map_or(offset, next_offset).max(offset);
-    let told = match (plain, gaps) {
-        (true, _) => plain_records(&fetched, offset, room)
-            .map(|(records, left)| (pb::PartitionFetched { records, ..known.clone() }, left)),
-        (false, true) => {
-            Ok((pb::PartitionFetched { batches: fetched.batches.joined(), ..known.clone() }, None))
-        }
+    let converted = match (plain, gaps) {
+        (true, _) => plain_records(&fetched, offset, budget).map(|(records, first_omitted)| {
+            (pb::PartitionFetched { records, ..with_offsets.clone() }, first_omitted)
+        }),
+        (false, true) => Ok((
+            pb::PartitionFetched { batches: fetched.batches.to_contiguous(), ..with_offsets.clone() },
+            None,
+        )),
         (false, false) => fetched
             .batches
             .iter()
@@ -97,28 +99,31 @@ pub(crate) fn fetched(
             .collect::<Result<Vec<_>, _>>()
             .map(|batches| {
                 // Batches that were rewritten without gaps can be larger than the stored ones.
-                let wanted = batches.concat().into_iter().filter(|batch| next_offset(batch) > offset);
-                let (mut batches, mut left) = (Vec::new(), None);
-                for batch in wanted {
-                    if !room.take(batch.len()) {
-                        left = BatchHeader::parse(&batch).ok().map(|first| Offset(first.base_offset));
+                let unread = batches.concat().into_iter().filter(|batch| next_offset(batch) > offset);
+                let (mut batches, mut first_omitted) = (Vec::new(), None);
+                for batch in unread {
+                    if !budget.try_reserve(batch.len()) {
+                        first_omitted =
+                            BatchHeader::parse(&batch).ok().map(|first| Offset(first.base_offset));
                         break;
                     }
                     batches.push(batch);
                 }
                 (
                     pb::PartitionFetched {
-                        batches: fetched.batches.instead(batches).joined(),
-                        ..known.clone()
+                        batches: fetched.batches.with_batches(batches).to_contiguous(),
+                        ..with_offsets.clone()
                     },
-                    left,
+                    first_omitted,
                 )
             })
             .map_err(ApiError::from),
     };
-    match told {
-        Ok((told, left)) => pb::PartitionFetched { next_offset: Some(left.unwrap_or(next).0), ..told },
-        Err(error) => pb::PartitionFetched { error: Some(error.into()), ..known },
+    match converted {
+        Ok((converted, first_omitted)) => {
+            pb::PartitionFetched { next_offset: Some(first_omitted.unwrap_or(next).0), ..converted }
+        }
+        Err(error) => pb::PartitionFetched { error: Some(error.into()), ..with_offsets },
     }
 }
 
@@ -128,9 +133,9 @@ fn next_offset(batch: &Bytes) -> Offset {
 
 /// Decodes records until `budget` is exhausted. Also returns the offset of the first record that did not fit.
 fn plain_records(
-    fetched: &Fetched,
+    fetched: &FetchResult,
     offset: Offset,
-    room: &mut Room,
+    budget: &mut ResponseBudget,
 ) -> Result<(Vec<pb::StoredRecord>, Option<Offset>), ApiError> {
     let mut records = Vec::new();
     for batch in &fetched.batches {
@@ -138,10 +143,10 @@ fn plain_records(
             if record.offset < offset {
                 continue;
             }
-            let place = record.offset;
-            let record = record_out(record);
-            if !room.take(record.encoded_len() + FRAME_BYTES) {
-                return Ok((records, Some(place)));
+            let record_offset = record.offset;
+            let record = record_to_proto(record);
+            if !budget.try_reserve(record.encoded_len() + RECORD_OVERHEAD_BYTES) {
+                return Ok((records, Some(record_offset)));
             }
             records.push(record);
         }
@@ -150,7 +155,7 @@ fn plain_records(
 }
 
 /// Converts a stored record to its protobuf form.
-pub(crate) fn record_out(record: OwnedRecord) -> pb::StoredRecord {
+pub(crate) fn record_to_proto(record: OwnedRecord) -> pb::StoredRecord {
     let plain = pb::Record {
         key: record.key,
         value: record.value,

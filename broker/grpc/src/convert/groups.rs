@@ -1,8 +1,8 @@
 //! Protobuf conversions for consumer group administration: listing, describing and resetting offsets.
 
 use api::{
-    GroupDescription, GroupDescriptions, GroupMember, GroupPartition, GroupSummary, NamedGroup, ResetOffset,
-    ResetOffsetsRequest, ResetScope, ResetTarget,
+    DescribeGroupResult, GroupDescription, GroupDescriptions, GroupMember, GroupPartition, GroupSummary,
+    PartitionReset, ResetOffsetsRequest, ResetScope, ResetTarget,
 };
 use wire::api_error::ApiError;
 use wire::ids::{MemberId, Offset, PartitionIndex};
@@ -11,7 +11,7 @@ use wire::pb::reset_offsets_request::To;
 
 use super::invalid;
 
-pub(crate) fn reset(request: pb::ResetOffsetsRequest) -> Result<ResetOffsetsRequest, ApiError> {
+pub(crate) fn reset_request(request: pb::ResetOffsetsRequest) -> Result<ResetOffsetsRequest, ApiError> {
     let to = match request.to {
         Some(To::Earliest(true)) => ResetTarget::Earliest,
         Some(To::Latest(true)) => ResetTarget::Latest,
@@ -32,25 +32,25 @@ pub(crate) fn reset(request: pb::ResetOffsetsRequest) -> Result<ResetOffsetsRequ
     Ok(ResetOffsetsRequest {
         group: request.group_id,
         scope: request.scope.into_iter().map(scope).collect(),
-        to,
+        target: to,
         dry_run: request.dry_run,
     })
 }
 
-pub(crate) fn moved(offsets: Vec<ResetOffset>) -> pb::ResetOffsetsResponse {
-    let one = |moved: ResetOffset| pb::ResetOffset {
-        topic: moved.of.topic,
-        partition: moved.of.partition.0,
-        before: moved.before.map(|offset| offset.0),
-        after: moved.after.0,
-        log_start_offset: moved.log_start.0,
-        high_watermark: moved.high_watermark.0,
+pub(crate) fn reset_response(offsets: Vec<PartitionReset>) -> pb::ResetOffsetsResponse {
+    let to_proto = |reset: PartitionReset| pb::ResetOffset {
+        topic: reset.topic_partition.topic,
+        partition: reset.topic_partition.partition.0,
+        before: reset.before.map(|offset| offset.0),
+        after: reset.after.0,
+        log_start_offset: reset.log_start.0,
+        high_watermark: reset.high_watermark.0,
     };
-    pb::ResetOffsetsResponse { partitions: offsets.into_iter().map(one).collect() }
+    pb::ResetOffsetsResponse { partitions: offsets.into_iter().map(to_proto).collect() }
 }
 
 /// Converts a group summary to its protobuf form.
-pub(crate) fn summary(group: GroupSummary) -> pb::GroupSummary {
+pub(crate) fn summary_to_proto(group: GroupSummary) -> pb::GroupSummary {
     pb::GroupSummary {
         assignor: group.assignor_name().to_owned(),
         group_id: group.id.0,
@@ -64,11 +64,11 @@ pub(crate) fn summary(group: GroupSummary) -> pb::GroupSummary {
     }
 }
 
-pub(crate) fn described(described: GroupDescriptions) -> pb::DescribeGroupsResponse {
-    let coordinator_id = described.coordinator.map(|broker| broker.0);
-    let one = |NamedGroup { id, result }| {
+pub(crate) fn group_descriptions(group_descriptions: GroupDescriptions) -> pb::DescribeGroupsResponse {
+    let coordinator_id = group_descriptions.coordinator.map(|broker| broker.0);
+    let to_proto = |DescribeGroupResult { id, result }| {
         let group = match result {
-            Ok(found) => group(found),
+            Ok(description) => group(description),
             Err(error) => pb::GroupDescription {
                 summary: Some(pb::GroupSummary { group_id: id.0, ..Default::default() }),
                 error: Some(error.into()),
@@ -77,17 +77,17 @@ pub(crate) fn described(described: GroupDescriptions) -> pb::DescribeGroupsRespo
         };
         pb::GroupDescription { coordinator_id, ..group }
     };
-    pb::DescribeGroupsResponse { groups: described.groups.into_iter().map(one).collect() }
+    pb::DescribeGroupsResponse { groups: group_descriptions.groups.into_iter().map(to_proto).collect() }
 }
 
 fn group(group: GroupDescription) -> pb::GroupDescription {
     let last_rebalance = group.last_rebalance.map(|last| pb::LastRebalance {
-        reason: last.cause.to_string(),
+        reason: last.reason.to_string(),
         time_ms: last.time_ms.unwrap_or(0),
         moved: last.moved,
     });
     pb::GroupDescription {
-        summary: Some(summary(group.summary)),
+        summary: Some(summary_to_proto(group.summary)),
         epoch: group.epoch.0,
         last_rebalance,
         members: group.members.into_iter().map(member).collect(),
@@ -111,13 +111,13 @@ fn member(GroupMember { id, member, partitions }: GroupMember) -> pb::GroupMembe
         session_timeout_ms: member.session_timeout_ms,
         joined_ms: member.joined_ms,
         member_epoch: member.epoch.0,
-        away: member.away,
+        away: member.is_away,
         partitions,
     }
 }
 
 fn partition(partition: GroupPartition) -> pb::GroupPartition {
-    let text = |member: Option<MemberId>| member.map(|id| id.to_string()).unwrap_or_default();
+    let id_string = |member: Option<MemberId>| member.map(|id| id.to_string()).unwrap_or_default();
     let (position, error) = match partition.position {
         Some(Ok(position)) => (Some(position), None),
         Some(Err(error)) => (None, Some(error.into())),
@@ -125,10 +125,10 @@ fn partition(partition: GroupPartition) -> pb::GroupPartition {
     };
     let committed = partition.committed.as_ref();
     pb::GroupPartition {
-        topic: partition.of.topic,
-        partition: partition.of.partition.0,
-        member_id: text(partition.owner),
-        next_member_id: text(partition.next_owner),
+        topic: partition.topic_partition.topic,
+        partition: partition.topic_partition.partition.0,
+        member_id: id_string(partition.owner),
+        next_member_id: id_string(partition.next_owner),
         committed_offset: committed.map(|committed| committed.offset.0),
         metadata: committed.map(|committed| committed.metadata.clone()).unwrap_or_default(),
         committed_ms: committed.map_or(0, |committed| committed.time_ms),

@@ -20,41 +20,43 @@ use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 use wire::pb;
 
 /// Maximum number of partitions in one request. The message size limit alone would allow millions.
-const ITEMS_MAX: usize = 10_000;
+const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 pub(crate) fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
 /// Checks that a request has at least one and at most [`MAX_PARTITIONS_PER_REQUEST`] partitions.
-fn bounded(count: usize) -> Result<(), ApiError> {
+fn check_partition_count(count: usize) -> Result<(), ApiError> {
     if count == 0 {
         return Err(invalid("the request contains no partitions"));
     }
-    if count > ITEMS_MAX {
+    if count > MAX_PARTITIONS_PER_REQUEST {
         return Err(invalid(format!(
-            "the request contains {count} partitions, but at most {ITEMS_MAX} are allowed"
+            "the request contains {count} partitions, but at most {MAX_PARTITIONS_PER_REQUEST} are \
+                 allowed"
         )));
     }
     Ok(())
 }
 
 /// Converts an empty string, which protobuf uses for an unset field, to `None`.
-pub(crate) fn given(text: String) -> Option<String> {
+pub(crate) fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-pub(crate) fn place(topic: String, partition: u32) -> TopicPartition {
+pub(crate) fn topic_partition(topic: String, partition: u32) -> TopicPartition {
     TopicPartition { topic, partition: PartitionIndex(partition) }
 }
 
-pub(crate) fn places(partitions: Vec<pb::PartitionRef>) -> Vec<TopicPartition> {
-    partitions.into_iter().map(|of| place(of.topic, of.partition)).collect()
+pub(crate) fn partitions_from_proto(partitions: Vec<pb::PartitionRef>) -> Vec<TopicPartition> {
+    partitions.into_iter().map(|entry| topic_partition(entry.topic, entry.partition)).collect()
 }
 
-fn references(partitions: Vec<TopicPartition>) -> Vec<pb::PartitionRef> {
-    let reference = |of: TopicPartition| pb::PartitionRef { topic: of.topic, partition: of.partition.0 };
-    partitions.into_iter().map(reference).collect()
+fn partitions_to_proto(partitions: Vec<TopicPartition>) -> Vec<pb::PartitionRef> {
+    let to_proto =
+        |entry: TopicPartition| pb::PartitionRef { topic: entry.topic, partition: entry.partition.0 };
+    partitions.into_iter().map(to_proto).collect()
 }
 
 /// Returns how long this broker's cluster metadata has been stale, or `None` if it is current.
@@ -62,11 +64,11 @@ pub(crate) fn stale_ms(api: &Api) -> Option<u64> {
     api.stale_for().map(millis)
 }
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn numbers<'a>(brokers: impl IntoIterator<Item = &'a BrokerId>) -> Vec<u32> {
+fn broker_ids<'a>(brokers: impl IntoIterator<Item = &'a BrokerId>) -> Vec<u32> {
     brokers.into_iter().map(|broker| broker.0).collect()
 }
 
@@ -77,13 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_of_wrong_shape_are_invalid() {
+    fn malformed_requests_are_rejected() {
         let code =
             |request: pb::ProduceRequest| produce::request(request).expect_err("request is invalid").code;
         assert_eq!(code(pb::ProduceRequest::default()), ErrorCode::InvalidRequest);
         let item = pb::PartitionProduce { topic: "t".into(), ..Default::default() };
-        let absurd = pb::ProduceRequest { acks: 77, partitions: vec![item.clone()], ..Default::default() };
-        assert_eq!(code(absurd), ErrorCode::InvalidRequest);
+        let invalid_acks =
+            pb::ProduceRequest { acks: 77, partitions: vec![item.clone()], ..Default::default() };
+        assert_eq!(code(invalid_acks), ErrorCode::InvalidRequest);
         let both = pb::PartitionProduce {
             batches: Bytes::from_static(b"x"),
             records: vec![pb::Record::default()],
@@ -93,11 +96,14 @@ mod tests {
             code(pb::ProduceRequest { partitions: vec![both], ..Default::default() }),
             ErrorCode::InvalidRequest
         );
-        let many = pb::ProduceRequest { partitions: vec![item; ITEMS_MAX + 1], ..Default::default() };
-        assert_eq!(code(many), ErrorCode::InvalidRequest);
-        assert!(fetch::items(Vec::new()).is_err());
+        let too_many = pb::ProduceRequest {
+            partitions: vec![item; MAX_PARTITIONS_PER_REQUEST + 1],
+            ..Default::default()
+        };
+        assert_eq!(code(too_many), ErrorCode::InvalidRequest);
+        assert!(fetch::items_from_proto(Vec::new()).is_err());
         let partitions = vec![pb::PartitionOffsetQuery::default()];
         assert!(offsets::request(pb::ListOffsetsRequest { partitions, linearizable: false }).is_err());
-        assert!(groups::reset(pb::ResetOffsetsRequest::default()).is_err());
+        assert!(groups::reset_request(pb::ResetOffsetsRequest::default()).is_err());
     }
 }

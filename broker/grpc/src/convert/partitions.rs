@@ -1,24 +1,24 @@
 //! Protobuf conversion for the result of an unclean partition recovery.
 
-use api::{Loss, PartitionRecovery};
+use api::{PartitionRecovery, RecoveryLoss};
 use wire::pb;
 
-use super::numbers;
+use super::broker_ids;
 
-pub(crate) fn recovered(recovery: Option<PartitionRecovery>) -> pb::RecoverPartitionResponse {
+pub(crate) fn recovery_response(recovery: Option<PartitionRecovery>) -> pb::RecoverPartitionResponse {
     let Some(recovery) = recovery else {
         return pb::RecoverPartitionResponse { needless: true, ..Default::default() };
     };
     let (missing_entries, recent_ms) = match recovery.loss {
-        Loss::AtLeast { entries } => (entries, 0),
-        Loss::Recent { ms } => (0, ms),
-        Loss::Nothing | Loss::Unknown => (0, 0),
+        RecoveryLoss::AtLeast { entries } => (entries, 0),
+        RecoveryLoss::Recent { ms } => (0, ms),
+        RecoveryLoss::Nothing | RecoveryLoss::Unknown => (0, 0),
     };
     pb::RecoverPartitionResponse {
         survivor: recovery.survivor.0,
-        given_up: numbers(&recovery.given_up),
+        given_up: broker_ids(&recovery.fenced_brokers),
         end_offset: recovery.end.0,
-        entries_behind: recovery.entries_behind,
+        entries_behind: recovery.unapplied_entries,
         missing: recovery.loss.name().to_owned(),
         missing_entries,
         recent_ms,

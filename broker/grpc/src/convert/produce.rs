@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use api::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, Reach};
+use api::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, RoutingScope};
 use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::pb;
 
-use super::{bounded, invalid, millis};
+use super::{check_partition_count, invalid, millis};
 
-fn acks_in(acks: i32) -> Result<Acks, ApiError> {
+fn acks_from_proto(acks: i32) -> Result<Acks, ApiError> {
     match pb::Acks::try_from(acks) {
         Ok(pb::Acks::Unspecified | pb::Acks::All) => Ok(Acks::All),
         Ok(pb::Acks::Leader) => Ok(Acks::Leader),
@@ -20,37 +20,37 @@ fn acks_in(acks: i32) -> Result<Acks, ApiError> {
 
 /// Validates and converts a produce request.
 pub(crate) fn request(request: pb::ProduceRequest) -> Result<ProduceRequest, ApiError> {
-    bounded(request.partitions.len())?;
-    let acks = acks_in(request.acks)?;
-    let items = request.partitions.into_iter().map(item_in).collect::<Result<_, _>>()?;
+    check_partition_count(request.partitions.len())?;
+    let acks = acks_from_proto(request.acks)?;
+    let items = request.partitions.into_iter().map(item_from_proto).collect::<Result<_, _>>()?;
     Ok(ProduceRequest { acks, items, idempotency_key: None })
 }
 
 /// Decides whether a request may be forwarded to other brokers. Clients find partition leaders themselves,
 /// but they do not know where delayed records are stored or which partition an idempotency key selects.
-pub(crate) fn reach(request: &ProduceRequest) -> Reach {
-    let waits = |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero();
-    let is_timed = |item: &ProduceItem| match &item.payload {
+pub(crate) fn routing_scope(request: &ProduceRequest) -> RoutingScope {
+    let is_delayed = |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero();
+    let has_delayed_records = |item: &ProduceItem| match &item.payload {
         ProducePayload::Batches(_) => false,
-        ProducePayload::Records(records) => records.iter().any(waits),
+        ProducePayload::Records(records) => records.iter().any(is_delayed),
     };
-    if request.idempotency_key.is_some() || request.items.iter().any(is_timed) {
-        Reach::Cluster
+    if request.idempotency_key.is_some() || request.items.iter().any(has_delayed_records) {
+        RoutingScope::Cluster
     } else {
-        Reach::Broker
+        RoutingScope::Broker
     }
 }
 
-fn item_in(item: pb::PartitionProduce) -> Result<ProduceItem, ApiError> {
+fn item_from_proto(item: pb::PartitionProduce) -> Result<ProduceItem, ApiError> {
     let payload = match (item.batches.is_empty(), item.records.is_empty()) {
         (false, false) => return Err(invalid("set either batches or records, not both")),
         (false, true) => ProducePayload::Batches(item.batches),
-        (true, _) => ProducePayload::Records(item.records.into_iter().map(record_in).collect()),
+        (true, _) => ProducePayload::Records(item.records.into_iter().map(record_from_proto).collect()),
     };
     Ok(ProduceItem { topic: item.topic, partition: item.partition.map(PartitionIndex), payload })
 }
 
-fn record_in(mut record: pb::Record) -> PlainRecord {
+fn record_from_proto(mut record: pb::Record) -> PlainRecord {
     PlainRecord {
         headers: record.take_headers(),
         key: record.key,
@@ -63,7 +63,7 @@ fn record_in(mut record: pb::Record) -> PlainRecord {
 }
 
 /// Converts a record that was produced but is not stored in its topic yet, such as a delayed record.
-pub(crate) fn record_as_sent(record: PlainRecord) -> pb::Record {
+pub(crate) fn pending_record_to_proto(record: PlainRecord) -> pb::Record {
     let plain = pb::Record {
         key: record.key,
         value: record.value,
@@ -78,11 +78,11 @@ pub(crate) fn record_as_sent(record: PlainRecord) -> pb::Record {
 
 /// Converts the produce result of one partition.
 pub(crate) fn outcome(outcome: ProduceOutcome) -> pb::ProduceResult {
-    let ProduceOutcome { topic, partition, result, scheduled, append_ms, .. } = outcome;
-    let told = match result {
+    let ProduceOutcome { topic, partition, result, delayed_ids: scheduled, append_ms, .. } = outcome;
+    let converted = match result {
         Err(error) => pb::ProduceResult { error: Some(error.into()), ..Default::default() },
-        Ok(receipt) => api::produce_result(&receipt),
+        Ok(receipt) => api::receipt_to_proto(&receipt),
     };
     let append_time_ms = append_ms.unwrap_or_default();
-    pb::ProduceResult { topic, partition: partition.0, scheduled_ids: scheduled, append_time_ms, ..told }
+    pb::ProduceResult { topic, partition: partition.0, scheduled_ids: scheduled, append_time_ms, ..converted }
 }

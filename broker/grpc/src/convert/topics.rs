@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{
-    CreateTopicRequest, CreatedTopic, DeletedTopicDescription, NamedTopic, PartitionDescription,
+    CreateTopicRequest, CreatedTopic, DeletedTopicDescription, DescribeTopicResult, PartitionDescription,
     TopicDescription, UpdateTopicRequest,
 };
 use wire::api_error::ApiError;
@@ -11,52 +11,57 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::pb;
 
-use super::numbers;
+use super::broker_ids;
 
 /// Converts a request to create a topic. `wait` is how long to wait for its partition leaders.
-pub(crate) fn create(request: pb::CreateTopicRequest, wait: Duration) -> CreateTopicRequest {
+pub(crate) fn create_request(request: pb::CreateTopicRequest, wait: Duration) -> CreateTopicRequest {
     let pb::CreateTopicRequest { name, partitions, replication_factor, config, labels, .. } = request;
     let (protected, dry_run, wait) = (request.protected, request.dry_run, (!wait.is_zero()).then_some(wait));
     CreateTopicRequest { name, partitions, replication_factor, config, labels, protected, dry_run, wait }
 }
 
-pub(crate) fn created(created: CreatedTopic) -> pb::CreateTopicResponse {
-    let ready = created.ready.map_or(0, |ready| ready.as_millis().max(1));
+pub(crate) fn created_topic(created_topic: CreatedTopic) -> pb::CreateTopicResponse {
+    let ready = created_topic.ready_after.map_or(0, |ready| ready.as_millis().max(1));
     pb::CreateTopicResponse {
-        topic: Some(topic(created.topic)),
-        warnings: created.warnings,
+        topic: Some(topic(created_topic.topic)),
+        warnings: created_topic.warnings,
         ready_ms: u32::try_from(ready).unwrap_or(u32::MAX),
     }
 }
 
-pub(crate) fn update(request: pb::UpdateTopicRequest) -> UpdateTopicRequest {
+pub(crate) fn update_request(request: pb::UpdateTopicRequest) -> UpdateTopicRequest {
     let pb::UpdateTopicRequest { name, partitions, set, reset, protected, dry_run, .. } = request;
     let removed = request.remove_labels.into_iter().map(|key| (key, None));
-    let put = request.labels.into_iter().map(|(key, value)| (key, Some(value)));
-    let labels = removed.chain(put).collect();
+    let added = request.labels.into_iter().map(|(key, value)| (key, Some(value)));
+    let labels = removed.chain(added).collect();
     UpdateTopicRequest { name, partitions, set, reset, labels, protected, dry_run }
 }
 
 /// Converts the description, or the error, of each requested topic.
-pub(crate) fn named(topics: Vec<NamedTopic>) -> Vec<pb::TopicInfo> {
-    let one = |NamedTopic { name, result }| match result {
-        Ok(found) => topic(found),
+pub(crate) fn topics_to_proto(topics: Vec<DescribeTopicResult>) -> Vec<pb::TopicInfo> {
+    let to_proto = |DescribeTopicResult { name, result }| match result {
+        Ok(description) => topic(description),
         Err(error) => pb::TopicInfo { name, error: Some(error.into()), ..Default::default() },
     };
-    topics.into_iter().map(one).collect()
+    topics.into_iter().map(to_proto).collect()
 }
 
 /// Parses a topic ID.
-pub(crate) fn id(text: &str) -> Result<TopicId, ApiError> {
+pub(crate) fn parse_id(text: &str) -> Result<TopicId, ApiError> {
     text.parse().map_err(|_| {
-        let shown: String = text.chars().take(60).collect();
-        ApiError::new(ErrorCode::InvalidRequest, format!("{shown:?} is not a valid topic ID"))
+        let truncated: String = text.chars().take(60).collect();
+        ApiError::new(ErrorCode::InvalidRequest, format!("{truncated:?} is not a valid topic ID"))
     })
 }
 
-pub(crate) fn deleted(deleted: DeletedTopicDescription) -> pb::DeletedTopicInfo {
-    let DeletedTopicDescription { topic: found, deleted_ms, removed_ms, left_ms } = deleted;
-    pb::DeletedTopicInfo { topic: Some(topic(found)), deleted_ms, removed_ms, left_ms }
+pub(crate) fn deleted_topic(deleted_topic: DeletedTopicDescription) -> pb::DeletedTopicInfo {
+    let DeletedTopicDescription {
+        topic: description,
+        deleted_ms,
+        purge_at_ms: removed_ms,
+        remaining_ms: left_ms,
+    } = deleted_topic;
+    pb::DeletedTopicInfo { topic: Some(topic(description)), deleted_ms, removed_ms, left_ms }
 }
 
 pub(crate) fn topic(topic: TopicDescription) -> pb::TopicInfo {
@@ -79,8 +84,8 @@ fn partition(partition: &PartitionDescription) -> pb::PartitionInfo {
         leader: partition.leader.map(|broker| broker.0),
         leader_epoch: partition.leader_epoch.0,
         preferred_leader: partition.preferred_leader.map_or(0, |broker| broker.0),
-        replicas: numbers(&partition.replicas),
-        isr: numbers(&partition.isr),
+        replicas: broker_ids(&partition.replicas),
+        isr: broker_ids(&partition.isr),
         raft_group: partition.raft_group.0,
     }
 }

@@ -1,26 +1,26 @@
 //! REST operations for brokers, cluster status and throughput statistics.
 
 use api::{BrokerDescription, BrokerState, ClusterStatus, TopicTraffic, TrafficSample};
-use engine::raft::{GRPC, HTTP};
+use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{BrokerId, TopicPartition};
 
 use super::lookup::millis;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use crate::document::document;
 use crate::problem::Problem;
 
 /// Length of one traffic sample, in seconds.
 const SAMPLE_SECONDS: f64 = 5.0;
 /// Maximum number of topics in the statistics.
-const TOPICS: usize = 50;
+const MAX_STATS_TOPICS: usize = 50;
 
 operations! {
-    "GET /api/v1/brokers" "List brokers" => new(brokers);
-    "GET /api/v1/brokers/{broker}" "Describe a broker and its partitions" => new(broker);
-    "GET /api/v1/cluster" "Describe the cluster" => new(cluster);
-    "GET /api/v1/cluster/health" "Get the cluster health" => new(health);
+    "GET /api/v1/brokers" "List brokers" => new(list_brokers);
+    "GET /api/v1/brokers/{broker}" "Describe a broker and its partitions" => new(describe_broker);
+    "GET /api/v1/cluster" "Describe the cluster" => new(describe_cluster);
+    "GET /api/v1/cluster/health" "Get the cluster health" => new(cluster_health);
     "GET /api/v1/stats" "Get recent throughput statistics" => new(stats);
 }
 
@@ -43,9 +43,9 @@ document! {
             BrokerState::Draining => "draining",
         },
         /// The advertised gRPC address.
-        grpc_address: String = address(GRPC),
+        grpc_address: String = address(GRPC_LISTENER),
         /// The advertised HTTP address.
-        http_address: String = address(HTTP),
+        http_address: String = address(HTTP_LISTENER),
         /// The configured rack, or empty if there is none.
         rack: String = broker.rack,
         /// Number of partitions that the broker leads.
@@ -77,7 +77,7 @@ document! {
         /// The name of the cluster.
         cluster_name: String = status.cluster_name,
         /// The overall health: `healthy`, `degraded` or `unhealthy`.
-        verdict: &'static str = status.verdict.name(),
+        verdict: &'static str = status.health.name(),
         /// The reasons why the cluster is not healthy.
         reasons: Vec<String> = status.reasons,
         /// The leader of the metadata Raft group, or null if it is unknown.
@@ -89,22 +89,22 @@ document! {
         /// Total number of partitions.
         partitions: u32 = status.partitions,
         /// Partitions without a responsive leader (at most 1,000 are listed). They cannot accept writes.
-        leaderless: Vec<String> = names(&status.leaderless),
+        leaderless: Vec<String> = partition_names(&status.leaderless),
         /// Partitions whose leader cannot reach a majority of the replicas (at most 1,000 are listed). They
         /// cannot accept writes.
-        without_majority: Vec<String> = names(&status.without_majority),
+        without_majority: Vec<String> = partition_names(&status.without_majority),
         /// Partitions that are missing an in-sync replica (at most 1,000 are listed).
-        under_replicated: Vec<String> = names(&status.under_replicated),
+        under_replicated: Vec<String> = partition_names(&status.under_replicated),
         /// All brokers.
         brokers: Vec<Broker> = status.brokers.into_iter().map(Broker::from).collect(),
         /// The active feature level, which determines the features that brokers may use with each other.
         feature_level: u32 = status.feature_level,
         /// The highest feature level that can be activated now.
-        feature_level_known: u32 = status.feature_level_known,
+        feature_level_known: u32 = status.max_feature_level,
         /// The current cluster time, as Unix time in milliseconds.
         time_ms: i64 = status.time_ms,
         /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
-        stale_ms: Option<u64> = status.stale.map(millis),
+        stale_ms: Option<u64> = status.stale_for.map(millis),
     }
 }
 
@@ -167,42 +167,43 @@ fn per_second(count: u64) -> f64 {
     count as f64 / SAMPLE_SECONDS
 }
 
-fn names(partitions: &[TopicPartition]) -> Vec<String> {
+fn partition_names(partitions: &[TopicPartition]) -> Vec<String> {
     partitions.iter().map(ToString::to_string).collect()
 }
 
-async fn brokers(asked: Asked) -> Result<Answered<Brokers>, Problem> {
-    let brokers = asked.api.list_brokers(&asked.context)?;
+async fn list_brokers(req: RestRequest) -> Result<JsonResponse<Brokers>, Problem> {
+    let brokers = req.api.list_brokers(&req.context)?;
     Ok(Brokers { brokers: brokers.into_iter().map(Broker::from).collect() }.into())
 }
 
 /// Parses the `{broker}` path parameter.
-pub(super) fn broker_id(asked: &Asked) -> Result<BrokerId, Problem> {
-    let id = asked.parameter("broker").parse();
+pub(super) fn broker_id(req: &RestRequest) -> Result<BrokerId, Problem> {
+    let id = req.path_param("broker").parse();
     id.map(BrokerId).map_err(|_| {
         Problem::invalid("invalid broker ID: must be a number", "list the brokers with GET /api/v1/brokers")
     })
 }
 
-async fn broker(asked: Asked) -> Result<Answered<Broker>, Problem> {
-    let found = asked.api.describe_broker(&asked.context, broker_id(&asked)?)?;
-    let (leads, follows) = (Some(names(&found.leads)), Some(names(&found.follows)));
-    Ok(Broker { leads, follows, ..found.broker.into() }.into())
+async fn describe_broker(req: RestRequest) -> Result<JsonResponse<Broker>, Problem> {
+    let description = req.api.describe_broker(&req.context, broker_id(&req)?)?;
+    let (leads, follows) =
+        (Some(partition_names(&description.leads)), Some(partition_names(&description.follows)));
+    Ok(Broker { leads, follows, ..description.broker.into() }.into())
 }
 
-async fn cluster(asked: Asked) -> Result<Answered<Cluster>, Problem> {
-    Ok(Cluster::from(asked.api.cluster_status(&asked.context).await?).into())
+async fn describe_cluster(req: RestRequest) -> Result<JsonResponse<Cluster>, Problem> {
+    Ok(Cluster::from(req.api.cluster_status(&req.context).await?).into())
 }
 
-async fn health(asked: Asked) -> Result<Answered<ClusterHealth>, Problem> {
-    let status = asked.api.cluster_status(&asked.context).await?;
-    Ok(ClusterHealth { verdict: status.verdict.name(), reasons: status.reasons }.into())
+async fn cluster_health(req: RestRequest) -> Result<JsonResponse<ClusterHealth>, Problem> {
+    let status = req.api.cluster_status(&req.context).await?;
+    Ok(ClusterHealth { verdict: status.health.name(), reasons: status.reasons }.into())
 }
 
-async fn stats(asked: Asked) -> Result<Answered<Stats>, Problem> {
-    let traffic = asked.api.traffic(&asked.context).await?;
+async fn stats(req: RestRequest) -> Result<JsonResponse<Stats>, Problem> {
+    let traffic = req.api.traffic(&req.context).await?;
     let history: Vec<Rates> = traffic.history.into_iter().map(Rates::from).collect();
-    let topics = traffic.topics.into_iter().take(TOPICS).map(TopicStats::from);
+    let topics = traffic.topics.into_iter().take(MAX_STATS_TOPICS).map(TopicStats::from);
     // Prefer the second newest sample, because some brokers may not have contributed to the newest one yet.
     let now = history.iter().rev().nth(1).or(history.last()).cloned().unwrap_or_default();
     Ok(Stats { now, topics: topics.collect(), history }.into())

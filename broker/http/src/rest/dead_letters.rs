@@ -1,12 +1,12 @@
 //! REST operations to list, redrive and drop the records in dead-letter topics.
 
-use api::{DeadLetter, DeadLetterTopic, LetterQuery, SettleLettersRequest};
+use api::{DeadLetter, DeadLetterQuery, DeadLetterTopic, SettleDeadLettersRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::operation::{Answered, Asked, operations};
-use super::query::{Parameter, shown};
+use super::operation::{JsonResponse, RestRequest, operations};
+use super::query::{Parameter, quote_input};
 use super::record::ContentDocument;
 use super::{body, lookup};
 use crate::document::document;
@@ -17,7 +17,7 @@ const IDS_MAX: usize = 10_000;
 /// The reasons for which a record can be dead-lettered.
 const REASONS: [&str; 3] = ["attempts", "expired", "rejected"];
 
-const CHOICE: &[Parameter] = &[
+const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("reason", "Filter by reason: `attempts`, `expired` or `rejected`"),
     Parameter::text("key", "Return only records with this key"),
     Parameter::text(
@@ -30,18 +30,18 @@ const CHOICE: &[Parameter] = &[
 ];
 
 operations! {
-    "GET /api/v1/dlq" "List dead-letter topics" => new(topics), patient();
-    "GET /api/v1/dlq/{topic}" "List dead letters" => new(letters), parameters(CHOICE), patient();
+    "GET /api/v1/dlq" "List dead-letter topics" => new(list_topics), long_timeout();
+    "GET /api/v1/dlq/{topic}" "List dead letters" => new(list_dead_letters), parameters(LIST_PARAMETERS), long_timeout();
     "POST /api/v1/dlq/{topic}/redrive" "Redrive dead letters to their source topics"
-        => taking(|asked, choice| settle(asked, choice, true)), patient();
+        => with_json_body(|req, selection| redrive_or_drop(req, selection, true)), long_timeout();
     "POST /api/v1/dlq/{topic}/drop" "Drop dead letters"
-        => taking(|asked, choice| settle(asked, choice, false)), patient();
+        => with_json_body(|req, selection| redrive_or_drop(req, selection, false)), long_timeout();
 }
 
 /// The list of dead-letter topics.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Topics")]
-struct Topics {
+struct DeadLetterTopicList {
     /// The topics, sorted by name.
     topics: Vec<Topic>,
 }
@@ -90,7 +90,7 @@ document! {
         /// When the record was dead-lettered, as Unix time in milliseconds.
         time_ms: i64 = letter.time_ms,
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     } where {
         let record = letter.record;
     }
@@ -100,7 +100,7 @@ document! {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Choice")]
 #[serde(deny_unknown_fields)]
-struct Choice {
+struct DeadLetterSelection {
     /// Select only the dead letters with these IDs.
     #[serde(default, deserialize_with = "ids")]
     ids: Vec<String>,
@@ -119,7 +119,7 @@ struct Choice {
 /// The result of redriving or dropping dead letters.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SettledLetters")]
-struct Settled {
+struct DeadLetterSettleResult {
     /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
     letters: u64,
     /// True if this was a dry run and nothing was changed.
@@ -127,53 +127,57 @@ struct Settled {
 }
 
 fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    body::list(deserializer, IDS_MAX, "ids")
+    body::bounded_list(deserializer, IDS_MAX, "ids")
 }
 
-async fn topics(asked: Asked) -> Result<Answered<Topics>, Problem> {
-    let found = asked.api.dead_letters(&asked.context, LetterQuery::default()).await?;
-    Ok(Topics { topics: found.topics.into_iter().map(Topic::from).collect() }.into())
+async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, Problem> {
+    let result = req.api.dead_letters(&req.context, DeadLetterQuery::default()).await?;
+    Ok(DeadLetterTopicList { topics: result.topics.into_iter().map(Topic::from).collect() }.into())
 }
 
-async fn letters(asked: Asked) -> Result<Answered<DeadLetters>, Problem> {
-    let text = |name| asked.query.text(name).map(str::to_owned);
-    let choice = Choice {
+async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetters>, Problem> {
+    let text = |name| req.query.text(name).map(str::to_owned);
+    let selection = DeadLetterSelection {
         ids: Vec::new(),
         reason: text("reason"),
-        key: asked.query.given("key").map(str::to_owned),
+        key: req.query.text_allow_empty("key").map(str::to_owned),
         from: text("from"),
         until: text("until"),
         dry_run: None,
     };
-    let (limit, after) = (asked.query.count("limit").unwrap_or(0), text("after").unwrap_or_default());
-    let query = LetterQuery { limit, after, ..query(&asked, choice)? };
-    let found = asked.api.dead_letters(&asked.context, query).await?;
-    let next = Some(found.next).filter(|next| !next.is_empty());
-    Ok(DeadLetters { letters: found.letters.into_iter().map(Letter::from).collect(), next }.into())
+    let (limit, after) = (req.query.count("limit").unwrap_or(0), text("after").unwrap_or_default());
+    let query = DeadLetterQuery { limit, after, ..build_query(&req, selection)? };
+    let result = req.api.dead_letters(&req.context, query).await?;
+    let next = Some(result.next).filter(|next| !next.is_empty());
+    Ok(DeadLetters { letters: result.letters.into_iter().map(Letter::from).collect(), next }.into())
 }
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
-fn query(asked: &Asked, choice: Choice) -> Result<LetterQuery, Problem> {
-    let time = |text: Option<String>| text.map_or(Ok(0), |text| lookup::time(&asked.api, &text));
-    let reason = choice.reason.unwrap_or_default();
+fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, Problem> {
+    let time = |text: Option<String>| text.map_or(Ok(0), |text| lookup::parse_timestamp(&req.api, &text));
+    let reason = selection.reason.unwrap_or_default();
     // Reject unknown reasons, because a typo would silently match nothing.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {
-        let message = format!("unknown dead letter reason {}", shown(&reason));
+        let message = format!("unknown dead letter reason {}", quote_input(&reason));
         return Err(Problem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
     }
-    Ok(LetterQuery {
-        topic: asked.parameter("topic"),
+    Ok(DeadLetterQuery {
+        topic: req.path_param("topic"),
         reason,
-        key: choice.key.map(String::into_bytes),
-        from_ms: time(choice.from)?,
-        until_ms: time(choice.until)?,
-        ..LetterQuery::default()
+        key: selection.key.map(String::into_bytes),
+        from_ms: time(selection.from)?,
+        until_ms: time(selection.until)?,
+        ..DeadLetterQuery::default()
     })
 }
 
-async fn settle(asked: Asked, mut choice: Choice, redrive: bool) -> Result<Answered<Settled>, Problem> {
-    let (ids, dry_run) = (std::mem::take(&mut choice.ids), choice.dry_run.unwrap_or(false));
-    let request = SettleLettersRequest { query: query(&asked, choice)?, ids, redrive, dry_run };
-    let letters = asked.api.settle_dead_letters(&asked.context, request).await?;
-    Ok(Settled { letters, dry_run }.into())
+async fn redrive_or_drop(
+    req: RestRequest,
+    mut selection: DeadLetterSelection,
+    redrive: bool,
+) -> Result<JsonResponse<DeadLetterSettleResult>, Problem> {
+    let (ids, dry_run) = (std::mem::take(&mut selection.ids), selection.dry_run.unwrap_or(false));
+    let request = SettleDeadLettersRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
+    let count = req.api.settle_dead_letters(&req.context, request).await?;
+    Ok(DeadLetterSettleResult { letters: count, dry_run }.into())
 }

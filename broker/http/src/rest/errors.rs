@@ -5,8 +5,8 @@ use serde::Serialize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::operation::{Answered, Asked, operations};
-use super::query::shown;
+use super::operation::{JsonResponse, RestRequest, operations};
+use super::query::quote_input;
 use crate::document::document;
 use crate::problem::Problem;
 
@@ -18,7 +18,7 @@ operations! {
 /// The list of error codes.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Errors")]
-struct Errors {
+struct ErrorCodeList {
     /// All errors, sorted by code.
     errors: Vec<Explained>,
 }
@@ -46,14 +46,14 @@ document! {
     }
 }
 
-async fn list(_: Asked) -> Result<Answered<Errors>, Problem> {
-    Ok(Errors { errors: ErrorCode::ALL.iter().copied().map(Explained::from).collect() }.into())
+async fn list(_: RestRequest) -> Result<JsonResponse<ErrorCodeList>, Problem> {
+    Ok(ErrorCodeList { errors: ErrorCode::ALL.iter().copied().map(Explained::from).collect() }.into())
 }
 
-async fn explain(asked: Asked) -> Result<Answered<Explained>, Problem> {
-    let name = asked.parameter("code");
+async fn explain(req: RestRequest) -> Result<JsonResponse<Explained>, Problem> {
+    let name = req.path_param("code");
     let found = ErrorCode::from_code(&name).or_else(|| ErrorCode::from_name(&name)).ok_or_else(|| {
-        ApiError::new(ErrorCode::InvalidRequest, format!("unknown error code {}", shown(&name)))
+        ApiError::new(ErrorCode::InvalidRequest, format!("unknown error code {}", quote_input(&name)))
             .hint("list the error codes with GET /api/v1/errors")
     })?;
     Ok(Explained::from(found).into())

@@ -11,110 +11,123 @@ use serde::Serialize;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::reader::Reading;
-use super::record::{Record, RecordDocument, put_line};
-use super::search::{SIGN_OF_LIFE, Search, Wanted, is_last};
-use crate::answer::{Answer, streamed};
+use super::reader::ReadEvent;
+use super::record::{Record, RecordDocument, append_json_line};
+use super::search::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
+use crate::answer::{HttpResponse, streaming_response};
 use crate::problem::Problem;
 
-pub(super) const EVENTS: &str = "text/event-stream";
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
 /// The state of an event stream.
-enum Stage {
+enum SseState {
     /// The result of an attempt to open the read session.
-    Tried(Search, Result<Box<Wanted>, Problem>),
+    Attempted(ReadOptions, Result<Box<ReadSession>, Problem>),
     /// Waiting to retry. Holds the error event that was last sent to the client.
-    Waits(Search, String),
-    Reads(Box<Wanted>),
+    Retrying(ReadOptions, String),
+    Streaming(Box<ReadSession>),
 }
 
 /// Returns a response that streams records as they arrive.
 ///
 /// # Errors
 /// Only permanent errors. Transient errors are sent as events.
-pub(super) async fn answer(mut search: Search) -> Result<Answer, Problem> {
-    let now_ms = search.now_ms();
-    let begun = search.begin().await.map(Box::new);
-    if let Err(problem) = &begun {
+pub(super) async fn sse_response(mut options: ReadOptions) -> Result<HttpResponse, Problem> {
+    let now_ms = options.now_ms();
+    let opened = options.open_session().await.map(Box::new);
+    if let Err(problem) = &opened {
         if !problem.is_retriable() {
             return Err(problem.clone());
         }
-        search.begin_at(now_ms);
+        options.pin_start_time(now_ms);
     }
     // Sets the browser's reconnect delay, and gives proxies some data immediately.
-    let opening = futures::stream::once(std::future::ready(Ok(Bytes::from_static(b"retry: 1000\n"))));
-    let pieces = futures::stream::unfold(Some(Stage::Tried(search, begun)), |stage| async {
-        let (text, next) = match stage? {
-            Stage::Tried(_, Ok(mut wanted)) => {
-                (id_line(Some(wanted.progress.tell(Instant::now()))) + "\n", Some(Stage::Reads(wanted)))
+    let preamble = futures::stream::once(std::future::ready(Ok(Bytes::from_static(b"retry: 1000\n"))));
+    let chunks = futures::stream::unfold(Some(SseState::Attempted(options, opened)), |state| async {
+        let (text, next) = match state? {
+            SseState::Attempted(_, Ok(mut session)) => (
+                id_line(Some(session.cursor_tracker.emit(Instant::now()))) + "\n",
+                Some(SseState::Streaming(session)),
+            ),
+            SseState::Attempted(options, Err(problem)) => {
+                let last_error = format_error_event(&problem);
+                (
+                    last_error.clone(),
+                    problem.is_retriable().then_some(SseState::Retrying(options, last_error)),
+                )
             }
-            Stage::Tried(search, Err(problem)) => {
-                let told = trouble(&problem);
-                (told.clone(), problem.is_retriable().then_some(Stage::Waits(search, told)))
-            }
-            Stage::Waits(search, told) => {
-                if !search.pause().await {
+            SseState::Retrying(options, last_error) => {
+                if !options.backoff().await {
                     return None;
                 }
-                let next = match search.begin().await.map(Box::new) {
-                    Err(problem) if trouble(&problem) == told => Stage::Waits(search, told),
-                    begun => Stage::Tried(search, begun),
+                let next = match options.open_session().await.map(Box::new) {
+                    Err(problem) if format_error_event(&problem) == last_error => {
+                        SseState::Retrying(options, last_error)
+                    }
+                    opened => SseState::Attempted(options, opened),
                 };
                 (":\n\n".to_owned(), Some(next))
             }
-            Stage::Reads(mut wanted) => {
-                let read = wanted.next(Instant::now() + SIGN_OF_LIFE).await;
-                let (text, goes_on) = told(&mut wanted, read)?;
-                (text, goes_on.then_some(Stage::Reads(wanted)))
+            SseState::Streaming(mut session) => {
+                let read = session.next(Instant::now() + KEEP_ALIVE_INTERVAL).await;
+                let (text, keep_open) = format_read_event(&mut session, read)?;
+                (text, keep_open.then_some(SseState::Streaming(session)))
             }
         };
         Some((Ok(Bytes::from(text)), next))
     });
-    let mut answer = streamed(StatusCode::OK, EVENTS, opening.chain(pieces).boxed());
+    let mut response = streaming_response(StatusCode::OK, EVENT_STREAM, preamble.chain(chunks).boxed());
     // Stop nginx from buffering the events.
-    answer.headers_mut().insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
-    Ok(answer)
+    response
+        .headers_mut()
+        .insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+    Ok(response)
 }
 
 /// Formats a read result as event text and returns whether the stream continues. Returns `None` if there is
 /// nothing left to send.
-fn told(wanted: &mut Wanted, read: Result<Reading, ApiError>) -> Option<(String, bool)> {
+fn format_read_event(session: &mut ReadSession, read: Result<ReadEvent, ApiError>) -> Option<(String, bool)> {
     let now = Instant::now();
     let text = match read {
-        Ok(Reading::Records(records)) => return Some(messages(wanted, &records, now)),
-        Ok(Reading::Missed(missed)) => event("missed", &missed),
-        Ok(Reading::CaughtUp) => id_line(wanted.progress.rest(now)) + ": caught up\n\n",
-        Ok(Reading::Idle) => id_line(wanted.progress.rest(now)) + ":\n\n",
-        Ok(Reading::Done) => {
-            let id = wanted.progress.rest(now)?;
+        Ok(ReadEvent::Records(records)) => return Some(format_records(session, &records, now)),
+        Ok(ReadEvent::MissedRange(missed)) => format_event("missed", &missed),
+        Ok(ReadEvent::CaughtUp) => id_line(session.cursor_tracker.emit_if_changed(now)) + ": caught up\n\n",
+        Ok(ReadEvent::Idle) => id_line(session.cursor_tracker.emit_if_changed(now)) + ":\n\n",
+        Ok(ReadEvent::Done) => {
+            let id = session.cursor_tracker.emit_if_changed(now)?;
             return Some((id_line(Some(id)) + "\n", false));
         }
         Err(error) => {
             let problem = Problem::from(error);
-            return Some((trouble(&problem), problem.is_retriable()));
+            return Some((format_error_event(&problem), problem.is_retriable()));
         }
     };
     Some((text, true))
 }
 
-fn messages(wanted: &mut Wanted, records: &[Record], now: Instant) -> (String, bool) {
+fn format_records(session: &mut ReadSession, records: &[Record], now: Instant) -> (String, bool) {
     let mut text = String::new();
     for record in records {
-        wanted.progress.pass(record);
-        if !wanted.filter.takes(record) {
+        session.cursor_tracker.advance_past(record);
+        if !session.filter.matches(record) {
             continue;
         }
-        let is_last = is_last(&mut wanted.limit);
-        let id = if is_last { wanted.progress.rest(now) } else { wanted.progress.due(now) };
+        let reached_limit = count_toward_limit(&mut session.limit);
+        let id = if reached_limit {
+            session.cursor_tracker.emit_if_changed(now)
+        } else {
+            session.cursor_tracker.emit_if_due(now)
+        };
         text.push_str(&id_line(id));
-        text.push_str(&event("message", &RecordDocument::from(record)));
-        if is_last {
+        text.push_str(&format_event("message", &RecordDocument::from(record)));
+        if reached_limit {
             return (text, false);
         }
     }
     // If no record matched the filter, still write something: the client gets a cursor, and the broker can
     // detect a disconnect.
-    let text = if text.is_empty() { id_line(wanted.progress.due(now)) + ":\n\n" } else { text };
+    let text =
+        if text.is_empty() { id_line(session.cursor_tracker.emit_if_due(now)) + ":\n\n" } else { text };
     (text, true)
 }
 
@@ -123,13 +136,13 @@ fn id_line(id: Option<String>) -> String {
     id.map(|id| format!("id: {id}\n")).unwrap_or_default()
 }
 
-fn event(name: &str, document: &impl Serialize) -> String {
+fn format_event(name: &str, document: &impl Serialize) -> String {
     let mut text = format!("event: {name}\ndata: ");
-    put_line(&mut text, document);
+    append_json_line(&mut text, document);
     text.push('\n');
     text
 }
 
-fn trouble(problem: &Problem) -> String {
-    event("error", &problem.document())
+fn format_error_event(problem: &Problem) -> String {
+    format_event("error", &problem.to_document())
 }

@@ -1,41 +1,43 @@
 //! REST operations that diagnose problems (symptom, cause and next step) and return the metrics of the last
 //! hour.
 
-use api::{Answer, Event, HourOf, Kind, LastHour, Series, Subject, Thing};
+use api::{
+    Diagnosis, LastHour, SeriesScope, Subject, SubjectKind, SubjectSummary, TimeSeries, TimelineEvent,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
 use crate::document::document;
 use crate::problem::Problem;
 
-const KINDS: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
+const KINDS_HINT: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
 
-const ALL: &[Parameter] = &[Parameter::text(
+const EXPLAIN_ALL_PARAMETERS: &[Parameter] = &[Parameter::text(
     "kind",
     "Resource kind: topic (default), broker, group, queue, subscription or partition",
 )];
-const HOUR: &[Parameter] = &[
+const LAST_HOUR_PARAMETERS: &[Parameter] = &[
     Parameter::text("topic", "Return the metrics of this topic"),
     Parameter::text("group", "Return the metrics of this consumer group"),
 ];
 
 operations! {
-    "GET /api/v1/explain" "List the resources of one kind that have problems" => new(all), parameters(ALL);
-    "GET /api/v1/explain/cluster" "Diagnose problems with the cluster" => new(cluster);
-    "GET /api/v1/explain/{kind}/{name}" "Diagnose problems with a resource" => new(one);
-    "GET /api/v1/hour" "Get the metrics and events of the last hour" => new(hour), parameters(HOUR);
+    "GET /api/v1/explain" "List the resources of one kind that have problems" => new(explain_all), parameters(EXPLAIN_ALL_PARAMETERS);
+    "GET /api/v1/explain/cluster" "Diagnose problems with the cluster" => new(explain_cluster);
+    "GET /api/v1/explain/{kind}/{name}" "Diagnose problems with a resource" => new(explain_resource);
+    "GET /api/v1/hour" "Get the metrics and events of the last hour" => new(last_hour), parameters(LAST_HOUR_PARAMETERS);
 }
 
 /// The resources that have problems.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Things")]
-struct Things {
+struct UnhealthyResources {
     /// When the diagnostic data was collected, as Unix time in milliseconds.
     time_ms: i64,
     /// Each resource with its most severe cause. Resources that are not listed are healthy.
-    things: Vec<Thing>,
+    things: Vec<SubjectSummary>,
 }
 
 document! {
@@ -49,7 +51,7 @@ document! {
         /// has `records_in`, `bytes_in`, `records_out` and `bytes_out`; a topic has the first two; a group
         /// has `written`, `committed` and `lag`.
         series: std::collections::BTreeMap<String, Vec<Option<u64>>>
-            = hour.series.into_iter().map(|Series { name, counts, .. }| (name, counts)).collect(),
+            = hour.series.into_iter().map(|TimeSeries { name, counts, .. }| (name, counts)).collect(),
         /// Events, oldest first.
         events: Vec<Happened> = hour.events.into_iter().map(Happened::from).collect(),
     }
@@ -57,7 +59,7 @@ document! {
 
 document! {
     /// An event during the last hour.
-    struct Happened from event: Event {
+    struct Happened from event: TimelineEvent {
         /// When the event occurred, as Unix time in milliseconds.
         time_ms: i64 = event.time_ms,
         /// A description of the event.
@@ -65,37 +67,37 @@ document! {
     }
 }
 
-fn kind(text: &str) -> Result<Kind, Problem> {
-    text.parse().map_err(|error: String| Problem::invalid(error, KINDS))
+fn parse_kind(text: &str) -> Result<SubjectKind, Problem> {
+    text.parse().map_err(|error: String| Problem::invalid(error, KINDS_HINT))
 }
 
-async fn all(asked: Asked) -> Result<Answered<Things>, Problem> {
-    let kind = kind(asked.query.text("kind").unwrap_or("topic"))?;
-    let (time_ms, things) = asked.api.explain_all(&asked.context, kind).await?;
-    Ok(Things { time_ms, things }.into())
+async fn explain_all(req: RestRequest) -> Result<JsonResponse<UnhealthyResources>, Problem> {
+    let kind = parse_kind(req.query.text("kind").unwrap_or("topic"))?;
+    let (time_ms, things) = req.api.explain_all(&req.context, kind).await?;
+    Ok(UnhealthyResources { time_ms, things }.into())
 }
 
-async fn cluster(asked: Asked) -> Result<Answered<Answer>, Problem> {
-    let whole = Subject { kind: Kind::Cluster, name: String::new() };
-    Ok(asked.api.explain(&asked.context, whole).await?.answer.into())
+async fn explain_cluster(req: RestRequest) -> Result<JsonResponse<Diagnosis>, Problem> {
+    let subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
+    Ok(req.api.explain(&req.context, subject).await?.diagnosis.into())
 }
 
-async fn one(asked: Asked) -> Result<Answered<Answer>, Problem> {
-    let subject = Subject { kind: kind(&asked.parameter("kind"))?, name: asked.parameter("name") };
-    Ok(asked.api.explain(&asked.context, subject).await?.answer.into())
+async fn explain_resource(req: RestRequest) -> Result<JsonResponse<Diagnosis>, Problem> {
+    let subject = Subject { kind: parse_kind(&req.path_param("kind"))?, name: req.path_param("name") };
+    Ok(req.api.explain(&req.context, subject).await?.diagnosis.into())
 }
 
-async fn hour(asked: Asked) -> Result<Answered<Hour>, Problem> {
-    let of = match (asked.query.text("topic"), asked.query.text("group")) {
+async fn last_hour(req: RestRequest) -> Result<JsonResponse<Hour>, Problem> {
+    let scope = match (req.query.text("topic"), req.query.text("group")) {
         (Some(_), Some(_)) => {
             return Err(Problem::invalid(
                 "topic and group cannot be used together",
                 "specify only one of them",
             ));
         }
-        (Some(topic), None) => HourOf::Topic(topic.to_owned()),
-        (None, Some(group)) => HourOf::Group(group.to_owned()),
-        (None, None) => HourOf::Cluster,
+        (Some(topic), None) => SeriesScope::Topic(topic.to_owned()),
+        (None, Some(group)) => SeriesScope::Group(group.to_owned()),
+        (None, None) => SeriesScope::Cluster,
     };
-    Ok(Hour::from(asked.api.last_hour(&asked.context, of).await?).into())
+    Ok(Hour::from(req.api.last_hour(&req.context, scope).await?).into())
 }

@@ -17,21 +17,23 @@ use wire::place::Place;
 
 use super::cursor::Cursor;
 use super::lookup;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
-use super::read::{PAGE, PAGE_BYTES};
-use super::reader::{Reader, Reading, Start, silent};
-use super::record::{Record, RecordDocument, TopicMark};
-use super::search::{CONTAINS, FILTER, Filter, HEADER, KEY, PARTITION, TEXT, keep_wanted, partitions_of};
+use super::read::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
+use super::reader::{ReadEvent, Reader, StartPosition, unavailable_partitions};
+use super::record::{Record, RecordDocument, TopicIdPrefix};
+use super::search::{
+    CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,
+};
 use crate::problem::Problem;
 
 /// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
-const PIECE_WITHIN: Duration = Duration::from_millis(700);
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const PAGE_TIME_BUDGET: Duration = Duration::from_millis(700);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Factor by which the scan window grows in each round until the page is full.
-const GROWTH: u64 = 4;
+const WINDOW_GROWTH_FACTOR: u64 = 4;
 /// How long to wait for records when the rest of a range may contain only offsets that readers cannot see.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 const PARAMETERS: &[Parameter] = &[
     Parameter::text(
@@ -61,7 +63,7 @@ operations! {
 /// One page of search results.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Found")]
-struct Found {
+struct SearchPage {
     /// The matching records, newest first. The order is exact within a partition and approximate across
     /// partitions.
     messages: Vec<RecordDocument>,
@@ -75,13 +77,13 @@ struct Found {
     /// The `to` value for the next page, or null if the search is complete.
     next: Option<String>,
     /// Partitions that were skipped because they are currently unavailable.
-    unread: Vec<Unread>,
+    unread: Vec<UnavailablePartition>,
 }
 
 /// A partition that is currently unavailable.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Unread")]
-struct Unread {
+struct UnavailablePartition {
     /// The partition index.
     partition: u32,
     /// Why the partition is unavailable.
@@ -89,137 +91,151 @@ struct Unread {
 }
 
 /// The offset ranges that remain to be searched.
-struct Left {
-    parts: BTreeMap<TopicPartition, Range<u64>>,
+struct RemainingRanges {
+    ranges: BTreeMap<TopicPartition, Range<u64>>,
     /// The timestamp of the oldest record scanned in each partition.
-    times: BTreeMap<TopicPartition, i64>,
+    oldest_timestamps: BTreeMap<TopicPartition, i64>,
 }
 
 /// Collects the newest matching records of a scan, up to a limit.
-struct Newest<'a> {
-    filter: &'a Filter,
-    room: usize,
+struct NewestMatches<'a> {
+    filter: &'a RecordFilter,
+    capacity: usize,
     /// The highest timestamp seen so far in each partition. Sorting by it preserves offset order even if
     /// timestamps are out of order.
-    latest: BTreeMap<u32, i64>,
+    max_timestamps: BTreeMap<u32, i64>,
     kept: Vec<(i64, Record)>,
     /// The offset and timestamp of the newest match in each partition that did not fit.
     dropped: BTreeMap<u32, (u64, i64)>,
 }
 
-async fn search(asked: Asked) -> Result<Answered<Found>, Problem> {
-    let context = asked.context.until(Instant::now() + ANSWER_WITHIN);
-    let filter = Filter::of(&asked.query)?;
-    let limit = asked.query.count("limit").unwrap_or(PAGE);
-    let (mut left, mut cursor, mark, unread) = what_is_left(&asked, &context).await?;
-    let whole = left.size();
-    let (mut messages, mut bytes, mut wanted) = (Vec::new(), 0, limit as u64);
+async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, Problem> {
+    let context = req.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+    let filter = RecordFilter::from_query(&req.query)?;
+    let limit = req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE);
+    let (mut remaining, mut cursor, id_prefix, unavailable) = plan_search(&req, &context).await?;
+    let total = remaining.size();
+    let (mut messages, mut bytes, mut window) = (Vec::new(), 0, limit as u64);
     // Start the budget only now, so that the scan makes progress however long the setup took.
-    let until = Instant::now() + PIECE_WITHIN;
-    while left.size() > 0 && messages.len() < limit && bytes < PAGE_BYTES && Instant::now() < until {
-        let mut newest = Newest::with_room(limit - messages.len(), &filter);
-        left.look(&asked, &context, wanted, &mut newest).await?;
-        bytes += newest.kept.iter().map(|(_, record)| record.bytes()).sum::<usize>();
+    let scan_deadline = Instant::now() + PAGE_TIME_BUDGET;
+    while remaining.size() > 0
+        && messages.len() < limit
+        && bytes < MAX_PAGE_BYTES
+        && Instant::now() < scan_deadline
+    {
+        let mut newest = NewestMatches::with_capacity(limit - messages.len(), &filter);
+        remaining.scan(&req, &context, window, &mut newest).await?;
+        bytes += newest.kept.iter().map(|(_, record)| record.estimated_size()).sum::<usize>();
         messages.extend(newest.kept.iter().map(|(_, record)| RecordDocument::from(record)));
-        wanted = wanted.saturating_mul(GROWTH);
+        window = window.saturating_mul(WINDOW_GROWTH_FACTOR);
     }
-    for (at, part) in &left.parts {
-        cursor.set(at.clone(), mark, part.end);
+    for (tp, range) in &remaining.ranges {
+        cursor.set(tp.clone(), id_prefix, range.end);
     }
-    let open = left.parts.iter().filter(|(_, part)| !part.is_empty());
-    let back_to_ms = open.filter_map(|(at, _)| left.times.get(at).copied()).max();
-    let (searched, left) = (whole - left.size(), left.size());
-    let next = (left > 0).then(|| cursor.to_string());
-    Ok(Found { messages, searched, left, back_to_ms, next, unread }.into())
+    let unfinished = remaining.ranges.iter().filter(|(_, range)| !range.is_empty());
+    let back_to_ms = unfinished.filter_map(|(tp, _)| remaining.oldest_timestamps.get(tp).copied()).max();
+    let (searched, remaining) = (total - remaining.size(), remaining.size());
+    let next = (remaining > 0).then(|| cursor.to_string());
+    Ok(SearchPage { messages, searched, left: remaining, back_to_ms, next, unread: unavailable }.into())
 }
 
 /// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the
 /// unavailable partitions.
-async fn what_is_left(
-    asked: &Asked,
+async fn plan_search(
+    req: &RestRequest,
     context: &RequestContext,
-) -> Result<(Left, Cursor, Option<TopicMark>, Vec<Unread>), Problem> {
-    let (api, query) = (&asked.api, &asked.query);
-    let mut topic = lookup::topic(api, context, &asked.parameter("topic")).await?;
-    api.begin_reading(context, &topic.name)?;
-    keep_wanted(&mut topic, query)?;
-    let mark = topic.id.map(TopicMark::from);
+) -> Result<(RemainingRanges, Cursor, Option<TopicIdPrefix>, Vec<UnavailablePartition>), Problem> {
+    let (api, query) = (&req.api, &req.query);
+    let mut topic = lookup::find_topic(api, context, &req.path_param("topic")).await?;
+    api.authorize_fetch(context, &topic.name)?;
+    retain_requested_partitions(&mut topic, query)?;
+    let id_prefix = topic.id.map(TopicIdPrefix::from);
     let (cursor, to): (Cursor, Place) = match query.text("to") {
         Some(text) if Cursor::is_cursor(text) => (text.parse()?, Place::Latest),
-        Some(text) => (Cursor::default(), lookup::place(text)?),
+        Some(text) => (Cursor::default(), lookup::parse_position(text)?),
         None => (Cursor::default(), Place::Latest),
     };
-    let from = query.text("from").map_or(Ok(Place::Earliest), lookup::place)?;
+    let from = query.text("from").map_or(Ok(Place::Earliest), lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
     // elected.
-    let down: Vec<BrokerId> = api.list_brokers(context).map_or_else(
+    let fenced: Vec<BrokerId> = api.list_brokers(context).map_or_else(
         |_| Vec::new(),
-        |brokers| brokers.iter().filter(|one| one.state == BrokerState::Fenced).map(|one| one.id).collect(),
+        |brokers| {
+            brokers
+                .iter()
+                .filter(|broker| broker.state == BrokerState::Fenced)
+                .map(|broker| broker.id)
+                .collect()
+        },
     );
-    let silence = |partition: &PartitionDescription| match partition.leader {
+    let unavailable_reason = |partition: &PartitionDescription| match partition.leader {
         None => Some("the partition has no leader".to_owned()),
         Some(leader) => {
-            down.contains(&leader).then(|| format!("the partition leader (broker {leader}) is down"))
+            fenced.contains(&leader).then(|| format!("the partition leader (broker {leader}) is down"))
         }
     };
-    let without = |one: &PartitionDescription| Some(Unread { partition: one.index.0, reason: silence(one)? });
-    let mut unread: Vec<Unread> = topic.partitions.iter().filter_map(without).collect();
-    topic.partitions.retain(|one| silence(one).is_none());
-    let mut of = partitions_of(&topic)?;
+    let as_unavailable = |partition: &PartitionDescription| {
+        Some(UnavailablePartition { partition: partition.index.0, reason: unavailable_reason(partition)? })
+    };
+    let mut unavailable: Vec<UnavailablePartition> =
+        topic.partitions.iter().filter_map(as_unavailable).collect();
+    topic.partitions.retain(|partition| unavailable_reason(partition).is_none());
+    let mut partitions = partitions_of(&topic)?;
     let mut reader = Reader::new(api.clone(), context.clone());
-    if !of.is_empty() && reader.add(&of, &Start::At(from), Some(to)).await.is_err() {
-        for (at, error) in silent(api, context, &of).await? {
-            of.retain(|one| *one != at);
-            unread.push(Unread { partition: at.partition.0, reason: error.message });
+    if !partitions.is_empty() && reader.add(&partitions, &StartPosition::At(from), Some(to)).await.is_err() {
+        for (tp, error) in unavailable_partitions(api, context, &partitions).await? {
+            partitions.retain(|other| *other != tp);
+            unavailable.push(UnavailablePartition { partition: tp.partition.0, reason: error.message });
         }
-        if !of.is_empty() {
-            reader.add(&of, &Start::At(from), Some(to)).await?;
+        if !partitions.is_empty() {
+            reader.add(&partitions, &StartPosition::At(from), Some(to)).await?;
         }
     }
-    let mut parts = reader.parts();
-    for (at, part) in &mut parts {
-        part.end = cursor.next_of(at, mark).map_or(part.end, |end| end.min(part.end)).max(part.start);
+    let mut ranges = reader.remaining_ranges();
+    for (tp, range) in &mut ranges {
+        range.end =
+            cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
     }
-    Ok((Left { parts, times: BTreeMap::new() }, cursor, mark, unread))
+    Ok((RemainingRanges { ranges, oldest_timestamps: BTreeMap::new() }, cursor, id_prefix, unavailable))
 }
 
-impl Left {
+impl RemainingRanges {
     fn size(&self) -> u64 {
-        self.parts.values().map(|part| part.end - part.start).sum()
+        self.ranges.values().map(|range| range.end - range.start).sum()
     }
 
     /// Scans about `window` of the newest remaining records. It scans at least `newest.capacity` per
     /// partition, so that the newest records overall are among them.
-    async fn look(
+    async fn scan(
         &mut self,
-        asked: &Asked,
+        req: &RestRequest,
         context: &RequestContext,
-        wanted: u64,
-        newest: &mut Newest<'_>,
+        window: u64,
+        newest: &mut NewestMatches<'_>,
     ) -> Result<(), ApiError> {
-        let (all, room) = (self.size().max(1), newest.room as u64);
-        let mut reader = Reader::new(asked.api.clone(), context.clone());
-        let mut begins = BTreeMap::new();
-        for (at, part) in self.parts.iter().filter(|(_, part)| !part.is_empty()) {
-            let size = part.end - part.start;
+        let (total, capacity) = (self.size().max(1), newest.capacity as u64);
+        let mut reader = Reader::new(req.api.clone(), context.clone());
+        let mut starts = BTreeMap::new();
+        for (tp, range) in self.ranges.iter().filter(|(_, range)| !range.is_empty()) {
+            let size = range.end - range.start;
             // Split the window in proportion to the range sizes, so that all partitions are exhausted at the
             // same time.
-            let share = u128::from(wanted) * u128::from(size) / u128::from(all);
-            let begin = part.end - u64::try_from(share).unwrap_or(size).max(room).min(size);
-            reader.add_part(at.clone(), begin..part.end);
-            begins.insert(at.clone(), begin);
+            let share = u128::from(window) * u128::from(size) / u128::from(total);
+            let start = range.end - u64::try_from(share).unwrap_or(size).max(capacity).min(size);
+            reader.add_range(tp.clone(), start..range.end);
+            starts.insert(tp.clone(), start);
         }
         let mut oldest = BTreeMap::new();
         loop {
-            match reader.next(Instant::now() + PAUSE).await? {
-                Reading::Records(records) => {
+            match reader.next(Instant::now() + POLL_TIMEOUT).await? {
+                ReadEvent::Records(records) => {
                     for record in &records {
                         oldest.entry(record.partition).or_insert(record.record.timestamp_ms);
                     }
-                    newest.take(records);
+                    newest.add(records);
                 }
-                Reading::Done => break,
-                Reading::Missed(_) | Reading::CaughtUp | Reading::Idle => {
+                ReadEvent::Done => break,
+                ReadEvent::MissedRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
                     if context.deadline <= Instant::now() {
                         return Err(ApiError::new(ErrorCode::Timeout, "search timed out"));
                     }
@@ -227,31 +243,31 @@ impl Left {
             }
         }
         newest.trim();
-        for (at, begin) in begins {
-            let dropped = newest.dropped.get(&at.partition.0).copied();
-            let oldest = oldest.get(&at.partition.0).copied();
+        for (tp, start) in starts {
+            let dropped = newest.dropped.get(&tp.partition.0).copied();
+            let oldest = oldest.get(&tp.partition.0).copied();
             if let Some(time) = dropped.map(|(_, time)| time).or(oldest) {
-                self.times.insert(at.clone(), time);
+                self.oldest_timestamps.insert(tp.clone(), time);
             }
-            if let Some(part) = self.parts.get_mut(&at) {
-                part.end = dropped.map_or(begin, |(offset, _)| offset + 1).max(part.start);
+            if let Some(range) = self.ranges.get_mut(&tp) {
+                range.end = dropped.map_or(start, |(offset, _)| offset + 1).max(range.start);
             }
         }
         Ok(())
     }
 }
 
-impl<'a> Newest<'a> {
-    fn with_room(room: usize, filter: &'a Filter) -> Self {
-        Self { filter, room, latest: BTreeMap::new(), kept: Vec::new(), dropped: BTreeMap::new() }
+impl<'a> NewestMatches<'a> {
+    fn with_capacity(capacity: usize, filter: &'a RecordFilter) -> Self {
+        Self { filter, capacity, max_timestamps: BTreeMap::new(), kept: Vec::new(), dropped: BTreeMap::new() }
     }
 
-    fn take(&mut self, records: Vec<Record>) {
+    fn add(&mut self, records: Vec<Record>) {
         for record in records {
-            let latest = self.latest.entry(record.partition).or_insert(i64::MIN);
-            *latest = record.record.timestamp_ms.max(*latest);
-            if self.filter.takes(&record) {
-                self.kept.push((*latest, record));
+            let max_timestamp = self.max_timestamps.entry(record.partition).or_insert(i64::MIN);
+            *max_timestamp = record.record.timestamp_ms.max(*max_timestamp);
+            if self.filter.matches(&record) {
+                self.kept.push((*max_timestamp, record));
             }
         }
         self.trim();
@@ -262,9 +278,9 @@ impl<'a> Newest<'a> {
         self.kept
             .sort_by_key(|(time, record)| (Reverse(*time), record.partition, Reverse(record.record.offset)));
         let mut bytes = 0;
-        let fits = |(at, (_, record)): (usize, &(i64, Record))| {
-            let has_room = at == 0 || at < self.room && bytes < PAGE_BYTES;
-            bytes += record.bytes();
+        let fits = |(index, (_, record)): (usize, &(i64, Record))| {
+            let has_room = index == 0 || index < self.capacity && bytes < MAX_PAGE_BYTES;
+            bytes += record.estimated_size();
             has_room
         };
         let fitting = self.kept.iter().enumerate().map(fits).take_while(|fits| *fits).count();
@@ -284,18 +300,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_stay_and_where_to_go_on_is_known() {
+    fn newest_matches_are_kept_and_resume_offsets_recorded() {
         let record = |partition, offset, timestamp_ms| {
             let (key, value, headers) = (None, None, Vec::new());
             let record = OwnedRecord { offset: Offset(offset), timestamp_ms, key, value, headers };
-            Record { topic: "t".into(), mark: None, partition, record }
+            Record { topic: "t".into(), id_prefix: None, partition, record }
         };
-        let filter = Filter::default();
-        let mut newest = Newest::with_room(3, &filter);
+        let filter = RecordFilter::default();
+        let mut newest = NewestMatches::with_capacity(3, &filter);
         // The second record of partition 0 has an earlier timestamp than the first.
-        newest.take([record(0, 5, 20), record(0, 6, 10), record(1, 1, 15), record(1, 2, 30)].into());
-        newest.take([record(0, 7, 25)].into());
-        let kept: Vec<_> = newest.kept.iter().map(|(_, one)| (one.partition, one.record.offset.0)).collect();
+        newest.add([record(0, 5, 20), record(0, 6, 10), record(1, 1, 15), record(1, 2, 30)].into());
+        newest.add([record(0, 7, 25)].into());
+        let kept: Vec<_> = newest
+            .kept
+            .iter()
+            .map(|(_, kept_record)| (kept_record.partition, kept_record.record.offset.0))
+            .collect();
         assert_eq!(kept, [(1, 2), (0, 7), (0, 6)]);
         assert_eq!(newest.dropped, [(0, (5, 20)), (1, (1, 15))].into());
     }

@@ -24,25 +24,25 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::limits::{MESSAGE_BYTES_MAX, TOPIC_NAME_LEN_MAX};
 
-use super::messages::{NewMessage, Written};
-use super::reader::Missed;
+use super::messages::{NewMessage, ProducedRecord};
+use super::reader::MissedRange;
 use super::record::RecordDocument;
 use super::writes;
 use crate::problem::{Problem, ProblemDocument};
 
 /// Size of the read buffer and of the write buffer of each socket.
-const BUFFER: usize = 4 << 10;
+const BUFFER_BYTES: usize = 4 << 10;
 /// Longer messages are split into several frames, because a socket keeps the memory for its largest frame
 /// until it closes.
-const FRAME_BYTES: usize = 32 << 10;
+const MAX_FRAME_BYTES: usize = 32 << 10;
 /// Time allowed for the close handshake.
-const CLOSED_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A WebSocket message that the broker sends to the client.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "FromBroker")]
 #[serde(untagged)]
-pub(super) enum FromBroker {
+pub(super) enum ServerMessage {
     /// A delivered record.
     Delivery {
         /// The record.
@@ -57,7 +57,7 @@ pub(super) enum FromBroker {
     /// Records were deleted before they were read. Delivery continues after them.
     Missed {
         /// The missing offset range.
-        missed: Missed,
+        missed: MissedRange,
     },
     /// All existing records have been sent.
     CaughtUp {
@@ -70,7 +70,7 @@ pub(super) enum FromBroker {
     /// A record from the client was written.
     Produced {
         /// The position of the written record.
-        produced: Written,
+        produced: ProducedRecord,
         /// The `id` of the client's request.
         id: Value,
     },
@@ -87,7 +87,7 @@ pub(super) enum FromBroker {
 /// A WebSocket message that the client sends to the broker.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct FromClient {
+pub(super) struct ClientMessage {
     pub(super) ack: Option<String>,
     pub(super) produce: Option<NewMessage>,
     #[serde(default)]
@@ -97,33 +97,33 @@ pub(super) struct FromClient {
 /// Extracts only the `id` of a client message, so that an error can refer to a message that is otherwise
 /// invalid.
 #[derive(Deserialize)]
-pub(super) struct Named {
+pub(super) struct ClientMessageId {
     #[serde(default)]
     pub(super) id: Value,
 }
 
-impl FromBroker {
+impl ServerMessage {
     pub(super) fn failed(problem: &Problem, id: Value) -> Self {
-        Self::Failed { error: Box::new(problem.document()), id }
+        Self::Failed { error: Box::new(problem.to_document()), id }
     }
 }
 
 /// The server side of a WebSocket.
-pub(super) struct Socket {
+pub(super) struct ServerSocket {
     stream: WebSocketStream<BoxStream>,
     /// A fragmented message is only partly sent, so no other message may follow.
-    is_midway: bool,
+    is_mid_message: bool,
 }
 
-impl Socket {
+impl ServerSocket {
     pub(super) async fn new(stream: BoxStream) -> Self {
         let config = WebSocketConfig::default()
-            .read_buffer_size(BUFFER)
-            .write_buffer_size(BUFFER)
+            .read_buffer_size(BUFFER_BYTES)
+            .write_buffer_size(BUFFER_BYTES)
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
         let stream = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
-        Self { stream, is_midway: false }
+        Self { stream, is_mid_message: false }
     }
 
     /// Returns the next message from the client, or `None` once the socket is closed.
@@ -134,8 +134,8 @@ impl Socket {
         self.stream.next().await
     }
 
-    pub(super) async fn send(&mut self, what: &FromBroker) -> Result<(), SocketError> {
-        self.feed(what).await?;
+    pub(super) async fn send(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
+        self.feed(message).await?;
         self.flush().await
     }
 
@@ -144,17 +144,17 @@ impl Socket {
     ///
     /// # Cancel safety
     /// If the future is dropped in the middle of a fragmented message, nothing more can be sent.
-    pub(super) async fn feed(&mut self, what: &FromBroker) -> Result<(), SocketError> {
-        if self.is_midway {
+    pub(super) async fn feed(&mut self, message: &ServerMessage) -> Result<(), SocketError> {
+        if self.is_mid_message {
             return Err(SocketError::AlreadyClosed);
         }
-        let mut rest = Bytes::from(serde_json::to_vec(what).unwrap_or_default());
+        let mut rest = Bytes::from(serde_json::to_vec(message).unwrap_or_default());
         let mut kind = Data::Text;
         while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(FRAME_BYTES));
-            let frame = Frame::message(piece, OpCode::Data(kind), rest.is_empty());
+            let chunk = rest.split_to(rest.len().min(MAX_FRAME_BYTES));
+            let frame = Frame::message(chunk, OpCode::Data(kind), rest.is_empty());
             self.stream.feed(Message::Frame(frame)).await?;
-            (kind, self.is_midway) = (Data::Continue, !rest.is_empty());
+            (kind, self.is_mid_message) = (Data::Continue, !rest.is_empty());
         }
         Ok(())
     }
@@ -169,31 +169,34 @@ impl Socket {
     }
 
     /// Sends the error in `outcome` to the client, if there is one.
-    pub(super) async fn tell(&mut self, outcome: Result<(), Problem>) -> Result<(), SocketError> {
+    pub(super) async fn report_error(&mut self, outcome: Result<(), Problem>) -> Result<(), SocketError> {
         match outcome {
             Ok(()) => Ok(()),
-            Err(problem) => self.send(&FromBroker::failed(&problem, Value::Null)).await,
+            Err(problem) => self.send(&ServerMessage::failed(&problem, Value::Null)).await,
         }
     }
 
     /// Sends the results of the client's produce requests.
-    pub(super) async fn answer(&mut self, answers: Vec<writes::Answer>) -> Result<(), SocketError> {
-        for (id, written) in answers {
-            let answer = match written {
-                Ok(produced) => FromBroker::Produced { produced, id },
-                Err(problem) => FromBroker::failed(&problem, id),
+    pub(super) async fn send_produce_results(
+        &mut self,
+        results: Vec<writes::WriteResult>,
+    ) -> Result<(), SocketError> {
+        for (id, written) in results {
+            let response = match written {
+                Ok(produced) => ServerMessage::Produced { produced, id },
+                Err(problem) => ServerMessage::failed(&problem, id),
             };
-            self.feed(&answer).await?;
+            self.feed(&response).await?;
         }
         self.flush().await
     }
 
     /// Closes the socket with a close frame that gives the reason.
-    pub(super) async fn close(mut self, ended: &Result<(), SocketError>) {
+    pub(super) async fn close(mut self, outcome: &Result<(), SocketError>) {
         let closing = async {
             // The client may have disconnected. If it sent its close frame first, the reply is already queued
             // and only needs a flush.
-            drop(self.stream.close(farewell(ended)).await);
+            drop(self.stream.close(close_frame(outcome)).await);
             drop(self.stream.flush().await);
             let mut stream = self.stream.into_inner();
             drop(stream.shutdown().await);
@@ -202,14 +205,14 @@ impl Socket {
             let mut unread = [0; 1024];
             while stream.read(&mut unread).await.is_ok_and(|read| read > 0) {}
         };
-        let _ = tokio::time::timeout(CLOSED_WITHIN, closing).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
     }
 }
 
 /// Returns the close frame for `outcome` (RFC 6455, section 7.4.1), or `None` if the client closed the socket
 /// or disconnected.
-fn farewell(ended: &Result<(), SocketError>) -> Option<CloseFrame> {
-    let (code, reason) = match ended {
+fn close_frame(outcome: &Result<(), SocketError>) -> Option<CloseFrame> {
+    let (code, reason) = match outcome {
         Ok(()) => (CloseCode::Away, "the broker is closing the connection".to_owned()),
         Err(SocketError::Protocol(error)) => (CloseCode::Protocol, error.to_string()),
         Err(SocketError::Utf8(_)) => (CloseCode::Invalid, "text message is not valid UTF-8".to_owned()),
@@ -222,18 +225,18 @@ fn farewell(ended: &Result<(), SocketError>) -> Option<CloseFrame> {
 }
 
 /// Parses an ack token such as `orders/3@4711` into its partition and offset.
-pub(super) fn acknowledged(text: &str) -> Result<(TopicPartition, u64), Problem> {
-    let read = || {
+pub(super) fn parse_ack(text: &str) -> Result<(TopicPartition, u64), Problem> {
+    let try_parse = || {
         let (partition, offset) = text.rsplit_once('@')?;
         let (topic, partition) = partition.rsplit_once('/')?;
         if topic.len() > TOPIC_NAME_LEN_MAX {
             return None;
         }
-        let of =
+        let tp =
             TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(partition.parse().ok()?) };
-        Some((of, offset.parse().ok()?))
+        Some((tp, offset.parse().ok()?))
     };
-    read().ok_or_else(|| {
+    try_parse().ok_or_else(|| {
         Problem::invalid(
             "invalid ack token",
             "send the ack value exactly as delivered, such as orders/3@4711",

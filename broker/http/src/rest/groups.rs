@@ -1,9 +1,9 @@
 //! REST operations for consumer groups: members, lag, committed offsets and offset resets.
 
 use api::{
-    CommitOffsetsRequest, Committed, DeleteGroupRequest, DescribeGroupsRequest, FetchOffsetsRequest,
-    GroupDescription, GroupMember, GroupPartition, GroupSummary, Lag, PartitionCommit, PauseGroupRequest,
-    RefusedCommit, ResetOffset, ResetOffsetsRequest, ResetScope,
+    CommitOffsetsRequest, DeleteGroupRequest, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
+    GroupMember, GroupPartition, GroupSummary, Lag, OffsetAndMetadata, PartitionCommit, PartitionReset,
+    PauseGroupRequest, RejectedCommit, ResetOffsetsRequest, ResetScope,
 };
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -12,31 +12,31 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 
 use super::lookup;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::{DRY_RUN, Parameter};
 use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
 
 /// Default page size. All groups on a page are described in one request.
-const PAGE: usize = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 1_000;
 
-const LIST: &[Parameter] = &[
+const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("name", "Return only groups whose ID contains this text"),
     Parameter::number("limit", (1, 1_000), "Maximum number of groups (default: 1000)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
-    "GET /api/v1/groups" "List consumer groups" => new(list), parameters(LIST);
+    "GET /api/v1/groups" "List consumer groups" => new(list), parameters(LIST_PARAMETERS);
     "GET /api/v1/groups/{group}" "Describe a group, its members and its lag" => new(describe);
     "DELETE /api/v1/groups/{group}" "Delete a group that has no members" => new(delete), parameters(DRY_RUN);
-    "GET /api/v1/groups/{group}/lag" "Get the lag of a group" => new(lag);
-    "GET /api/v1/groups/{group}/offsets" "List committed offsets" => new(offsets);
-    "POST /api/v1/groups/{group}/offsets" "Commit offsets for a group that has no members" => taking(commit);
-    "POST /api/v1/groups/{group}/offsets/reset" "Reset committed offsets" => taking(move_offsets);
+    "GET /api/v1/groups/{group}/lag" "Get the lag of a group" => new(get_lag);
+    "GET /api/v1/groups/{group}/offsets" "List committed offsets" => new(list_offsets);
+    "POST /api/v1/groups/{group}/offsets" "Commit offsets for a group that has no members" => with_json_body(commit);
+    "POST /api/v1/groups/{group}/offsets/reset" "Reset committed offsets" => with_json_body(reset_offsets);
     "POST /api/v1/groups/{group}/pause" "Pause consumption by the group's members"
-        => new(|asked| set_paused(asked, true));
-    "POST /api/v1/groups/{group}/resume" "Resume consumption by the group's members" => new(|asked| set_paused(asked, false));
+        => new(|req| set_paused(req, true));
+    "POST /api/v1/groups/{group}/resume" "Resume consumption by the group's members" => new(|req| set_paused(req, false));
 }
 
 /// A page of consumer groups.
@@ -58,7 +58,7 @@ document! {
         /// True if consumption is paused.
         paused: bool = group.paused,
         /// False while its members use the Kafka classic protocol.
-        pausable: bool = group.own_assignor.is_none(),
+        pausable: bool = group.client_assignor.is_none(),
         /// Number of members.
         member_count: u32 = group.members,
         /// Number of partitions in the subscribed topics.
@@ -101,7 +101,7 @@ document! {
         partitions: Vec<Reading> = group.partitions.into_iter().map(Reading::from).collect(),
     } where {
         let last_rebalance = group.last_rebalance.map(|last| LastRebalance {
-            reason: last.cause.to_string(),
+            reason: last.reason.to_string(),
             time_ms: last.time_ms,
             moved: last.moved,
         });
@@ -141,7 +141,7 @@ document! {
         /// When the member joined, as Unix time in milliseconds.
         joined_ms: i64 = member.joined_ms,
         /// True if the member has closed and is expected to rejoin.
-        away: bool = member.away,
+        away: bool = member.is_away,
         /// Number of partitions that the member owns.
         partitions: u32 = one.partitions,
     } where {
@@ -153,9 +153,9 @@ document! {
     /// The position of a consumer group in one partition.
     struct Reading from partition: GroupPartition {
         /// The topic name.
-        topic: String = partition.of.topic,
+        topic: String = partition.topic_partition.topic,
         /// The partition index.
-        partition: u32 = partition.of.partition.0,
+        partition: u32 = partition.topic_partition.partition.0,
         /// The member that owns the partition.
         member_id: Option<String> = id(partition.owner),
         /// The member that receives the partition once the current owner releases it.
@@ -201,14 +201,14 @@ struct GroupLag {
 /// The committed offsets of a group.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Offsets")]
-struct Offsets {
+struct CommittedOffsetList {
     /// One entry per partition.
     offsets: Vec<CommittedOffset>,
 }
 
 document! {
     /// The committed offset of a partition.
-    struct CommittedOffset from (of, committed): (TopicPartition, Committed) {
+    struct CommittedOffset from (of, committed): (TopicPartition, OffsetAndMetadata) {
         /// The topic name.
         topic: String = of.topic,
         /// The partition index.
@@ -226,7 +226,7 @@ document! {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Commit")]
 #[serde(deny_unknown_fields)]
-struct Commit {
+struct CommitBody {
     /// One entry per partition.
     offsets: Vec<NewOffset>,
 }
@@ -250,7 +250,7 @@ struct NewOffset {
 /// The result of an offset commit.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CommitAnswer")]
-struct CommitAnswer {
+struct CommitResult {
     /// The offsets that were committed.
     offsets: Vec<NewOffset>,
     /// The offsets that were rejected, each with its error.
@@ -259,11 +259,11 @@ struct CommitAnswer {
 
 document! {
     /// An offset that was not committed.
-    struct RefusedOffset from refused: RefusedCommit {
+    struct RefusedOffset from refused: RejectedCommit {
         /// The topic name.
-        topic: String = refused.of.topic,
+        topic: String = refused.topic_partition.topic,
         /// The partition index.
-        partition: u32 = refused.of.partition.0,
+        partition: u32 = refused.topic_partition.partition.0,
         /// Why the offset was rejected.
         error: ProblemDocument = refused.error.into(),
     }
@@ -273,7 +273,7 @@ document! {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Reset")]
 #[serde(deny_unknown_fields)]
-struct Reset {
+struct OffsetResetBody {
     /// The new position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time such
     /// as `@2026-11-20T10:00Z` or `@-15m`.
     to: String,
@@ -288,7 +288,7 @@ struct Reset {
 /// The result of an offset reset.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Moved")]
-struct Moved {
+struct OffsetResetResult {
     /// One entry per partition.
     offsets: Vec<MovedOffset>,
     /// True if this was a dry run and nothing was changed.
@@ -297,11 +297,11 @@ struct Moved {
 
 document! {
     /// The old and new offset of one partition in an offset reset.
-    struct MovedOffset from moved: ResetOffset {
+    struct MovedOffset from moved: PartitionReset {
         /// The topic name.
-        topic: String = moved.of.topic,
+        topic: String = moved.topic_partition.topic,
         /// The partition index.
-        partition: u32 = moved.of.partition.0,
+        partition: u32 = moved.topic_partition.partition.0,
         /// The previous committed offset, or null if there was none.
         from: Option<u64> = moved.before.map(|offset| offset.0),
         /// The new committed offset.
@@ -322,93 +322,103 @@ struct DeletedGroup {
     deleted: bool,
 }
 
-async fn list(asked: Asked) -> Result<Answered<Groups>, Problem> {
-    let all = asked.api.list_groups(&asked.context, asked.query.text("name").unwrap_or_default())?;
+async fn list(req: RestRequest) -> Result<JsonResponse<Groups>, Problem> {
+    let all = req.api.list_groups(&req.context, req.query.text("name").unwrap_or_default())?;
     let ids: Vec<String> = all.into_iter().map(|group| group.id.0).collect();
-    let (wanted, next) = asked.query.page(PAGE, ids, String::as_str);
-    if wanted.is_empty() {
+    let (page_ids, next) = req.query.paginate(DEFAULT_PAGE_SIZE, ids, String::as_str);
+    if page_ids.is_empty() {
         return Ok(Groups { groups: Vec::new(), next }.into());
     }
-    let request = DescribeGroupsRequest { groups: wanted, lag: true };
-    let described = asked.api.describe_groups(&asked.context, request).await?;
+    let request = DescribeGroupsRequest { groups: page_ids, include_lag: true };
+    let described = req.api.describe_groups(&req.context, request).await?;
     // A group may have been deleted since it was listed.
-    let found = described.groups.into_iter().filter_map(|named| named.result.ok());
-    let groups = found.map(|group| (group.summary, group.lag).into()).collect();
+    let existing = described.groups.into_iter().filter_map(|entry| entry.result.ok());
+    let groups = existing.map(|group| (group.summary, group.lag).into()).collect();
     Ok(Groups { groups, next }.into())
 }
 
 /// Describes the `{group}` of the path, even if it was just created through another broker.
-async fn found(asked: &Asked, with_lag: bool) -> Result<Group, Problem> {
-    let group = asked.parameter("group");
-    let first = look(asked, &group, with_lag).await;
+async fn load_group(req: &RestRequest, with_lag: bool) -> Result<Group, Problem> {
+    let group = req.path_param("group");
+    let first = try_load_group(req, &group, with_lag).await;
     if first.is_ok() {
         return first.map_err(Problem::from);
     }
     // A linearizable offset fetch makes this broker catch up with the metadata.
     let request = FetchOffsetsRequest { group: group.clone(), linearizable: true, ..Default::default() };
-    asked.api.fetch_offsets(&asked.context, request).await?;
-    look(asked, &group, with_lag).await.map_err(Problem::from)
+    req.api.fetch_offsets(&req.context, request).await?;
+    try_load_group(req, &group, with_lag).await.map_err(Problem::from)
 }
 
-async fn look(asked: &Asked, group: &str, with_lag: bool) -> Result<Group, ApiError> {
-    let request = DescribeGroupsRequest { groups: vec![group.to_owned()], lag: with_lag };
-    let described = asked.api.describe_groups(&asked.context, request).await?;
-    let named = described.groups.into_iter().next().ok_or_else(lookup::nothing)?;
-    Ok((named.result?, described.coordinator).into())
+async fn try_load_group(req: &RestRequest, group: &str, with_lag: bool) -> Result<Group, ApiError> {
+    let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: with_lag };
+    let described = req.api.describe_groups(&req.context, request).await?;
+    let entry = described.groups.into_iter().next().ok_or_else(lookup::missing_result)?;
+    Ok((entry.result?, described.coordinator).into())
 }
 
-async fn describe(asked: Asked) -> Result<Answered<Group>, Problem> {
-    Ok(found(&asked, true).await?.into())
+async fn describe(req: RestRequest) -> Result<JsonResponse<Group>, Problem> {
+    Ok(load_group(&req, true).await?.into())
 }
 
-async fn lag(asked: Asked) -> Result<Answered<GroupLag>, Problem> {
-    let Group { summary, partitions, .. } = found(&asked, true).await?;
+async fn get_lag(req: RestRequest) -> Result<JsonResponse<GroupLag>, Problem> {
+    let Group { summary, partitions, .. } = load_group(&req, true).await?;
     let Summary { group_id, lag_records, lag_ms, lost_records, .. } = summary;
     Ok(GroupLag { group_id, lag_records, lag_ms, lost_records, partitions }.into())
 }
 
-async fn delete(asked: Asked) -> Result<Answered<DeletedGroup>, Problem> {
-    let (group_id, dry_run) = (asked.parameter("group"), asked.query.flag("dry_run"));
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedGroup>, Problem> {
+    let (group_id, dry_run) = (req.path_param("group"), req.query.flag("dry_run"));
     let request = DeleteGroupRequest { group: group_id.clone(), dry_run };
-    asked.api.delete_group(&asked.context, request).await?;
+    req.api.delete_group(&req.context, request).await?;
     Ok(DeletedGroup { group_id, deleted: !dry_run }.into())
 }
 
-async fn offsets(asked: Asked) -> Result<Answered<Offsets>, Problem> {
+async fn list_offsets(req: RestRequest) -> Result<JsonResponse<CommittedOffsetList>, Problem> {
     let request =
-        FetchOffsetsRequest { group: asked.parameter("group"), linearizable: true, ..Default::default() };
-    let committed = asked.api.fetch_offsets(&asked.context, request).await?;
-    let known = committed.into_iter().filter_map(|item| Some((item.of, item.result.ok()??).into()));
-    Ok(Offsets { offsets: known.collect() }.into())
+        FetchOffsetsRequest { group: req.path_param("group"), linearizable: true, ..Default::default() };
+    let committed = req.api.fetch_offsets(&req.context, request).await?;
+    let entries =
+        committed.into_iter().filter_map(|item| Some((item.topic_partition, item.result.ok()??).into()));
+    Ok(CommittedOffsetList { offsets: entries.collect() }.into())
 }
 
-async fn commit(asked: Asked, commit: Commit) -> Result<Answered<CommitAnswer>, Problem> {
-    let wanted = |offset: &NewOffset| PartitionCommit {
-        of: TopicPartition { topic: offset.topic.clone(), partition: PartitionIndex(offset.partition) },
+async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<CommitResult>, Problem> {
+    let to_commit = |offset: &NewOffset| PartitionCommit {
+        topic_partition: TopicPartition {
+            topic: offset.topic.clone(),
+            partition: PartitionIndex(offset.partition),
+        },
         offset: Offset(offset.offset),
         leader_epoch: None,
         metadata: offset.metadata.clone(),
     };
     let request = CommitOffsetsRequest {
-        group: asked.parameter("group"),
+        group: req.path_param("group"),
         member: None,
-        offsets: commit.offsets.iter().map(wanted).collect(),
+        offsets: commit.offsets.iter().map(to_commit).collect(),
     };
-    let refused = asked.api.commit_offsets_up_to_end(&asked.context, request).await?;
-    if let Some(first) = refused.first().filter(|_| refused.len() >= commit.offsets.len()) {
+    let rejected = req.api.commit_offsets_up_to_end(&req.context, request).await?;
+    if let Some(first) = rejected.first().filter(|_| rejected.len() >= commit.offsets.len()) {
         return Err(first.error.clone().into());
     }
-    let is_refused = |offset: &NewOffset| {
-        refused.iter().any(|one| one.of.topic == offset.topic && one.of.partition.0 == offset.partition)
+    let is_rejected = |offset: &NewOffset| {
+        rejected.iter().any(|entry| {
+            entry.topic_partition.topic == offset.topic
+                && entry.topic_partition.partition.0 == offset.partition
+        })
     };
-    let offsets = commit.offsets.iter().filter(|offset| !is_refused(offset)).cloned().collect();
-    let status = if refused.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    let refused = refused.into_iter().map(RefusedOffset::from);
-    Ok(Answered { status, header: None, body: CommitAnswer { offsets, refused: refused.collect() } })
+    let offsets = commit.offsets.iter().filter(|offset| !is_rejected(offset)).cloned().collect();
+    let status = if rejected.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
+    let rejected = rejected.into_iter().map(RefusedOffset::from);
+    Ok(JsonResponse { status, header: None, body: CommitResult { offsets, refused: rejected.collect() } })
 }
 
-async fn move_offsets(asked: Asked, reset: Reset) -> Result<Answered<Moved>, Problem> {
-    let to = lookup::target(&asked.api, &reset.to)?;
+async fn reset_offsets(
+    req: RestRequest,
+    reset: OffsetResetBody,
+) -> Result<JsonResponse<OffsetResetResult>, Problem> {
+    let to = lookup::parse_reset_target(&req.api, &reset.to)?;
     let partitions = reset.partitions.unwrap_or_default().into_iter().map(PartitionIndex).collect::<Vec<_>>();
     if reset.topic.is_none() && !partitions.is_empty() {
         return Err(Problem::invalid(
@@ -419,17 +429,17 @@ async fn move_offsets(asked: Asked, reset: Reset) -> Result<Answered<Moved>, Pro
     let scope = reset.topic.map(|topic| ResetScope { topic, partitions });
     let dry_run = reset.dry_run.unwrap_or(false);
     let request = ResetOffsetsRequest {
-        group: asked.parameter("group"),
+        group: req.path_param("group"),
         scope: scope.into_iter().collect(),
-        to,
+        target: to,
         dry_run,
     };
-    let moved = asked.api.reset_offsets(&asked.context, request).await?;
-    Ok(Moved { offsets: moved.into_iter().map(MovedOffset::from).collect(), dry_run }.into())
+    let moved = req.api.reset_offsets(&req.context, request).await?;
+    Ok(OffsetResetResult { offsets: moved.into_iter().map(MovedOffset::from).collect(), dry_run }.into())
 }
 
-async fn set_paused(asked: Asked, paused: bool) -> Result<Answered<Group>, Problem> {
-    let request = PauseGroupRequest { group: asked.parameter("group"), paused };
-    asked.api.pause_group(&asked.context, request).await?;
-    Ok(found(&asked, false).await?.into())
+async fn set_paused(req: RestRequest, paused: bool) -> Result<JsonResponse<Group>, Problem> {
+    let request = PauseGroupRequest { group: req.path_param("group"), paused };
+    req.api.pause_group(&req.context, request).await?;
+    Ok(load_group(&req, false).await?.into())
 }

@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::cluster::broker_id;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use crate::problem::Problem;
 
 operations! {
@@ -34,7 +34,7 @@ struct BrokerHealth {
     /// The broker's software version.
     version: String,
     /// The health of each component, by name.
-    components: BTreeMap<String, Component>,
+    components: BTreeMap<String, ComponentHealth>,
     /// Number of components in each status.
     summary: BTreeMap<String, u32>,
 }
@@ -42,7 +42,7 @@ struct BrokerHealth {
 /// The health of one broker component.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Component")]
-struct Component {
+struct ComponentHealth {
     /// The component's status: `healthy`, `degraded` or `unhealthy`.
     status: String,
     /// Why the component is not healthy; empty if it is healthy.
@@ -56,13 +56,13 @@ struct Component {
     /// When the component was last checked.
     last_check: String,
     /// Recent status changes, oldest first. The last entry is the current status.
-    history: Vec<Change>,
+    history: Vec<StatusChange>,
 }
 
 /// A change of a component's status.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Change")]
-struct Change {
+struct StatusChange {
     /// When the change was observed.
     time: String,
     /// The new status.
@@ -71,8 +71,8 @@ struct Change {
     message: String,
 }
 
-async fn health(asked: Asked) -> Result<Answered<BrokerHealth>, Problem> {
-    let document = asked.api.broker_health(&asked.context, broker_id(&asked)?).await?;
+async fn health(req: RestRequest) -> Result<JsonResponse<BrokerHealth>, Problem> {
+    let document = req.api.broker_health(&req.context, broker_id(&req)?).await?;
     let health: BrokerHealth = serde_json::from_value(document).map_err(|error| {
         ApiError::new(ErrorCode::Internal, "failed to parse the broker's health report")
             .reason(error.to_string())

@@ -1,6 +1,6 @@
 //! REST operations for reassignment jobs, whether an operator or the cluster itself started them.
 
-use api::{ForeseenStep, JobDescription, JobOrder, JobState, StartJobRequest, StartedJob};
+use api::{JobAction, JobDescription, JobState, ReassignmentStep, StartJobRequest, StartedJob};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use super::cluster::broker_id;
 use super::lookup::millis;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::DRY_RUN;
 use crate::document::document;
 use crate::problem::Problem;
@@ -16,7 +16,7 @@ use crate::problem::Problem;
 operations! {
     "GET /api/v1/jobs" "List running and recently finished reassignment jobs" => new(list);
     "POST /api/v1/jobs" "Start a job that drains or removes a broker, or reassigns replicas"
-        => taking(start), parameters(DRY_RUN), succeeds_with(StatusCode::CREATED);
+        => with_json_body(start), parameters(DRY_RUN), succeeds_with(StatusCode::CREATED);
     "POST /api/v1/jobs/{job}/cancel" "Cancel a job; reassignments that are already in progress still complete"
         => new(cancel), parameters(DRY_RUN);
     "POST /api/v1/brokers/{broker}/undrain" "Return a drained broker to service"
@@ -57,13 +57,13 @@ enum NewJob {
     Rebalance {},
 }
 
-impl From<NewJob> for JobOrder {
-    fn from(order: NewJob) -> Self {
-        match order {
+impl From<NewJob> for JobAction {
+    fn from(job: NewJob) -> Self {
+        match job {
             NewJob::Drain { broker } => Self::Drain(BrokerId(broker)),
             NewJob::Remove { broker } => Self::Remove(BrokerId(broker)),
             NewJob::Move { topic, partition, brokers } => Self::Move {
-                of: TopicPartition { topic, partition: PartitionIndex(partition) },
+                topic_partition: TopicPartition { topic, partition: PartitionIndex(partition) },
                 to: brokers.into_iter().map(BrokerId).collect(),
             },
             NewJob::Replicas { topic, replication_factor } => {
@@ -84,23 +84,23 @@ document! {
         /// The replicas to add, remove or move, in execution order.
         moves: Vec<Move> = foreseen.steps.into_iter().map(Move::from).collect(),
         /// Number of leadership transfers between existing replicas.
-        leaders: u64 = foreseen.leaders,
+        leaders: u64 = foreseen.leader_transfers,
         /// Number of bytes to copy.
         bytes: u64 = foreseen.bytes,
         /// The estimated duration, in milliseconds.
-        takes_ms: u64 = millis(foreseen.takes),
+        takes_ms: u64 = millis(foreseen.duration),
         /// Warnings to review before running the job.
         warnings: Vec<String> = foreseen.warnings,
     } where {
-        let foreseen = started.foreseen;
+        let foreseen = started.estimate;
     }
 }
 
 document! {
     /// A replica that is added, removed or moved.
-    struct Move from step: ForeseenStep {
+    struct Move from step: ReassignmentStep {
         /// The partition, for example `orders/3`.
-        partition: String = step.of.to_string(),
+        partition: String = step.topic_partition.to_string(),
         /// The source broker, or null if a replica is added.
         from: Option<u32> = step.from.map(|broker| broker.0),
         /// The destination broker, or null if a replica is removed.
@@ -123,62 +123,62 @@ document! {
         /// The job number, or null for work that the cluster started automatically.
         job: Option<u64> = number,
         /// A human-readable description of the job.
-        what: String = job.what,
+        what: String = job.summary,
         /// The job's state: `running`, `done`, `cancelled` or `failed`.
         state: &'static str = job.state.name(),
         /// What the job is waiting for, or why it failed.
         reason: Option<String> = match job.state {
             JobState::Failed(why) => text(why),
-            _ => text(job.waits_for),
+            _ => text(job.blocked_on),
         },
         /// The user who started the job, or null if there was no authenticated user.
-        by: Option<String> = text(job.by),
+        by: Option<String> = text(job.started_by),
         /// When the job started, as Unix time in milliseconds. Null for work that the cluster started
         /// automatically.
-        since_ms: Option<i64> = number.map(|_| job.since_ms),
+        since_ms: Option<i64> = number.map(|_| job.started_ms),
         /// When the job ended, as Unix time in milliseconds.
         ended_ms: Option<i64> = job.ended_ms,
         /// Number of partitions that remain to be reassigned.
-        left: u64 = job.left,
+        left: u64 = job.remaining_replicas,
         /// Size of the remaining partitions, in bytes.
-        left_bytes: u64 = job.left_bytes,
+        left_bytes: u64 = job.remaining_bytes,
     } where {
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let number = Some(job.number).filter(|number| *number > 0);
     }
 }
 
-async fn list(asked: Asked) -> Result<Answered<Jobs>, Problem> {
-    let jobs = asked.api.list_jobs(&asked.context).await?;
+async fn list(req: RestRequest) -> Result<JsonResponse<Jobs>, Problem> {
+    let jobs = req.api.list_jobs(&req.context).await?;
     Ok(Jobs { jobs: jobs.into_iter().map(Job::from).collect() }.into())
 }
 
-async fn start(asked: Asked, order: NewJob) -> Result<Answered<Plan>, Problem> {
-    let dry_run = asked.query.flag("dry_run");
-    let request = StartJobRequest { order: order.into(), dry_run };
-    let started = asked.api.start_job(&asked.context, request).await?;
-    Ok(Answered { status: StatusCode::CREATED, header: None, body: (started, dry_run).into() })
+async fn start(req: RestRequest, job: NewJob) -> Result<JsonResponse<Plan>, Problem> {
+    let dry_run = req.query.flag("dry_run");
+    let request = StartJobRequest { action: job.into(), dry_run };
+    let started = req.api.start_job(&req.context, request).await?;
+    Ok(JsonResponse { status: StatusCode::CREATED, header: None, body: (started, dry_run).into() })
 }
 
-async fn cancel(asked: Asked) -> Result<Answered<Job>, Problem> {
+async fn cancel(req: RestRequest) -> Result<JsonResponse<Job>, Problem> {
     // An invalid number becomes 0, which no job has. This leaves the authorization check to the `api` layer.
-    let number = asked.parameter("job").parse().unwrap_or(0);
-    let dry_run = asked.query.flag("dry_run");
-    Ok(Job::from(asked.api.cancel_job(&asked.context, number, dry_run).await?).into())
+    let number = req.path_param("job").parse().unwrap_or(0);
+    let dry_run = req.query.flag("dry_run");
+    Ok(Job::from(req.api.cancel_job(&req.context, number, dry_run).await?).into())
 }
 
 /// The result of returning a broker to service.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Undrained")]
-struct Undrained {
+struct UndrainResult {
     /// The broker's `node.id`.
     broker: u32,
     /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 
-async fn undrain(asked: Asked) -> Result<Answered<Undrained>, Problem> {
-    let (broker, dry_run) = (broker_id(&asked)?, asked.query.flag("dry_run"));
-    asked.api.undrain_broker(&asked.context, broker, dry_run).await?;
-    Ok(Undrained { broker: broker.0, dry_run }.into())
+async fn undrain(req: RestRequest) -> Result<JsonResponse<UndrainResult>, Problem> {
+    let (broker, dry_run) = (broker_id(&req)?, req.query.flag("dry_run"));
+    req.api.undrain_broker(&req.context, broker, dry_run).await?;
+    Ok(UndrainResult { broker: broker.0, dry_run }.into())
 }

@@ -8,44 +8,44 @@ use wire::ids::TopicPartition;
 /// Tracks which partitions have no unacknowledged records at the client and can be committed up to the read
 /// position.
 #[derive(Debug, Default)]
-pub(super) struct LeftOut {
+pub(super) struct FilteredOffsets {
     /// The offset after the last sent record, for partitions where that record is not yet acknowledged.
-    sent: BTreeMap<TopicPartition, u64>,
+    unacked: BTreeMap<TopicPartition, u64>,
     /// The offsets already submitted for commit on the client's behalf.
-    passed: BTreeMap<TopicPartition, u64>,
+    auto_committed: BTreeMap<TopicPartition, u64>,
 }
 
-impl LeftOut {
+impl FilteredOffsets {
     /// Records that a record was sent to the client. `next` is the offset after it.
-    pub(super) fn sent(&mut self, of: TopicPartition, next: u64) {
-        self.sent.insert(of, next);
+    pub(super) fn record_sent(&mut self, tp: TopicPartition, next: u64) {
+        self.unacked.insert(tp, next);
     }
 
     /// Records that the client acknowledged all offsets before `next`.
-    pub(super) fn acknowledged(&mut self, of: &TopicPartition, next: u64) {
-        if self.sent.get(of).is_some_and(|sent| *sent <= next) {
-            self.sent.remove(of);
+    pub(super) fn record_ack(&mut self, tp: &TopicPartition, next: u64) {
+        if self.unacked.get(tp).is_some_and(|sent| *sent <= next) {
+            self.unacked.remove(tp);
         }
     }
 
     /// Removes the state of a partition that is no longer read.
-    pub(super) fn forget(&mut self, of: &TopicPartition) {
-        self.sent.remove(of);
-        self.passed.remove(of);
+    pub(super) fn forget(&mut self, tp: &TopicPartition) {
+        self.unacked.remove(tp);
+        self.auto_committed.remove(tp);
     }
 
     /// Returns the read positions that can be committed and have not been returned before.
-    pub(super) fn due(
+    pub(super) fn take_committable(
         &mut self,
-        reached: impl Iterator<Item = (TopicPartition, u64)>,
+        positions: impl Iterator<Item = (TopicPartition, u64)>,
     ) -> Vec<(TopicPartition, u64)> {
-        let mut due = Vec::new();
-        for (of, next) in reached.filter(|(of, next)| *next > 0 && !self.sent.contains_key(of)) {
-            if self.passed.insert(of.clone(), next) != Some(next) {
-                due.push((of, next));
+        let mut committable = Vec::new();
+        for (tp, next) in positions.filter(|(tp, next)| *next > 0 && !self.unacked.contains_key(tp)) {
+            if self.auto_committed.insert(tp.clone(), next) != Some(next) {
+                committable.push((tp, next));
             }
         }
-        due
+        committable
     }
 }
 
@@ -56,22 +56,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_committed_behind_a_message_that_the_client_works_on() {
-        let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let mut left_out = LeftOut::default();
-        let due = |left_out: &mut LeftOut, next| {
-            left_out.due([(at.clone(), next)].into_iter()).pop().map(|(_, next)| next)
+    fn offsets_are_not_committed_past_an_unacknowledged_record() {
+        let tp = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+        let mut filtered = FilteredOffsets::default();
+        let committable = |filtered: &mut FilteredOffsets, next| {
+            filtered.take_committable([(tp.clone(), next)].into_iter()).pop().map(|(_, next)| next)
         };
         assert_eq!(
-            [due(&mut left_out, 0), due(&mut left_out, 5), due(&mut left_out, 5)],
+            [committable(&mut filtered, 0), committable(&mut filtered, 5), committable(&mut filtered, 5)],
             [None, Some(5), None]
         );
-        left_out.sent(at.clone(), 8);
-        left_out.acknowledged(&at, 7);
-        assert_eq!(due(&mut left_out, 9), None);
-        left_out.acknowledged(&at, 8);
-        assert_eq!(due(&mut left_out, 9), Some(9));
-        left_out.forget(&at);
-        assert_eq!(due(&mut left_out, 9), Some(9), "the partition was reassigned");
+        filtered.record_sent(tp.clone(), 8);
+        filtered.record_ack(&tp, 7);
+        assert_eq!(committable(&mut filtered, 9), None);
+        filtered.record_ack(&tp, 8);
+        assert_eq!(committable(&mut filtered, 9), Some(9));
+        filtered.forget(&tp);
+        assert_eq!(committable(&mut filtered, 9), Some(9), "the partition was reassigned");
     }
 }

@@ -12,24 +12,24 @@ use wire::place::{Place, PlaceError};
 use crate::problem::Problem;
 
 /// Minimum Jaro-Winkler similarity for a name to be suggested.
-const ALIKE: f64 = 0.8;
+const MIN_SIMILARITY: f64 = 0.8;
 /// Longer names get no suggestion. The comparison time grows with the length, and it blocks the thread.
-const MISSPELT_BYTES_MAX: usize = 100;
+const MAX_SUGGESTION_INPUT_BYTES: usize = 100;
 
 /// Returns the known name that is most similar to `name`, if it is similar enough.
-pub(super) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
-    if name.len() > MISSPELT_BYTES_MAX {
+pub(super) fn closest_match<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
+    if name.len() > MAX_SUGGESTION_INPUT_BYTES {
         return None;
     }
-    let alike = known.iter().map(|known| (strsim::jaro_winkler(name, known), *known));
-    let best = alike.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    (best.0 >= ALIKE).then_some(best.1)
+    let scores = known.iter().map(|known| (strsim::jaro_winkler(name, known), *known));
+    let best = scores.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }
 
 /// Parses a log position such as `earliest`, `-100` or `@-15m`.
-pub(super) fn place(text: &str) -> Result<Place, Problem> {
+pub(super) fn parse_position(text: &str) -> Result<Place, Problem> {
     text.parse().map_err(|error: PlaceError| {
-        let hint = match unmarked_time(text) {
+        let hint = match add_missing_time_prefix(text) {
             Some(time) => format!("prefix a time with @: {time}"),
             None => "use a position such as earliest, -100 or @-15m".to_owned(),
         };
@@ -38,60 +38,62 @@ pub(super) fn place(text: &str) -> Result<Place, Problem> {
 }
 
 /// If `text` is a time that lacks its `@` prefix, returns it with the prefix.
-pub(super) fn unmarked_time(text: &str) -> Option<String> {
+pub(super) fn add_missing_time_prefix(text: &str) -> Option<String> {
     let time = format!("@{text}");
     time.parse::<Place>().is_ok().then_some(time)
 }
 
 /// Returns the cluster time `ms` milliseconds ago.
-pub(super) fn ago(api: &Api, ms: u64) -> i64 {
+pub(super) fn timestamp_ago(api: &Api, ms: u64) -> i64 {
     api.now_ms().saturating_sub(i64::try_from(ms).unwrap_or(i64::MAX))
 }
 
 /// Parses the target of an offset reset.
-pub(super) fn target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
-    Ok(match place(text)? {
+pub(super) fn parse_reset_target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
+    Ok(match parse_position(text)? {
         Place::Earliest => ResetTarget::Earliest,
         Place::Latest => ResetTarget::Latest,
         Place::Offset(offset) => ResetTarget::Offset(Offset(offset)),
         Place::Before(count) => ResetTarget::BeforeEnd(count),
         Place::Time(ms) => ResetTarget::TimestampMs(ms),
-        Place::Ago(ms) => ResetTarget::TimestampMs(ago(api, ms)),
+        Place::Ago(ms) => ResetTarget::TimestampMs(timestamp_ago(api, ms)),
     })
 }
 
 /// Parses a time in the position syntax, and returns it as Unix time in milliseconds.
-pub(super) fn time(api: &Api, text: &str) -> Result<i64, Problem> {
-    match place(text)? {
+pub(super) fn parse_timestamp(api: &Api, text: &str) -> Result<i64, Problem> {
+    match parse_position(text)? {
         Place::Time(ms) => Ok(ms),
-        Place::Ago(ms) => Ok(ago(api, ms)),
+        Place::Ago(ms) => Ok(timestamp_ago(api, ms)),
         _ => Err(Problem::invalid("expected a time", "use a time such as @-15m or @2026-11-20T10:00Z")),
     }
 }
 
 /// Describes a topic, even if it was just created through another broker.
-pub(super) async fn topic(
+pub(super) async fn find_topic(
     api: &Api,
     context: &RequestContext,
     name: &str,
 ) -> Result<TopicDescription, ApiError> {
     let names = [name.to_owned()];
-    let look = || api.describe_topics(context, &names)?.into_iter().next().ok_or_else(nothing)?.result;
-    let found = look();
+    let describe =
+        || api.describe_topics(context, &names)?.into_iter().next().ok_or_else(missing_result)?.result;
+    let found = describe();
     if found.is_ok() {
         return found;
     }
     // Querying an unknown partition makes this broker catch up with the metadata.
-    let first = OffsetQuery { topic: name.to_owned(), partition: PartitionIndex(0), at: OffsetSpec::Latest };
+    let first =
+        OffsetQuery { topic: name.to_owned(), partition: PartitionIndex(0), spec: OffsetSpec::Latest };
     api.list_offsets(context, ListOffsetsRequest { queries: vec![first], linearizable: false }).await?;
-    look()
+    describe()
 }
 
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The internal error for a response that has fewer results than the request had items.
-pub(super) fn nothing() -> ApiError {
+pub(super) fn missing_result() -> ApiError {
     ApiError::new(ErrorCode::Internal, "the response is missing a result")
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::{
     Api, AssignedPartition, CommitOffsetsRequest, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest,
-    MemberAssignment, MemberIdentity, PartitionCommit, RequestContext, WantedTopics,
+    MemberAssignment, MemberIdentity, PartitionCommit, RequestContext, RequestedSubscription,
 };
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -16,12 +16,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{MemberEpoch, Offset, TopicPartition};
 
 /// Timeout for one request, in addition to its long-poll wait.
-const WITHIN: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum number of partitions with pending acknowledgements. Equal to the partition limit of one commit.
-const ACKS_MAX: usize = 10_000;
+const MAX_PENDING_PARTITIONS: usize = 10_000;
 /// Maximum number of commit errors queued for the client. Further errors are dropped.
-const REFUSALS_MAX: usize = 64;
+const MAX_QUEUED_COMMIT_ERRORS: usize = 64;
 
 /// The group membership and subscription of one WebSocket client.
 #[derive(Clone)]
@@ -31,74 +31,79 @@ pub(super) struct Membership {
     pub(super) group: String,
     /// The member ID, which is generated before the first join.
     pub(super) id: String,
-    pub(super) wanted: WantedTopics,
-    pub(super) acks: Arc<Acks>,
+    pub(super) subscription: RequestedSubscription,
+    pub(super) acks: Arc<PendingAcks>,
 }
 
 /// Offsets that the client has acknowledged but that are not committed yet.
 #[derive(Debug)]
-pub(super) struct Acks {
+pub(super) struct PendingAcks {
     /// The offset to commit for each partition.
-    next: Mutex<BTreeMap<TopicPartition, u64>>,
+    offsets: Mutex<BTreeMap<TopicPartition, u64>>,
     added: Notify,
-    refusals: mpsc::Sender<ApiError>,
+    commit_errors: mpsc::Sender<ApiError>,
 }
 
-impl Acks {
+impl PendingAcks {
     /// Creates an empty set and the receiver for its commit errors.
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<ApiError>) {
-        let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
-        (Arc::new(Self { next: Mutex::default(), added: Notify::new(), refusals }), refused)
+        let (commit_errors, error_rx) = mpsc::channel(MAX_QUEUED_COMMIT_ERRORS);
+        (Arc::new(Self { offsets: Mutex::default(), added: Notify::new(), commit_errors }), error_rx)
     }
 
     /// Queues `next` to be committed for a partition.
     ///
     /// # Errors
     /// `Overloaded` if too many partitions have pending acknowledgements.
-    pub(super) fn add(&self, of: TopicPartition, next: u64) -> Result<(), ApiError> {
-        let mut waiting = self.waiting();
-        if waiting.len() >= ACKS_MAX && !waiting.contains_key(&of) {
-            let message =
-                format!("too many pending acknowledgements: {ACKS_MAX} partitions are waiting for a commit");
+    pub(super) fn add(&self, tp: TopicPartition, next: u64) -> Result<(), ApiError> {
+        let mut pending = self.pending();
+        if pending.len() >= MAX_PENDING_PARTITIONS && !pending.contains_key(&tp) {
+            let message = format!(
+                "too many pending acknowledgements: {MAX_PENDING_PARTITIONS} partitions are waiting for a \
+                 commit"
+            );
             return Err(ApiError::new(ErrorCode::Overloaded, message));
         }
-        let known = waiting.entry(of).or_default();
-        *known = next.max(*known);
-        drop(waiting);
+        let offset = pending.entry(tp).or_default();
+        *offset = next.max(*offset);
+        drop(pending);
         self.added.notify_one();
         Ok(())
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, u64>> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, u64>> {
+        self.offsets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes the offsets that were committed or rejected. Offsets added since then remain.
-    fn settle(&self, committed: &BTreeMap<TopicPartition, u64>) {
-        self.waiting().retain(|of, next| committed.get(of) != Some(&*next));
+    fn remove_committed(&self, committed: &BTreeMap<TopicPartition, u64>) {
+        self.pending().retain(|tp, next| committed.get(tp) != Some(&*next));
     }
 
     /// Drops the acknowledgements of newly assigned partitions, because their offsets may have been reset.
-    fn forget_renewed(&self, before: &[AssignedPartition], now: &[AssignedPartition]) {
+    fn drop_reassigned(&self, before: &[AssignedPartition], current: &[AssignedPartition]) {
         let before: BTreeMap<&TopicPartition, MemberEpoch> =
-            before.iter().map(|one| (&one.of, one.since)).collect();
-        let mut waiting = self.waiting();
-        for one in now.iter().filter(|one| before.get(&one.of) != Some(&one.since)) {
-            waiting.remove(&one.of);
+            before.iter().map(|assigned| (&assigned.topic_partition, assigned.assigned_epoch)).collect();
+        let mut pending = self.pending();
+        for assigned in current
+            .iter()
+            .filter(|assigned| before.get(&assigned.topic_partition) != Some(&assigned.assigned_epoch))
+        {
+            pending.remove(&assigned.topic_partition);
         }
     }
 }
 
 /// The member's current identity and partition assignment.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
-    pub(super) me: MemberIdentity,
+pub(super) struct MemberState {
+    pub(super) identity: MemberIdentity,
     pub(super) assignment: MemberAssignment,
 }
 
 impl Membership {
-    fn within(&self, time: Duration) -> RequestContext {
-        self.context.until(Instant::now() + time)
+    fn context_with_timeout(&self, timeout: Duration) -> RequestContext {
+        self.context.with_deadline(Instant::now() + timeout)
     }
 
     /// Stays in the group until the future is dropped, and publishes each change to `state` (`None` means
@@ -106,77 +111,81 @@ impl Membership {
     /// committed, so the next owner starts after them.
     ///
     /// Returns only on a non-retriable error.
-    pub(super) async fn keep(&self, place: &watch::Sender<Option<Place>>) -> ApiError {
+    pub(super) async fn run(&self, state: &watch::Sender<Option<MemberState>>) -> ApiError {
         loop {
             let request = JoinGroupRequest {
                 group: self.group.clone(),
                 member: Some(self.id.clone()),
-                wanted: self.wanted.clone(),
+                subscription: self.subscription.clone(),
                 ..Default::default()
             };
-            let error = match self.api.join_group(&self.within(WITHIN), request).await {
+            let error = match self.api.join_group(&self.context_with_timeout(REQUEST_TIMEOUT), request).await
+            {
                 Ok(joined) => {
-                    let me = MemberIdentity { id: joined.member.to_string(), epoch: joined.epoch };
+                    let identity = MemberIdentity { id: joined.member.to_string(), epoch: joined.epoch };
                     let wait = Duration::from_millis(u64::from(joined.heartbeat_interval_ms));
-                    place.send_replace(Some(Place { me, assignment: joined.assignment }));
-                    let error = self.stay(place, wait).await;
+                    state.send_replace(Some(MemberState { identity, assignment: joined.assignment }));
+                    let error = self.heartbeat_loop(state, wait).await;
                     // The member has lost its partitions. If it gets them back, they may start at different
                     // offsets.
-                    self.acks.waiting().clear();
+                    self.acks.pending().clear();
                     error
                 }
                 Err(error) => error,
             };
-            place.send_replace(None);
-            if !error.retriable() && !is_expelled(&error) {
+            state.send_replace(None);
+            if !error.retriable() && !is_evicted(&error) {
                 return error;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Sends heartbeats and commits acknowledgements until the membership ends. Returns the error that ended
     /// it.
-    async fn stay(&self, place: &watch::Sender<Option<Place>>, wait: Duration) -> ApiError {
+    async fn heartbeat_loop(&self, state: &watch::Sender<Option<MemberState>>, wait: Duration) -> ApiError {
         loop {
-            let Some(Place { me, assignment }) = place.borrow().clone() else { return expelled() };
+            let Some(MemberState { identity, assignment }) = state.borrow().clone() else {
+                return evicted_error();
+            };
             let (group, released) = (self.group.clone(), assignment.revoked);
             if !released.is_empty() {
-                self.commit(&me).await;
+                self.commit(&identity).await;
             }
-            let wanted = self.wanted.clone();
-            let request = HeartbeatRequest { group, member: me.clone(), released, wanted, wait };
-            let mut beat = self.api.heartbeat(&self.within(wait + WITHIN), request);
-            let answered = loop {
+            let subscription = self.subscription.clone();
+            let request = HeartbeatRequest { group, member: identity.clone(), released, subscription, wait };
+            let mut heartbeat =
+                self.api.heartbeat(&self.context_with_timeout(wait + REQUEST_TIMEOUT), request);
+            let response = loop {
                 tokio::select! {
-                    answered = &mut beat => break answered,
-                    () = self.commit_next(&me) => {}
+                    response = &mut heartbeat => break response,
+                    () = self.commit_next(&identity) => {}
                 }
             };
-            match answered {
+            match response {
                 Ok(reply) => {
-                    if let Some(now) = &reply.assignment {
-                        self.acks.forget_renewed(&assignment.partitions, &now.partitions);
+                    if let Some(current) = &reply.assignment {
+                        self.acks.drop_reassigned(&assignment.partitions, &current.partitions);
                     }
-                    let has_news = reply.assignment.is_some();
-                    place.send_if_modified(|place| {
-                        let Some(place) = place else { return false };
-                        place.me.epoch = reply.epoch;
+                    let assignment_changed = reply.assignment.is_some();
+                    state.send_if_modified(|state| {
+                        let Some(state) = state else { return false };
+                        state.identity.epoch = reply.epoch;
                         // This heartbeat released the revoked partitions.
-                        place.assignment.revoked.clear();
-                        reply.assignment.into_iter().for_each(|assignment| place.assignment = assignment);
-                        has_news
+                        state.assignment.revoked.clear();
+                        reply.assignment.into_iter().for_each(|assignment| state.assignment = assignment);
+                        assignment_changed
                     });
                     if self.api.is_stopping() {
                         // A stopping broker responds to heartbeats immediately, so only commit from here on.
                         // Closing the socket ends this loop.
                         loop {
-                            self.commit_next(&me).await;
+                            self.commit_next(&identity).await;
                         }
                     }
                 }
                 // Another broker may be able to respond on the next attempt.
-                Err(error) if error.retriable() => tokio::time::sleep(PAUSE).await,
+                Err(error) if error.retriable() => tokio::time::sleep(RETRY_BACKOFF).await,
                 Err(error) => return error,
             }
         }
@@ -186,37 +195,38 @@ impl Membership {
     ///
     /// # Cancel safety
     /// Cancel safe: offsets that may not have been committed are committed by the next call.
-    async fn commit_next(&self, me: &MemberIdentity) {
-        while self.acks.waiting().is_empty() {
+    async fn commit_next(&self, identity: &MemberIdentity) {
+        while self.acks.pending().is_empty() {
             self.acks.added.notified().await;
         }
-        if !self.commit(me).await {
-            tokio::time::sleep(PAUSE).await;
+        if !self.commit(identity).await {
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Commits the pending acknowledgements. Returns false if the commit should be retried.
-    pub(super) async fn commit(&self, me: &MemberIdentity) -> bool {
-        let next = self.acks.waiting().clone();
-        if next.is_empty() {
+    pub(super) async fn commit(&self, identity: &MemberIdentity) -> bool {
+        let pending_offsets = self.acks.pending().clone();
+        if pending_offsets.is_empty() {
             return true;
         }
-        let offsets = next.iter().map(|(of, next)| PartitionCommit {
-            of: of.clone(),
+        let offsets = pending_offsets.iter().map(|(tp, next)| PartitionCommit {
+            topic_partition: tp.clone(),
             offset: Offset(*next),
             leader_epoch: None,
             metadata: String::new(),
         });
         let (group, offsets) = (self.group.clone(), offsets.collect());
-        let request = CommitOffsetsRequest { group, member: Some(me.clone()), offsets };
-        let refused: Vec<ApiError> = match self.api.commit_offsets(&self.within(WITHIN), request).await {
-            Ok(refused) => refused.into_iter().map(|refused| refused.error).collect(),
-            Err(error) if error.retriable() => return false,
-            Err(error) => vec![error],
-        };
-        self.acks.settle(&next);
-        for error in refused {
-            drop(self.acks.refusals.try_send(error));
+        let request = CommitOffsetsRequest { group, member: Some(identity.clone()), offsets };
+        let errors: Vec<ApiError> =
+            match self.api.commit_offsets(&self.context_with_timeout(REQUEST_TIMEOUT), request).await {
+                Ok(rejected) => rejected.into_iter().map(|rejected| rejected.error).collect(),
+                Err(error) if error.retriable() => return false,
+                Err(error) => vec![error],
+            };
+        self.acks.remove_committed(&pending_offsets);
+        for error in errors {
+            drop(self.acks.commit_errors.try_send(error));
         }
         true
     }
@@ -225,18 +235,18 @@ impl Membership {
     /// no response arrived.
     pub(super) async fn leave(&self) {
         let (group, member) = (self.group.clone(), self.id.clone());
-        let request = LeaveGroupRequest { group, member, keep_place: false };
+        let request = LeaveGroupRequest { group, member, keep_assignment: false };
         // If this fails, the session eventually expires.
-        drop(self.api.leave_group(&self.within(WITHIN), request).await);
+        drop(self.api.leave_group(&self.context_with_timeout(REQUEST_TIMEOUT), request).await);
     }
 }
 
-fn is_expelled(error: &ApiError) -> bool {
+fn is_evicted(error: &ApiError) -> bool {
     use ErrorCode::{FencedMemberEpoch, UnknownGroup, UnknownMember};
     matches!(error.code, FencedMemberEpoch | UnknownGroup | UnknownMember)
 }
 
-fn expelled() -> ApiError {
+fn evicted_error() -> ApiError {
     ApiError::new(ErrorCode::UnknownMember, "the member is no longer in the group")
 }
 
@@ -246,48 +256,48 @@ mod tests {
 
     use super::*;
 
-    fn at(partition: u32) -> TopicPartition {
+    fn tp(partition: u32) -> TopicPartition {
         TopicPartition { topic: "t".into(), partition: PartitionIndex(partition) }
     }
 
     #[test]
-    fn an_acknowledgement_waits_until_it_is_committed() {
-        let (acks, _refused) = Acks::new();
+    fn ack_stays_pending_until_committed() {
+        let (acks, _error_rx) = PendingAcks::new();
         for (partition, next) in [(0, 5), (1, 3), (0, 4)] {
-            acks.add(at(partition), next).unwrap();
+            acks.add(tp(partition), next).unwrap();
         }
-        let committed = acks.waiting().clone();
-        assert_eq!(committed, BTreeMap::from([(at(0), 5), (at(1), 3)]));
-        acks.add(at(1), 7).unwrap();
-        acks.settle(&committed);
+        let committed = acks.pending().clone();
+        assert_eq!(committed, BTreeMap::from([(tp(0), 5), (tp(1), 3)]));
+        acks.add(tp(1), 7).unwrap();
+        acks.remove_committed(&committed);
         assert_eq!(
-            *acks.waiting(),
-            BTreeMap::from([(at(1), 7)]),
+            *acks.pending(),
+            BTreeMap::from([(tp(1), 7)]),
             "an ack added during the commit stays pending"
         );
     }
 
     #[test]
-    fn what_is_assigned_anew_is_not_moved_by_old_acknowledgements() {
+    fn stale_acks_are_dropped_for_reassigned_partitions() {
         let assigned = |partition, since| AssignedPartition {
-            of: at(partition),
-            since: MemberEpoch(since),
+            topic_partition: tp(partition),
+            assigned_epoch: MemberEpoch(since),
             committed: None,
             leader_epoch: None,
-            is_later: false,
+            is_new_partition: false,
         };
-        let (acks, _refused) = Acks::new();
-        (0..3).for_each(|partition| acks.add(at(partition), 5).unwrap());
+        let (acks, _error_rx) = PendingAcks::new();
+        (0..3).for_each(|partition| acks.add(tp(partition), 5).unwrap());
         let before = [assigned(0, 1), assigned(1, 1), assigned(2, 1)];
-        acks.forget_renewed(&before, &[assigned(0, 1), assigned(1, 2)]);
-        assert_eq!(*acks.waiting(), BTreeMap::from([(at(0), 5), (at(2), 5)]));
+        acks.drop_reassigned(&before, &[assigned(0, 1), assigned(1, 2)]);
+        assert_eq!(*acks.pending(), BTreeMap::from([(tp(0), 5), (tp(2), 5)]));
     }
 
     #[test]
-    fn only_so_many_partitions_wait() {
-        let (acks, _refused) = Acks::new();
-        (0..10_000).for_each(|partition| acks.add(at(partition), 1).unwrap());
-        assert!(acks.add(at(10_000), 1).is_err_and(|error| error.retriable()));
-        acks.add(at(0), 2).unwrap();
+    fn pending_partitions_are_bounded() {
+        let (acks, _error_rx) = PendingAcks::new();
+        (0..10_000).for_each(|partition| acks.add(tp(partition), 1).unwrap());
+        assert!(acks.add(tp(10_000), 1).is_err_and(|error| error.retriable()));
+        acks.add(tp(0), 2).unwrap();
     }
 }

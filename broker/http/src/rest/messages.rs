@@ -20,11 +20,11 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::record::{BatchHeader, null};
 
-use super::operation::{Answered, Asked, Content, operations};
+use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
 use super::query::Parameter;
-use super::times::{Moment, Span};
+use super::times::{HumanDuration, UtcTimestamp};
 use super::{body, lookup};
-use crate::problem::{Place, Problem, ProblemDocument};
+use crate::problem::{BodyLocation, Problem, ProblemDocument};
 
 /// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
 /// is.
@@ -32,11 +32,11 @@ const MESSAGES_MAX: usize = 20_000;
 /// Maximum number of headers in one record.
 const HEADERS_MAX: usize = 1_000;
 /// Maximum record bytes per batch. Leaves space for overhead within the default batch size limit.
-const BATCH_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
+const MAX_BATCH_PAYLOAD_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
 /// Estimated encoding overhead of a record, and of each header. The JSON form has more overhead, so WebSocket
 /// messages that fit in one batch as JSON are never split.
-const AROUND: usize = 32;
-const AROUND_HEADER: usize = 6;
+const RECORD_OVERHEAD_BYTES: usize = 32;
+const HEADER_OVERHEAD_BYTES: usize = 6;
 /// Upper bounds for the batch header, and for the trace and TTL headers that the broker adds to a record.
 const BATCH_HEADER_BYTES: usize = 128;
 const TRACEPARENT_BYTES: usize = 72;
@@ -48,8 +48,8 @@ const IDEMPOTENCY_KEY: Parameter = Parameter::text(
     "1 to 255 visible characters. Repeating a request with the same key writes it only once. The \
          partition remembers the key for at least a day, unless 61,440 newer keys arrive first",
 );
-const KEYED: &[Parameter] = &[IDEMPOTENCY_KEY];
-const OF_RAW: &[Parameter] = &[
+const IDEMPOTENCY_HEADERS: &[Parameter] = &[IDEMPOTENCY_KEY];
+const RAW_PRODUCE_HEADERS: &[Parameter] = &[
     IDEMPOTENCY_KEY,
     Parameter::text("Altair-Key", "The record key"),
     Parameter::number("Altair-Partition", (0, u64::MAX), "The target partition (default: chosen by the key)"),
@@ -69,17 +69,17 @@ const OF_RAW: &[Parameter] = &[
     ),
 ];
 /// An HTTP header with this prefix becomes a record header, named by the rest of the HTTP header name.
-const OWN_HEADER: &str = "altair-header-";
+const RECORD_HEADER_PREFIX: &str = "altair-header-";
 
 operations! {
-    "POST /api/v1/messages" "Produce a record" => taking(post), headers(KEYED);
+    "POST /api/v1/messages" "Produce a record" => with_json_body(produce_one), headers(IDEMPOTENCY_HEADERS);
     "POST /api/v1/messages/batch" "Produce a batch of records to a topic"
-        => taking(post_batch), headers(KEYED),
-        answers(StatusCode::MULTI_STATUS, Content::json::<BatchWritten>());
+        => with_json_body(produce_batch), headers(IDEMPOTENCY_HEADERS),
+        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<ProducedBatch>());
     "POST /api/v1/topics/{topic}/messages"
         "Produce the raw request body as a record value; each `Altair-Header-<name>` becomes a record \
              header"
-        => new(post_raw), headers(OF_RAW), takes(Content::of::<String>("*/*"));
+        => new(produce_raw), headers(RAW_PRODUCE_HEADERS), accepts(BodySchema::new::<String>("*/*"));
 }
 
 /// When the broker acknowledges a write.
@@ -211,7 +211,7 @@ enum HeadersDocument {
 /// The result of producing a record.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Written")]
-pub(super) struct Written {
+pub(super) struct ProducedRecord {
     /// The topic name.
     topic: String,
     /// The partition index, or null for a delayed record.
@@ -230,7 +230,7 @@ pub(super) struct Written {
 /// The result of producing a batch.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BatchWritten")]
-struct BatchWritten {
+struct ProducedBatch {
     /// The topic name.
     topic: String,
     /// Number of records written.
@@ -244,7 +244,7 @@ struct BatchWritten {
 #[serde(untagged)]
 enum BatchResult {
     /// The record was written.
-    Written {
+    ProducedRecord {
         /// The partition index, or null for a delayed record.
         partition: Option<u32>,
         /// The record's offset. Null unless `acks` is `all`.
@@ -274,9 +274,9 @@ impl JsonSchema for Headers {
 
 impl<'de> Deserialize<'de> for Headers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reading;
+        struct HeadersVisitor;
 
-        impl<'de> Visitor<'de> for Reading {
+        impl<'de> Visitor<'de> for HeadersVisitor {
             type Value = Headers;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -320,22 +320,22 @@ impl<'de> Deserialize<'de> for Headers {
             Ok(())
         }
 
-        deserializer.deserialize_any(Reading)
+        deserializer.deserialize_any(HeadersVisitor)
     }
 }
 
 /// Deserializes a raw JSON value so that an explicit null can be distinguished from a missing field.
-fn as_sent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
+fn nullable_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// Deserializes a string so that an explicit null can be distinguished from a missing field.
-fn as_given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+fn nullable_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
 
-fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchMessage>, D::Error> {
-    body::list(deserializer, MESSAGES_MAX, "messages")
+fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchMessage>, D::Error> {
+    body::bounded_list(deserializer, MESSAGES_MAX, "messages")
 }
 
 fn from_base64(text: &str) -> Result<Bytes, String> {
@@ -343,50 +343,57 @@ fn from_base64(text: &str) -> Result<Bytes, String> {
 }
 
 /// Builds the error for an invalid `field` of the record at the JSON pointer `pointer`.
-fn wrong(at: &str, field: &str, message: &str, hint: &str) -> Problem {
-    let place = Place { pointer: Some(format!("{at}/{field}")), position: None };
-    Problem::invalid(message, hint).at(place)
+fn invalid_field(pointer: &str, field: &str, message: &str, hint: &str) -> Problem {
+    let location = BodyLocation { pointer: Some(format!("{pointer}/{field}")), position: None };
+    Problem::invalid(message, hint).with_location(location)
 }
 
-fn bytes(at: &str, field: &str, text: &str) -> Result<Option<Bytes>, Problem> {
+fn decode_base64_field(pointer: &str, field: &str, text: &str) -> Result<Option<Bytes>, Problem> {
     from_base64(text)
         .map(Some)
-        .map_err(|error| wrong(at, field, &error, "use standard base64 with padding (RFC 4648)"))
+        .map_err(|error| invalid_field(pointer, field, &error, "use standard base64 with padding (RFC 4648)"))
 }
 
-fn value(at: &str, value: Option<Box<RawValue>>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
-    let wrong = |message: &str, hint: &str| wrong(at, "value", message, hint);
+fn value(
+    pointer: &str,
+    value: Option<Box<RawValue>>,
+    base64: Option<String>,
+) -> Result<Option<Bytes>, Problem> {
+    let invalid_value = |message: &str, hint: &str| invalid_field(pointer, "value", message, hint);
     match (value, base64) {
         (Some(value), None) => match value.get() {
             "null" => Ok(None),
             text if text.starts_with('"') => serde_json::from_str(text)
                 .map(|text: String| Some(text.into()))
-                .map_err(|error| wrong(&error.to_string(), "send binary data as value_base64")),
+                .map_err(|error| invalid_value(&error.to_string(), "send binary data as value_base64")),
             json => Ok(Some(Bytes::copy_from_slice(json.as_bytes()))),
         },
-        (None, Some(text)) => bytes(at, "value_base64", &text),
-        (None, None) => Err(wrong(
+        (None, Some(text)) => decode_base64_field(pointer, "value_base64", &text),
+        (None, None) => Err(invalid_value(
             "the record has no value",
             "set value or value_base64; for a null value, set value to null",
         )),
         (Some(_), Some(_)) => {
-            Err(wrong("both value and value_base64 are set", "remove either value or value_base64"))
+            Err(invalid_value("both value and value_base64 are set", "remove either value or value_base64"))
         }
     }
 }
 
-fn key(at: &str, key: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
+fn key(pointer: &str, key: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
     match (key, base64) {
         (key, None) => Ok(key.map(Bytes::from)),
-        (None, Some(text)) => bytes(at, "key_base64", &text),
-        (Some(_), Some(_)) => {
-            Err(wrong(at, "key", "both key and key_base64 are set", "remove either key or key_base64"))
-        }
+        (None, Some(text)) => decode_base64_field(pointer, "key_base64", &text),
+        (Some(_), Some(_)) => Err(invalid_field(
+            pointer,
+            "key",
+            "both key and key_base64 are set",
+            "remove either key or key_base64",
+        )),
     }
 }
 
 /// A validated record with its destination.
-pub(super) struct Outgoing {
+pub(super) struct OutgoingRecord {
     pub(super) topic: String,
     /// `None` selects the partition by key.
     pub(super) partition: Option<PartitionIndex>,
@@ -399,39 +406,43 @@ impl NewMessage {
     ///
     /// # Errors
     /// `InvalidRequest` if the key or value is invalid.
-    pub(super) fn into_outgoing(self) -> Result<Outgoing, Problem> {
+    pub(super) fn into_outgoing(self) -> Result<OutgoingRecord, Problem> {
         let (topic, acks) = (self.topic.clone(), self.acks.into());
         let partition = self.partition.map(PartitionIndex);
-        Ok(Outgoing { topic, partition, acks, record: self.into_record("")? })
+        Ok(OutgoingRecord { topic, partition, acks, record: self.into_record("")? })
     }
 }
 
-impl Written {
+impl ProducedRecord {
     /// Builds the result for the record at position `number` among those written together. `sent_ms` is the
     /// timestamp that the client supplied, or 0.
     ///
     /// # Errors
     /// The error that prevented the write.
-    fn of(outcome: &ProduceOutcome, number: u64, sent_ms: i64) -> Result<Self, ApiError> {
+    fn from_outcome(outcome: &ProduceOutcome, number: u64, sent_ms: i64) -> Result<Self, ApiError> {
         let receipt = outcome.result.as_ref().map_err(ApiError::clone)?;
-        let place = usize::try_from(number).unwrap_or(usize::MAX);
-        let schedule_id = outcome.scheduled.get(place).cloned();
+        let index = usize::try_from(number).unwrap_or(usize::MAX);
+        let schedule_id = outcome.delayed_ids.get(index).cloned();
         Ok(Self {
             topic: outcome.topic.clone(),
             partition: schedule_id.is_none().then_some(outcome.partition.0),
             offset: receipt.base_offset.map(|base| base.0 + number),
-            timestamp_ms: outcome.append_ms.unwrap_or(if sent_ms == 0 { outcome.taken_ms } else { sent_ms }),
+            timestamp_ms: outcome.append_ms.unwrap_or(if sent_ms == 0 {
+                outcome.received_ms
+            } else {
+                sent_ms
+            }),
             duplicate: receipt.duplicate,
             schedule_id,
         })
     }
 }
 
-impl From<Result<Written, ApiError>> for BatchResult {
-    fn from(result: Result<Written, ApiError>) -> Self {
+impl From<Result<ProducedRecord, ApiError>> for BatchResult {
+    fn from(result: Result<ProducedRecord, ApiError>) -> Self {
         match result {
-            Ok(Written { partition, offset, duplicate, schedule_id, .. }) => {
-                Self::Written { partition, offset, duplicate, schedule_id }
+            Ok(ProducedRecord { partition, offset, duplicate, schedule_id, .. }) => {
+                Self::ProducedRecord { partition, offset, duplicate, schedule_id }
             }
             Err(error) => Self::Failed { error: Box::new(ProblemDocument::from(error)) },
         }
@@ -449,8 +460,8 @@ impl From<WriteAcks> for Acks {
 }
 
 /// Returns the request's `Idempotency-Key` header, if any.
-fn idempotency_key(asked: &Asked) -> Result<Option<String>, Problem> {
-    let mut keys = asked.call.head.headers.get_all(IDEMPOTENCY_KEY.name).iter();
+fn idempotency_key(req: &RestRequest) -> Result<Option<String>, Problem> {
+    let mut keys = req.http_request.head.headers.get_all(IDEMPOTENCY_KEY.name).iter();
     let Some(key) = keys.next() else { return Ok(None) };
     if keys.next().is_some() {
         return Err(Problem::invalid(
@@ -462,58 +473,64 @@ fn idempotency_key(asked: &Asked) -> Result<Option<String>, Problem> {
     Ok(Some(String::from_utf8_lossy(key.as_bytes()).into_owned()))
 }
 
-async fn post(asked: Asked, new: NewMessage) -> Result<Answered<Written>, Problem> {
-    let key = idempotency_key(&asked)?;
-    Ok(write_one(&asked, key, new.into_outgoing()?).await?.into())
+async fn produce_one(req: RestRequest, body: NewMessage) -> Result<JsonResponse<ProducedRecord>, Problem> {
+    let key = idempotency_key(&req)?;
+    Ok(write_one(&req, key, body.into_outgoing()?).await?.into())
 }
 
-async fn write_one(asked: &Asked, key: Option<String>, message: Outgoing) -> Result<Written, Problem> {
-    let Outgoing { topic, partition, acks, record } = message;
-    let (api, context) = (&asked.api, &asked.context);
-    let written = write(api, context, (&topic, acks, key), (vec![(partition, record)], false)).await?.pop();
-    let mut written = written.ok_or_else(lookup::nothing)??;
+async fn write_one(
+    req: &RestRequest,
+    key: Option<String>,
+    message: OutgoingRecord,
+) -> Result<ProducedRecord, Problem> {
+    let OutgoingRecord { topic, partition, acks, record } = message;
+    let (api, context) = (&req.api, &req.context);
+    let written =
+        write_records(api, context, (&topic, acks, key), (vec![(partition, record)], false)).await?.pop();
+    let mut written = written.ok_or_else(lookup::missing_result)??;
     if let (true, Some(partition), Some(offset)) = (written.duplicate, written.partition, written.offset) {
-        let time = time_of(api, context, &topic, partition, Offset(offset)).await;
+        let time = stored_timestamp(api, context, &topic, partition, Offset(offset)).await;
         written.timestamp_ms = time.unwrap_or(written.timestamp_ms);
     }
     Ok(written)
 }
 
 /// Writes records to one topic in a single produce request. Returns the result for each record, in order.
-pub(super) async fn write(
+pub(super) async fn write_records(
     api: &Api,
     context: &RequestContext,
     (topic, acks, idempotency_key): (&str, Acks, Option<String>),
     (messages, atomic): (Vec<(Option<PartitionIndex>, PlainRecord)>, bool),
-) -> Result<Vec<Result<Written, ApiError>>, ApiError> {
-    let times: Vec<i64> = messages.iter().map(|(_, record)| record.timestamp_ms).collect();
-    let mut rows: BTreeMap<Option<PartitionIndex>, Vec<(usize, PlainRecord)>> = BTreeMap::new();
-    for (at, (partition, record)) in messages.into_iter().enumerate() {
-        rows.entry(partition).or_default().push((at, record));
+) -> Result<Vec<Result<ProducedRecord, ApiError>>, ApiError> {
+    let timestamps: Vec<i64> = messages.iter().map(|(_, record)| record.timestamp_ms).collect();
+    let mut by_partition: BTreeMap<Option<PartitionIndex>, Vec<(usize, PlainRecord)>> = BTreeMap::new();
+    for (index, (partition, record)) in messages.into_iter().enumerate() {
+        by_partition.entry(partition).or_default().push((index, record));
     }
     // A retry with the same idempotency key must be split at the same records, whichever broker version
     // handles it.
-    let around_header = if idempotency_key.is_some() { AROUND } else { AROUND_HEADER };
-    let (items, mut places) = split_rows(topic, rows, around_header, None);
+    let header_overhead =
+        if idempotency_key.is_some() { RECORD_OVERHEAD_BYTES } else { HEADER_OVERHEAD_BYTES };
+    let (items, mut item_indexes) = split_into_items(topic, by_partition, header_overhead, None);
     let mut request = ProduceRequest { acks, items, idempotency_key };
-    if let Some(limit) = (times.len() > 1).then(|| topic_limit(api, context, &request)).flatten() {
-        let rows = request.items.into_iter().zip(places).filter_map(|(item, indexes)| {
+    if let Some(limit) = (timestamps.len() > 1).then(|| topic_limit(api, context, &request)).flatten() {
+        let by_partition = request.items.into_iter().zip(item_indexes).filter_map(|(item, indexes)| {
             let ProducePayload::Records(records) = item.payload else { return None };
             Some((item.partition, indexes.into_iter().zip(records).collect()))
         });
-        (request.items, places) = split_rows(topic, rows, around_header, Some(limit));
+        (request.items, item_indexes) = split_into_items(topic, by_partition, header_overhead, Some(limit));
     }
-    let mut results: Vec<_> = times.iter().map(|_| Err(lookup::nothing())).collect();
+    let mut results: Vec<_> = timestamps.iter().map(|_| Err(lookup::missing_result())).collect();
     let outcomes = match atomic {
         true => api.produce_atomically(context, request, None).await?,
         false => api.produce(context, request).await?,
     };
     for outcome in outcomes {
-        let of_item = places.get(outcome.item).ok_or_else(lookup::nothing)?;
-        for (number, place) in (0..).zip(&outcome.places) {
-            let at = of_item.get(*place).copied().unwrap_or(usize::MAX);
-            if let (Some(result), Some(sent_ms)) = (results.get_mut(at), times.get(at)) {
-                *result = Written::of(&outcome, number, *sent_ms);
+        let record_indexes = item_indexes.get(outcome.item_index).ok_or_else(lookup::missing_result)?;
+        for (number, position) in (0..).zip(&outcome.record_indexes) {
+            let index = record_indexes.get(*position).copied().unwrap_or(usize::MAX);
+            if let (Some(result), Some(sent_ms)) = (results.get_mut(index), timestamps.get(index)) {
+                *result = ProducedRecord::from_outcome(&outcome, number, *sent_ms);
             }
         }
     }
@@ -521,7 +538,7 @@ pub(super) async fn write(
 }
 
 /// Returns the timestamp of a record that is alone in its batch, or `None` if the record no longer exists.
-async fn time_of(
+async fn stored_timestamp(
     api: &Api,
     context: &RequestContext,
     topic: &str,
@@ -539,10 +556,10 @@ async fn time_of(
 }
 
 /// Parses a duration or a time from a request header.
-fn time<T: FromStr<Err = String>>(asked: &Asked, name: &str) -> Result<Option<T>, Problem> {
-    let Some(value) = asked.call.head.headers.get(name) else { return Ok(None) };
-    let read = String::from_utf8_lossy(value.as_bytes()).parse().map(Some);
-    read.map_err(|error| {
+fn parse_time_header<T: FromStr<Err = String>>(req: &RestRequest, name: &str) -> Result<Option<T>, Problem> {
+    let Some(value) = req.http_request.head.headers.get(name) else { return Ok(None) };
+    let parsed = String::from_utf8_lossy(value.as_bytes()).parse().map(Some);
+    parsed.map_err(|error| {
         Problem::invalid(
             format!("invalid {name} header: {error}"),
             "use a duration such as 10m, or for Altair-Deliver-At a time such as 2026-12-24T18:00Z",
@@ -550,9 +567,9 @@ fn time<T: FromStr<Err = String>>(asked: &Asked, name: &str) -> Result<Option<T>
     })
 }
 
-async fn post_raw(asked: Asked) -> Result<Answered<Written>, Problem> {
-    let key = idempotency_key(&asked)?;
-    let number = |name: &str| match asked.call.head.headers.get(name) {
+async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProducedRecord>, Problem> {
+    let key = idempotency_key(&req)?;
+    let number = |name: &str| match req.http_request.head.headers.get(name) {
         None => Ok(None),
         Some(value) => match value.to_str().map(str::parse::<u64>) {
             Ok(Ok(number)) => Ok(Some(number)),
@@ -565,36 +582,37 @@ async fn post_raw(asked: Asked) -> Result<Answered<Written>, Problem> {
     let partition =
         number("Altair-Partition")?.map(|number| PartitionIndex(u32::try_from(number).unwrap_or(u32::MAX)));
     let timestamp_ms = number("Altair-Timestamp-Ms")?.map_or(0, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
-    let sent = &asked.call.head.headers;
-    let headers = sent.iter().filter_map(|(name, value)| {
-        let name = name.as_str().strip_prefix(OWN_HEADER)?;
+    let request_headers = &req.http_request.head.headers;
+    let headers = request_headers.iter().filter_map(|(name, value)| {
+        let name = name.as_str().strip_prefix(RECORD_HEADER_PREFIX)?;
         Some((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
     });
     let record = PlainRecord {
-        key: sent.get("Altair-Key").map(|key| Bytes::copy_from_slice(key.as_bytes())),
-        value: Some(asked.body.clone()),
+        key: request_headers.get("Altair-Key").map(|key| Bytes::copy_from_slice(key.as_bytes())),
+        value: Some(req.body.clone()),
         headers: headers.collect(),
         timestamp_ms,
-        deliver_at_ms: time(&asked, "Altair-Deliver-At")?.map_or(0, |Moment(ms)| ms),
-        delay: time::<Span>(&asked, "Altair-Delay")?.unwrap_or_default().0,
-        ttl: time::<Span>(&asked, "Altair-Ttl")?.unwrap_or_default().0,
+        deliver_at_ms: parse_time_header(&req, "Altair-Deliver-At")?.map_or(0, |UtcTimestamp(ms)| ms),
+        delay: parse_time_header::<HumanDuration>(&req, "Altair-Delay")?.unwrap_or_default().0,
+        ttl: parse_time_header::<HumanDuration>(&req, "Altair-Ttl")?.unwrap_or_default().0,
     };
-    let message = Outgoing { topic: asked.parameter("topic"), partition, acks: Acks::All, record };
-    Ok(write_one(&asked, key, message).await?.into())
+    let message = OutgoingRecord { topic: req.path_param("topic"), partition, acks: Acks::All, record };
+    Ok(write_one(&req, key, message).await?.into())
 }
 
-async fn post_batch(asked: Asked, new: NewMessages) -> Result<Answered<BatchWritten>, Problem> {
-    let idempotency_key = idempotency_key(&asked)?;
-    if new.messages.is_empty() {
+async fn produce_batch(req: RestRequest, batch: NewMessages) -> Result<JsonResponse<ProducedBatch>, Problem> {
+    let idempotency_key = idempotency_key(&req)?;
+    if batch.messages.is_empty() {
         return Err(Problem::invalid("messages is empty", "send at least one record"));
     }
-    let message = |(at, message): (usize, BatchMessage)| {
+    let message = |(index, message): (usize, BatchMessage)| {
         let partition = message.partition.map(PartitionIndex);
-        Ok((partition, message.into_record(&format!("/messages/{at}"))?))
+        Ok((partition, message.into_record(&format!("/messages/{index}"))?))
     };
-    let messages = new.messages.into_iter().enumerate().map(message).collect::<Result<Vec<_>, Problem>>()?;
-    let target = (new.topic.as_str(), new.acks.into(), idempotency_key);
-    let results = write(&asked.api, &asked.context, target, (messages, new.atomic)).await?;
+    let messages =
+        batch.messages.into_iter().enumerate().map(message).collect::<Result<Vec<_>, Problem>>()?;
+    let target = (batch.topic.as_str(), batch.acks.into(), idempotency_key);
+    let results = write_records(&req.api, &req.context, target, (messages, batch.atomic)).await?;
     let written = results.iter().filter(|result| result.is_ok()).count();
     let status = match results.iter().find_map(|result| result.as_ref().err()) {
         Some(error) if written == 0 => return Err(error.clone().into()),
@@ -602,7 +620,7 @@ async fn post_batch(asked: Asked, new: NewMessages) -> Result<Answered<BatchWrit
         None => StatusCode::OK,
     };
     let results = results.into_iter().map(BatchResult::from).collect();
-    Ok(Answered { status, header: None, body: BatchWritten { topic: new.topic, written, results } })
+    Ok(JsonResponse { status, header: None, body: ProducedBatch { topic: batch.topic, written, results } })
 }
 
 /// How much of a request fits into one batch of its topic.
@@ -626,47 +644,48 @@ fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) ->
 }
 
 /// Splits the records of each partition into items. Also returns, for each item, the indexes of its records in the request.
-fn split_rows(
+fn split_into_items(
     topic: &str,
-    rows: impl IntoIterator<Item = (Option<PartitionIndex>, Vec<(usize, PlainRecord)>)>,
-    around_header: usize,
+    by_partition: impl IntoIterator<Item = (Option<PartitionIndex>, Vec<(usize, PlainRecord)>)>,
+    header_overhead: usize,
     limit: Option<TopicLimit>,
 ) -> (Vec<ProduceItem>, Vec<Vec<usize>>) {
-    let (mut items, mut places) = (Vec::new(), Vec::new());
-    for (partition, row) in rows {
-        for chunk in chunks(row, around_header, limit) {
-            let (at, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
+    let (mut items, mut item_indexes) = (Vec::new(), Vec::new());
+    for (partition, partition_records) in by_partition {
+        for chunk in split_into_batches(partition_records, header_overhead, limit) {
+            let (indexes, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
             let payload = ProducePayload::Records(records);
             items.push(ProduceItem { topic: topic.to_owned(), partition, payload });
-            places.push(at);
+            item_indexes.push(indexes);
         }
     }
-    (items, places)
+    (items, item_indexes)
 }
 
 /// Splits records into chunks that each fit in one batch, whichever partitions they are routed to.
-fn chunks(
+fn split_into_batches(
     records: Vec<(usize, PlainRecord)>,
-    around_header: usize,
+    header_overhead: usize,
     limit: Option<TopicLimit>,
 ) -> Vec<Vec<(usize, PlainRecord)>> {
     let TopicLimit { batch_bytes, trace_bytes } =
         limit.unwrap_or(TopicLimit { batch_bytes: usize::MAX, trace_bytes: 0 });
     let (mut chunks, mut chunk, mut bytes, mut stored) = (Vec::new(), Vec::new(), 0, BATCH_HEADER_BYTES);
-    for (at, record) in records {
+    for (index, record) in records {
         let headers: usize =
-            record.headers.iter().map(|(name, value)| name.len() + value.len() + around_header).sum();
+            record.headers.iter().map(|(name, value)| name.len() + value.len() + header_overhead).sum();
         let size = [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum::<usize>()
             + headers
-            + AROUND;
+            + RECORD_OVERHEAD_BYTES;
         let stored_size = size + trace_bytes + if record.ttl.is_zero() { 0 } else { EXPIRES_BYTES };
-        if (bytes + size > BATCH_BYTES || stored + stored_size > batch_bytes) && !chunk.is_empty() {
+        if (bytes + size > MAX_BATCH_PAYLOAD_BYTES || stored + stored_size > batch_bytes) && !chunk.is_empty()
+        {
             chunks.push(std::mem::take(&mut chunk));
             (bytes, stored) = (0, BATCH_HEADER_BYTES);
         }
         bytes += size;
         stored += stored_size;
-        chunk.push((at, record));
+        chunk.push((index, record));
     }
     chunks.push(chunk);
     chunks
@@ -679,30 +698,30 @@ mod tests {
     use super::*;
 
     fn record(json: &str) -> Result<PlainRecord, Problem> {
-        body::read::<BatchMessage>(json.as_bytes())?.into_record("/messages/3")
+        body::parse::<BatchMessage>(json.as_bytes())?.into_record("/messages/3")
     }
 
     #[test]
-    fn a_text_is_written_as_its_text_and_anything_else_as_it_was_sent() {
+    fn string_value_is_unquoted_and_other_json_is_kept_verbatim() {
         let value = |json: &str| record(json).unwrap().value;
         assert_eq!(value(r#"{"value":"two\ncoffees"}"#).unwrap(), "two\ncoffees");
         assert_eq!(value(r#"{"value":{"b":1.50, "a":[]}}"#).unwrap(), r#"{"b":1.50, "a":[]}"#);
         assert_eq!(value(r#"{"value":17}"#).unwrap(), "17");
         assert_eq!(value(r#"{"value":null}"#), None);
         assert_eq!(value(r#"{"value_base64":"/wA="}"#).unwrap().as_ref(), [0xff, 0]);
-        for wrong in
+        for invalid in
             ["{}", r#"{"value":1,"value_base64":""}"#, r#"{"value_base64":"?"}"#, r#"{"value":"\ud800"}"#]
         {
-            let problem = serde_json::to_value(record(wrong).unwrap_err().document()).unwrap();
+            let problem = serde_json::to_value(record(invalid).unwrap_err().to_document()).unwrap();
             assert!(
                 problem["pointer"].as_str().unwrap().starts_with("/messages/3/value"),
-                "{wrong}: {problem}"
+                "{invalid}: {problem}"
             );
         }
     }
 
     #[test]
-    fn a_header_without_a_value_is_not_an_empty_one() {
+    fn null_header_value_differs_from_empty_value() {
         for json in [r#"{"a":null,"b":""}"#, r#"[{"key":"a","value":null},{"key":"b","value":""}]"#] {
             let headers = record(&format!(r#"{{"value":1,"headers":{json}}}"#)).unwrap().headers;
             assert_eq!(headers.iter().map(|(_, value)| is_null(value)).collect::<Vec<_>>(), [true, false]);
@@ -713,11 +732,11 @@ mod tests {
     fn headers_are_an_object_or_a_list() {
         let headers =
             |json: &str| record(&format!(r#"{{"value":1,"headers":{json}}}"#)).map(|record| record.headers);
-        let wanted = vec![("b".to_owned(), Bytes::from("1")), ("a".to_owned(), Bytes::from("2"))];
-        assert_eq!(headers(r#"{"b":"1","a":"2"}"#).unwrap(), wanted);
+        let expected = vec![("b".to_owned(), Bytes::from("1")), ("a".to_owned(), Bytes::from("2"))];
+        assert_eq!(headers(r#"{"b":"1","a":"2"}"#).unwrap(), expected);
         assert_eq!(
             headers(r#"[{"key":"b","value":"1"},{"key":"a","value_base64":"Mg=="}]"#).unwrap(),
-            wanted
+            expected
         );
         assert!(
             headers(r#"{"a":1}"#).is_err() && headers(r#"[{"key":"a"}]"#).is_err() && headers("7").is_err()
@@ -725,9 +744,13 @@ mod tests {
     }
 
     #[test]
-    fn many_records_go_in_rows_that_fit_into_a_batch() {
+    fn records_are_split_into_chunks_that_fit_a_batch() {
         let record = |_| PlainRecord { value: Some(vec![7; 300 << 10].into()), ..Default::default() };
-        let chunks = chunks((0..7).map(|at| (at, record(at))).collect(), AROUND, None);
+        let chunks = split_into_batches(
+            (0..7).map(|index| (index, record(index))).collect(),
+            RECORD_OVERHEAD_BYTES,
+            None,
+        );
         assert_eq!(chunks.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 2, 1]);
     }
 }

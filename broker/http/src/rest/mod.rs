@@ -55,11 +55,11 @@ use operation::Operation;
 fn operations() -> Vec<Operation> {
     [
         ("Topics", topics::operations()),
-        (operation::MESSAGES, messages::operations()),
-        (operation::MESSAGES, read::operations()),
-        (operation::MESSAGES, find::operations()),
-        (operation::MESSAGES, socket::operations()),
-        (operation::MESSAGES, trace::operations()),
+        (operation::MESSAGES_TAG, messages::operations()),
+        (operation::MESSAGES_TAG, read::operations()),
+        (operation::MESSAGES_TAG, find::operations()),
+        (operation::MESSAGES_TAG, socket::operations()),
+        (operation::MESSAGES_TAG, trace::operations()),
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
         ("Queues", work::operations()),
@@ -78,14 +78,14 @@ fn operations() -> Vec<Operation> {
         ("Security", quotas::operations()),
     ]
     .into_iter()
-    .flat_map(|(tag, operations)| operations.into_iter().map(move |operation| operation.tagged(tag)))
+    .flat_map(|(tag, operations)| operations.into_iter().map(move |operation| operation.with_tag(tag)))
     .collect()
 }
 
 /// Returns the routes of all operations. Request bodies are limited to `max_body_bytes`.
-pub(super) fn routes(api: &Api, body_max: u64) -> Vec<Route> {
+pub(super) fn routes(api: &Api, max_body_bytes: u64) -> Vec<Route> {
     let operations = operations();
-    let described = operations.iter().map(|operation| operation.about().clone()).collect();
-    let routes = operations.into_iter().map(|operation| operation.route(api, body_max));
-    routes.chain([openapi::route(described)]).collect()
+    let specs = operations.iter().map(|operation| operation.spec().clone()).collect();
+    let routes = operations.into_iter().map(|operation| operation.into_route(api, max_body_bytes));
+    routes.chain([openapi::route(specs)]).collect()
 }

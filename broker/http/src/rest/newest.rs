@@ -17,7 +17,7 @@ use super::record::Record;
 
 /// Upper bound on N. Finding the newest N records across partitions reads up to N from each, so this limits
 /// both work and memory.
-const NEWEST_MAX: usize = 10_000;
+const MAX_NEWEST_RECORDS: usize = 10_000;
 
 /// The records of some offset ranges, in chunks.
 pub(super) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
@@ -34,7 +34,7 @@ struct PartitionSearch {
 /// `logs` holds the offset range of each partition.
 pub(super) async fn find_newest(
     read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordStream,
-    of: &[TopicPartition],
+    partitions: &[TopicPartition],
     logs: &[Range<u64>],
     count: u64,
 ) -> Result<Vec<u64>, ApiError> {
@@ -45,45 +45,46 @@ pub(super) async fn find_newest(
     }
     // Within a single partition, order by offset and ignore the timestamps.
     let is_single = lengths().filter(|length| *length > 0).count() == 1;
-    let wanted = usize::try_from(count).unwrap_or(usize::MAX);
-    if wanted > NEWEST_MAX {
-        let message =
-            format!("cannot read more than the newest {NEWEST_MAX} records across several partitions");
+    let limit = usize::try_from(count).unwrap_or(usize::MAX);
+    if limit > MAX_NEWEST_RECORDS {
+        let message = format!(
+            "cannot read more than the newest {MAX_NEWEST_RECORDS} records across several partitions"
+        );
         let error = ApiError::new(ErrorCode::InvalidRequest, message)
             .hint("specify a time such as @-15m, or a single partition");
         return if is_single { Ok(by_offsets()) } else { Err(error) };
     }
     let searches = logs.iter().map(|log| PartitionSearch { unread: log.clone(), found: 0 });
-    let mut searches: BTreeMap<&TopicPartition, PartitionSearch> = of.iter().zip(searches).collect();
+    let mut searches: BTreeMap<&TopicPartition, PartitionSearch> = partitions.iter().zip(searches).collect();
     let mut newest: Vec<Reverse<(i64, TopicPartition, u64)>> = Vec::new();
     let mut window = count;
     while !searches.is_empty() {
         let mut ranges = Vec::new();
-        for (at, search) in &mut searches {
+        for (tp, search) in &mut searches {
             let start = window_start(&search.unread, window);
-            ranges.push(((*at).clone(), start..search.unread.end));
+            ranges.push(((*tp).clone(), start..search.unread.end));
             search.unread.end = start;
         }
         let mut chunks = read(ranges);
         while let Some(records) = chunks.try_next().await? {
             for Record { topic, partition, record, .. } in records {
-                let at = TopicPartition { topic: topic.to_string(), partition: partition.into() };
-                if let Some(search) = searches.get_mut(&at) {
+                let tp = TopicPartition { topic: topic.to_string(), partition: partition.into() };
+                if let Some(search) = searches.get_mut(&tp) {
                     search.found += 1;
                 }
-                newest.push(Reverse((if is_single { 0 } else { record.timestamp_ms }, at, record.offset.0)));
+                newest.push(Reverse((if is_single { 0 } else { record.timestamp_ms }, tp, record.offset.0)));
             }
             newest.sort_unstable();
-            newest.truncate(wanted);
+            newest.truncate(limit);
         }
-        searches.retain(|_, search| search.found < wanted && !search.unread.is_empty());
+        searches.retain(|_, search| search.found < limit && !search.unread.is_empty());
         window = window.saturating_mul(2);
     }
-    let begin = |(at, log): (&TopicPartition, &Range<u64>)| {
-        let kept = newest.iter().filter(|Reverse((_, of, _))| of == at);
+    let start_offset = |(tp, log): (&TopicPartition, &Range<u64>)| {
+        let kept = newest.iter().filter(|Reverse((_, record_tp, _))| record_tp == tp);
         kept.map(|Reverse((.., offset))| *offset).min().unwrap_or(log.end)
     };
-    Ok(of.iter().zip(logs).map(begin).collect())
+    Ok(partitions.iter().zip(logs).map(start_offset).collect())
 }
 
 /// Start of the last `length` offsets of a range.

@@ -9,29 +9,29 @@ use schemars::generate::SchemaSettings;
 use schemars::{SchemaGenerator, generate::Contract};
 use serde_json::{Map, Value, json};
 
-use super::operation::{About, Content, JSON, WITHIN};
-use super::query::{Kind, Parameter};
-use crate::answer::whole;
-use crate::problem::{PROBLEM, ProblemDocument};
-use crate::request::SESSION;
+use super::operation::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
+use super::query::{Parameter, ParameterKind};
+use crate::answer::full_response;
+use crate::problem::{PROBLEM_JSON, ProblemDocument};
+use crate::request::SESSION_COOKIE;
 use crate::router::Route;
 
 /// Returns the route that serves the OpenAPI document for `operations`.
-pub(super) fn route(operations: Vec<About>) -> Route {
-    let operations: Arc<[About]> = operations.into();
-    Route::new(Method::GET, "/api/openapi.json", WITHIN, move |_| {
-        let text = document(&operations).to_string();
-        std::future::ready(whole(StatusCode::OK, JSON, text)).boxed()
+pub(super) fn route(operations: Vec<OperationSpec>) -> Route {
+    let operations: Arc<[OperationSpec]> = operations.into();
+    Route::new(Method::GET, "/api/openapi.json", REQUEST_TIMEOUT, move |_| {
+        let text = build_document(&operations).to_string();
+        std::future::ready(full_response(StatusCode::OK, JSON, text)).boxed()
     })
 }
 
 /// Separate schema generators for request and response bodies.
-struct Schemas {
-    sent: SchemaGenerator,
-    answered: SchemaGenerator,
+struct SchemaGenerators {
+    request: SchemaGenerator,
+    response: SchemaGenerator,
 }
 
-impl Schemas {
+impl SchemaGenerators {
     fn new() -> Self {
         let generator = |contract: Contract| {
             let settings = SchemaSettings::draft2020_12().with(|settings| {
@@ -41,24 +41,24 @@ impl Schemas {
             });
             settings.into_generator()
         };
-        Self { sent: generator(Contract::Deserialize), answered: generator(Contract::Serialize) }
+        Self { request: generator(Contract::Deserialize), response: generator(Contract::Serialize) }
     }
 }
 
-fn document(operations: &[About]) -> Value {
-    let mut schemas = Schemas::new();
+fn build_document(operations: &[OperationSpec]) -> Value {
+    let mut schemas = SchemaGenerators::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     let mut tags: Vec<Value> = Vec::new();
-    for about in operations {
-        let tag = json!({ "name": about.tag });
+    for spec in operations {
+        let tag = json!({ "name": spec.tag });
         if !tags.contains(&tag) {
             tags.push(tag);
         }
-        let method = about.method.as_str().to_lowercase();
-        paths.entry(about.path).or_default().insert(method, operation(about, &mut schemas));
+        let method = spec.method.as_str().to_lowercase();
+        paths.entry(spec.path).or_default().insert(method, operation_object(spec, &mut schemas));
     }
-    let mut components = schemas.answered.take_definitions(true);
-    components.extend(schemas.sent.take_definitions(true));
+    let mut components = schemas.response.take_definitions(true);
+    components.extend(schemas.request.take_definitions(true));
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -76,15 +76,15 @@ fn document(operations: &[About]) -> Value {
             "securitySchemes": {
                 "token": { "type": "http", "scheme": "bearer" },
                 "password": { "type": "http", "scheme": "basic" },
-                "session": { "type": "apiKey", "in": "cookie", "name": SESSION },
+                "session": { "type": "apiKey", "in": "cookie", "name": SESSION_COOKIE },
             },
         },
     })
 }
 
-fn operation(about: &About, schemas: &mut Schemas) -> Value {
-    let in_path = about.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let parameters = in_path
+fn operation_object(spec: &OperationSpec, schemas: &mut SchemaGenerators) -> Value {
+    let path_params = spec.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let parameters = path_params
         .map(|name| {
             let kind = if matches!(name, "broker" | "partition" | "offset") {
                 json!({ "type": "integer", "minimum": 0 })
@@ -93,61 +93,62 @@ fn operation(about: &About, schemas: &mut Schemas) -> Value {
             };
             json!({ "name": name, "in": "path", "required": true, "schema": kind })
         })
-        .chain(about.parameters.iter().map(|parameter| described(parameter, "query")))
-        .chain(about.headers.iter().map(|parameter| described(parameter, "header")));
-    let mut answers = Map::new();
-    for (status, contents) in &about.answers {
-        let answer = json!({
+        .chain(spec.parameters.iter().map(|parameter| parameter_object(parameter, "query")))
+        .chain(spec.headers.iter().map(|parameter| parameter_object(parameter, "header")));
+    let mut responses = Map::new();
+    for (status, contents) in &spec.responses {
+        let response = json!({
             "description": status.canonical_reason().unwrap_or_default(),
-            "content": content(contents, &mut schemas.answered),
+            "content": content_object(contents, &mut schemas.response),
         });
-        answers.insert(status.as_str().to_owned(), answer);
+        responses.insert(status.as_str().to_owned(), response);
     }
-    let problem = [Content::of::<ProblemDocument>(PROBLEM)];
-    let refusal = json!({
+    let problem = [BodySchema::new::<ProblemDocument>(PROBLEM_JSON)];
+    let error_response = json!({
         "description": "An error, with a hint on how to fix it",
-        "content": content(&problem, &mut schemas.answered),
+        "content": content_object(&problem, &mut schemas.response),
     });
-    answers.insert("default".to_owned(), refusal);
+    responses.insert("default".to_owned(), error_response);
     let mut operation = json!({
-        "operationId": id(about),
-        "tags": [about.tag],
-        "summary": about.summary,
+        "operationId": operation_id(spec),
+        "tags": [spec.tag],
+        "summary": spec.summary,
         "parameters": parameters.collect::<Vec<Value>>(),
-        "responses": answers,
+        "responses": responses,
     });
-    if let (Some(fields), false) = (operation.as_object_mut(), about.body.is_empty()) {
-        let body = json!({ "required": true, "content": content(&about.body, &mut schemas.sent) });
+    if let (Some(fields), false) = (operation.as_object_mut(), spec.body.is_empty()) {
+        let body = json!({ "required": true, "content": content_object(&spec.body, &mut schemas.request) });
         fields.insert("requestBody".to_owned(), body);
     }
     operation
 }
 
-fn content(contents: &[Content], generator: &mut SchemaGenerator) -> Value {
-    let one = |content: &Content| {
+fn content_object(contents: &[BodySchema], generator: &mut SchemaGenerator) -> Value {
+    let entry = |content: &BodySchema| {
         let schema = (content.schema)(generator).to_value();
         (content.media_type.to_owned(), json!({ "schema": schema }))
     };
-    Value::Object(contents.iter().map(one).collect())
+    Value::Object(contents.iter().map(entry).collect())
 }
 
-fn described(parameter: &Parameter, place: &str) -> Value {
-    let one = match parameter.kind {
-        Kind::Text => json!({ "type": "string" }),
+fn parameter_object(parameter: &Parameter, location: &str) -> Value {
+    let item_schema = match parameter.kind {
+        ParameterKind::Text => json!({ "type": "string" }),
         // Omit the maximum, because many JSON parsers cannot represent such a large number.
-        Kind::Number { least, most: u64::MAX } => json!({ "type": "integer", "minimum": least }),
-        Kind::Number { least, most } => json!({ "type": "integer", "minimum": least, "maximum": most }),
-        Kind::Flag => json!({ "type": "boolean" }),
+        ParameterKind::Number { min, max: u64::MAX } => json!({ "type": "integer", "minimum": min }),
+        ParameterKind::Number { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
+        ParameterKind::Flag => json!({ "type": "boolean" }),
     };
-    let schema = if parameter.repeats { json!({ "type": "array", "items": one }) } else { one };
-    json!({ "name": parameter.name, "in": place, "description": parameter.about, "schema": schema })
+    let schema =
+        if parameter.is_repeatable { json!({ "type": "array", "items": item_schema }) } else { item_schema };
+    json!({ "name": parameter.name, "in": location, "description": parameter.description, "schema": schema })
 }
 
 /// Returns the `operationId`, for example `get_topics_topic_messages`.
-fn id(about: &About) -> String {
-    let parts = about.path.trim_start_matches("/api/v1/").split('/');
+fn operation_id(spec: &OperationSpec) -> String {
+    let parts = spec.path.trim_start_matches("/api/v1/").split('/');
     let names = parts.map(|part| part.trim_matches(['{', '}']));
-    let method = about.method.as_str().to_lowercase();
+    let method = spec.method.as_str().to_lowercase();
     std::iter::once(method.as_str()).chain(names).collect::<Vec<_>>().join("_")
 }
 
@@ -157,41 +158,41 @@ mod tests {
 
     /// Every `$ref` in the document resolves, and every operation has a unique ID.
     #[test]
-    fn the_description_is_whole() {
+    fn openapi_document_is_self_consistent() {
         let operations = crate::rest::operations();
-        let about: Vec<About> = operations.iter().map(|operation| operation.about().clone()).collect();
-        let document = document(&about);
+        let specs: Vec<OperationSpec> = operations.iter().map(|operation| operation.spec().clone()).collect();
+        let document = build_document(&specs);
         let mut references = Vec::new();
-        collect(&document, &mut references);
+        collect_refs(&document, &mut references);
         assert!(references.len() > 20, "{references:?}");
         for reference in references {
             let found = document.pointer(reference.trim_start_matches('#'));
             assert!(found.is_some(), "{reference} does not resolve");
         }
-        let mut ids: Vec<String> = about.iter().map(id).collect();
+        let mut ids: Vec<String> = specs.iter().map(operation_id).collect();
         ids.sort();
         ids.dedup();
-        assert_eq!(ids.len(), about.len());
+        assert_eq!(ids.len(), specs.len());
         let create = &document["paths"]["/api/v1/topics"]["post"];
         assert_eq!(
             (&create["responses"]["201"]["description"], &create["tags"][0]),
             (&json!("Created"), &json!("Topics"))
         );
         assert_eq!(document["tags"][0], json!({ "name": "Topics" }));
-        for way in document["security"].as_array().unwrap() {
-            for name in way.as_object().unwrap().keys() {
+        for requirement in document["security"].as_array().unwrap() {
+            for name in requirement.as_object().unwrap().keys() {
                 assert!(document["components"]["securitySchemes"][name]["type"].is_string(), "{name}");
             }
         }
     }
 
-    fn collect(value: &Value, references: &mut Vec<String>) {
+    fn collect_refs(value: &Value, references: &mut Vec<String>) {
         match value {
             Value::Object(fields) => {
                 references.extend(fields.get("$ref").and_then(Value::as_str).map(str::to_owned));
-                fields.values().for_each(|field| collect(field, references));
+                fields.values().for_each(|field| collect_refs(field, references));
             }
-            Value::Array(items) => items.iter().for_each(|item| collect(item, references)),
+            Value::Array(items) => items.iter().for_each(|item| collect_refs(item, references)),
             _ => {}
         }
     }

@@ -4,7 +4,10 @@ use std::future::Future;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use api::{Api, METADATA_DEADLINE, Principal, Reach, RequestContext, RequestGuard, TRACEPARENT, TRACESTATE};
+use api::{
+    Api, DEFAULT_METADATA_TIMEOUT, Principal, RequestContext, RequestGuard, RoutingScope, TRACEPARENT,
+    TRACESTATE,
+};
 use bytes::{Bytes, BytesMut};
 use engine::group::NAME_BYTES_MAX;
 use futures::FutureExt as _;
@@ -19,20 +22,20 @@ use wire::error_code::ErrorCode;
 
 use super::query::{Parameter, Query};
 use super::{body, origin};
-use crate::answer::{Answer, close, whole};
-use crate::problem::{Problem, problem};
-use crate::request::Call;
+use crate::answer::{HttpResponse, full_response, with_connection_close};
+use crate::problem::{Problem, error_response};
+use crate::request::HttpRequest;
 use crate::router::Route;
 
 /// Maximum time that the broker spends on a request.
-pub(super) const WITHIN: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for receiving the body. The rest of `REQUEST_TIMEOUT` is left for processing.
-const BODY_WITHIN: Duration = Duration::from_secs(25);
+const BODY_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longer than `REQUEST_TIMEOUT`, so that a request that used all of its time can still send its response.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(35);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// The OpenAPI tag of the operations that produce and consume records.
-pub(super) const MESSAGES: &str = "Messages";
+pub(super) const MESSAGES_TAG: &str = "Messages";
 pub(super) const JSON: &str = "application/json";
 
 /// The name of this frontend's listener.
@@ -54,17 +57,17 @@ macro_rules! operations {
 
 pub(super) use operations;
 
-type Handler = Arc<dyn Fn(Asked) -> BoxFuture<'static, Result<Answer, Problem>> + Send + Sync>;
+type Handler = Arc<dyn Fn(RestRequest) -> BoxFuture<'static, Result<HttpResponse, Problem>> + Send + Sync>;
 
 /// A REST operation: its specification and its handler.
 pub(super) struct Operation {
-    about: About,
+    spec: OperationSpec,
     handler: Handler,
 }
 
 /// The specification of an operation, as published in the OpenAPI document.
 #[derive(Clone)]
-pub(super) struct About {
+pub(super) struct OperationSpec {
     pub(super) method: Method,
     pub(super) path: &'static str,
     /// The OpenAPI tag, which groups related operations.
@@ -72,263 +75,275 @@ pub(super) struct About {
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [Parameter],
     pub(super) headers: &'static [Parameter],
-    pub(super) body: Vec<Content>,
-    pub(super) answers: Vec<(StatusCode, Vec<Content>)>,
+    pub(super) body: Vec<BodySchema>,
+    pub(super) responses: Vec<(StatusCode, Vec<BodySchema>)>,
     /// Whether the operation gets the full request timeout instead of the shorter metadata timeout.
-    is_patient: bool,
+    has_long_timeout: bool,
 }
 
 /// The media type and schema of a request or response body.
 #[derive(Clone, Copy)]
-pub(super) struct Content {
+pub(super) struct BodySchema {
     pub(super) media_type: &'static str,
     pub(super) schema: fn(&mut SchemaGenerator) -> Schema,
 }
 
-impl Content {
+impl BodySchema {
     pub(super) fn json<T: JsonSchema>() -> Self {
-        Self::of::<T>(JSON)
+        Self::new::<T>(JSON)
     }
 
-    pub(super) fn of<T: JsonSchema>(media_type: &'static str) -> Self {
+    pub(super) fn new<T: JsonSchema>(media_type: &'static str) -> Self {
         Self { media_type, schema: |generator| generator.subschema_for::<T>() }
     }
 }
 
 /// A request as passed to an operation's handler.
-pub(super) struct Asked {
+pub(super) struct RestRequest {
     pub(super) api: Api,
     pub(super) context: RequestContext,
     pub(super) query: Query,
     /// The underlying request. Its body has already been read into `body`.
-    pub(super) call: Call,
+    pub(super) http_request: HttpRequest,
     pub(super) body: Bytes,
-    _held: RequestGuard,
+    _in_flight_guard: RequestGuard,
 }
 
-impl Asked {
+impl RestRequest {
     /// Returns the value of the path parameter `{name}`.
-    pub(super) fn parameter(&self, name: &str) -> String {
-        self.call.parameter(name).to_owned()
+    pub(super) fn path_param(&self, name: &str) -> String {
+        self.http_request.path_param(name).to_owned()
     }
 
     /// Returns a header value, or `None` if it is missing or is not visible ASCII.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
-        text(&self.call.head.headers, name)
+        header_str(&self.http_request.head.headers, name)
     }
 }
 
 /// A response with a JSON body and an optional extra header.
-pub(super) struct Answered<T> {
+pub(super) struct JsonResponse<T> {
     pub(super) status: StatusCode,
     pub(super) header: Option<(HeaderName, String)>,
     pub(super) body: T,
 }
 
-impl<T> Answered<T> {
+impl<T> JsonResponse<T> {
     /// Builds a `201 Created` response with a `Location` header.
-    pub(super) fn created(address: String, body: T) -> Self {
-        Self { status: StatusCode::CREATED, header: Some((header::LOCATION, address)), body }
+    pub(super) fn created(location: String, body: T) -> Self {
+        Self { status: StatusCode::CREATED, header: Some((header::LOCATION, location)), body }
     }
 }
 
-impl<T> From<T> for Answered<T> {
+impl<T> From<T> for JsonResponse<T> {
     fn from(body: T) -> Self {
         Self { status: StatusCode::OK, header: None, body }
     }
 }
 
-impl<T: Serialize> Answered<T> {
-    fn answer(&self) -> Result<Answer, Problem> {
+impl<T: Serialize> JsonResponse<T> {
+    fn to_response(&self) -> Result<HttpResponse, Problem> {
         let mut text = serde_json::to_vec(&self.body).map_err(|error| {
             ApiError::new(ErrorCode::Internal, "failed to serialize the response as JSON")
                 .reason(error.to_string())
         })?;
         // End with a newline so that a shell prompt starts on its own line.
         text.push(b'\n');
-        let mut answer = whole(self.status, JSON, text);
+        let mut response = full_response(self.status, JSON, text);
         if let Some((name, value)) = &self.header
             && let Ok(value) = HeaderValue::from_str(value)
         {
-            answer.headers_mut().insert(name, value);
+            response.headers_mut().insert(name, value);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 impl Operation {
     /// Creates an operation that has no request body and returns JSON.
     pub(super) fn new<T, F>(
-        place: &'static str,
+        method_and_path: &'static str,
         summary: &'static str,
-        serve: impl Fn(Asked) -> F + Send + Sync + 'static,
+        serve: impl Fn(RestRequest) -> F + Send + Sync + 'static,
     ) -> Self
     where
         T: Serialize + JsonSchema + Send + 'static,
-        F: Future<Output = Result<Answered<T>, Problem>> + Send + 'static,
+        F: Future<Output = Result<JsonResponse<T>, Problem>> + Send + 'static,
     {
-        let handler = move |asked| serve(asked).map(|answered| answered?.answer()).boxed();
-        Self::plain(place, summary, Arc::new(handler)).answers(StatusCode::OK, Content::json::<T>())
+        let handler = move |req| serve(req).map(|result| result?.to_response()).boxed();
+        Self::from_handler(method_and_path, summary, Arc::new(handler))
+            .responds_with(StatusCode::OK, BodySchema::json::<T>())
     }
 
     /// Creates an operation that takes a JSON body and returns JSON.
-    pub(super) fn taking<B, T, F>(
-        place: &'static str,
+    pub(super) fn with_json_body<B, T, F>(
+        method_and_path: &'static str,
         summary: &'static str,
-        serve: impl Fn(Asked, B) -> F + Send + Sync + 'static,
+        serve: impl Fn(RestRequest, B) -> F + Send + Sync + 'static,
     ) -> Self
     where
         B: DeserializeOwned + JsonSchema + Send + 'static,
         T: Serialize + JsonSchema + Send + 'static,
-        F: Future<Output = Result<Answered<T>, Problem>> + Send + 'static,
+        F: Future<Output = Result<JsonResponse<T>, Problem>> + Send + 'static,
     {
-        let handler = move |mut asked: Asked| {
-            let read = body::read(&std::mem::take(&mut asked.body));
-            match read {
-                Ok(read) => serve(asked, read).map(|answered| answered?.answer()).boxed(),
+        let handler = move |mut req: RestRequest| {
+            let parsed = body::parse(&std::mem::take(&mut req.body));
+            match parsed {
+                Ok(parsed) => serve(req, parsed).map(|result| result?.to_response()).boxed(),
                 Err(problem) => std::future::ready(Err(problem)).boxed(),
             }
         };
-        Self::plain(place, summary, Arc::new(handler))
-            .takes(Content::json::<B>())
-            .answers(StatusCode::OK, Content::json::<T>())
+        Self::from_handler(method_and_path, summary, Arc::new(handler))
+            .accepts(BodySchema::json::<B>())
+            .responds_with(StatusCode::OK, BodySchema::json::<T>())
     }
 
     /// Creates an operation whose handler builds its own response. Declare its bodies with `accepts` and
     /// `responds_with`.
-    pub(super) fn free<F>(
-        place: &'static str,
+    pub(super) fn raw<F>(
+        method_and_path: &'static str,
         summary: &'static str,
-        serve: impl Fn(Asked) -> F + Send + Sync + 'static,
+        serve: impl Fn(RestRequest) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<Answer, Problem>> + Send + 'static,
+        F: Future<Output = Result<HttpResponse, Problem>> + Send + 'static,
     {
-        Self::plain(place, summary, Arc::new(move |asked| serve(asked).boxed()))
+        Self::from_handler(method_and_path, summary, Arc::new(move |req| serve(req).boxed()))
     }
 
     /// Creates an operation without body schemas. `method_and_path` has the form `GET /api/v1/topics`.
-    fn plain(place: &'static str, summary: &'static str, handler: Handler) -> Self {
-        let (method, path) = place.split_once(' ').unwrap_or_default();
+    fn from_handler(method_and_path: &'static str, summary: &'static str, handler: Handler) -> Self {
+        let (method, path) = method_and_path.split_once(' ').unwrap_or_default();
         let method = Method::from_bytes(method.as_bytes()).unwrap_or_default();
-        let (body, answers) = (Vec::new(), Vec::new());
-        let (parameters, headers, is_patient) = (&[], &[], false);
-        let about = About { method, path, tag: "", summary, parameters, headers, body, answers, is_patient };
-        Self { about, handler }
+        let (body, responses) = (Vec::new(), Vec::new());
+        let (parameters, headers, has_long_timeout) = (&[], &[], false);
+        let spec = OperationSpec {
+            method,
+            path,
+            tag: "",
+            summary,
+            parameters,
+            headers,
+            body,
+            responses,
+            has_long_timeout,
+        };
+        Self { spec, handler }
     }
 
     /// Sets the OpenAPI tag.
-    pub(super) fn tagged(mut self, tag: &'static str) -> Self {
-        self.about.tag = tag;
+    pub(super) fn with_tag(mut self, tag: &'static str) -> Self {
+        self.spec.tag = tag;
         self
     }
 
     /// Declares the query parameters.
     pub(super) fn parameters(mut self, parameters: &'static [Parameter]) -> Self {
-        self.about.parameters = parameters;
+        self.spec.parameters = parameters;
         self
     }
 
     /// Declares the request headers that the operation uses.
     pub(super) fn headers(mut self, headers: &'static [Parameter]) -> Self {
-        self.about.headers = headers;
+        self.spec.headers = headers;
         self
     }
 
     /// Declares an accepted request body.
-    pub(super) fn takes(mut self, content: Content) -> Self {
-        self.about.body.push(content);
+    pub(super) fn accepts(mut self, content: BodySchema) -> Self {
+        self.spec.body.push(content);
         self
     }
 
     /// Declares a response body for `status`.
-    pub(super) fn answers(mut self, status: StatusCode, content: Content) -> Self {
-        match self.about.answers.iter_mut().find(|(known, _)| *known == status) {
+    pub(super) fn responds_with(mut self, status: StatusCode, content: BodySchema) -> Self {
+        match self.spec.responses.iter_mut().find(|(declared, _)| *declared == status) {
             Some((_, contents)) => contents.push(content),
-            None => self.about.answers.push((status, vec![content])),
+            None => self.spec.responses.push((status, vec![content])),
         }
         self
     }
 
     /// Sets the success status, replacing 200.
     pub(super) fn succeeds_with(mut self, status: StatusCode) -> Self {
-        self.about.answers.iter_mut().for_each(|(known, _)| *known = status);
+        self.spec.responses.iter_mut().for_each(|(declared, _)| *declared = status);
         self
     }
 
     /// Gives the operation the same timeout as producing and consuming records.
-    pub(super) fn patient(mut self) -> Self {
-        self.about.is_patient = true;
+    pub(super) fn long_timeout(mut self) -> Self {
+        self.spec.has_long_timeout = true;
         self
     }
 
-    pub(super) fn about(&self) -> &About {
-        &self.about
+    pub(super) fn spec(&self) -> &OperationSpec {
+        &self.spec
     }
 
     /// Converts the operation to a route that accepts bodies of up to `max_body_bytes`.
-    pub(super) fn route(self, api: &Api, body_max: u64) -> Route {
-        let (api, Self { about, handler }) = (api.clone(), self);
-        let (takes, takes_body) = (about.parameters, !about.body.is_empty());
+    pub(super) fn into_route(self, api: &Api, max_body_bytes: u64) -> Route {
+        let (api, Self { spec, handler }) = (api.clone(), self);
+        let (query_params, accepts_body) = (spec.parameters, !spec.body.is_empty());
         // Other operations use the shorter metadata timeout, so that they fail quickly when there is no
         // metadata quorum.
-        let is_patient = about.is_patient || about.tag == MESSAGES;
-        let patience = if is_patient { WITHIN } else { METADATA_DEADLINE };
-        let route = Route::new(about.method, about.path, ANSWERED_WITHIN, move |call| {
-            serve(api.clone(), (takes, patience), handler.clone(), call).boxed()
+        let has_long_timeout = spec.has_long_timeout || spec.tag == MESSAGES_TAG;
+        let timeout = if has_long_timeout { REQUEST_TIMEOUT } else { DEFAULT_METADATA_TIMEOUT };
+        let route = Route::new(spec.method, spec.path, ROUTE_TIMEOUT, move |http_request| {
+            serve(api.clone(), (query_params, timeout), handler.clone(), http_request).boxed()
         });
-        if takes_body { route.with_body(body_max) } else { route }
+        if accepts_body { route.with_body(max_body_bytes) } else { route }
     }
 }
 
 async fn serve(
     api: Api,
-    (takes, patience): (&'static [Parameter], Duration),
+    (query_params, timeout): (&'static [Parameter], Duration),
     handler: Handler,
-    mut call: Call,
-) -> Answer {
+    mut http_request: HttpRequest,
+) -> HttpResponse {
     // Start the deadline before reading the body, so that no work can outlast the response.
-    let deadline = Instant::now() + WITHIN;
-    let held = match call.in_flight().begin() {
-        Ok(held) => held,
-        Err(error) => return close(problem(&error)),
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    let guard = match http_request.in_flight().begin() {
+        Ok(guard) => guard,
+        Err(error) => return with_connection_close(error_response(&error)),
     };
-    let checked = origin::check(&call.head)
-        .and_then(|()| check_encoding(&call.head.headers))
-        .and_then(|()| Query::parse(call.head.uri.query(), takes));
+    let checked = origin::check(&http_request.head)
+        .and_then(|()| check_encoding(&http_request.head.headers))
+        .and_then(|()| Query::parse(http_request.head.uri.query(), query_params));
     let query = match checked {
         Ok(query) => query,
         // Close the connection, because the body has not been read.
-        Err(problem) => return close(problem.answer()),
+        Err(problem) => return with_connection_close(problem.to_response()),
     };
     let mut body = BytesMut::new();
-    call.body.all_until(Instant::now() + BODY_WITHIN);
+    http_request.body.set_deadline(Instant::now() + BODY_TIMEOUT);
     loop {
-        match call.body.next().await {
-            Ok(Some(piece)) => {
-                if let Err(error) = held.add_bytes(piece.len()) {
-                    return close(problem(&error));
+        match http_request.body.next().await {
+            Ok(Some(chunk)) => {
+                if let Err(error) = guard.add_bytes(chunk.len()) {
+                    return with_connection_close(error_response(&error));
                 }
-                body.extend_from_slice(&piece);
+                body.extend_from_slice(&chunk);
             }
             Ok(None) => break,
-            Err(error) => return error.answer(),
+            Err(error) => return error.to_response(),
         }
     }
-    let principal = match call.identify(&api).await {
+    let principal = match http_request.authenticate(&api).await {
         Ok(principal) => principal,
-        Err(error) => return problem(&error),
+        Err(error) => return error_response(&error),
     };
-    let context = context(&call, principal, deadline.min(Instant::now() + patience));
-    let asked = Asked { api, context, query, call, body: body.freeze(), _held: held };
-    handler(asked).await.unwrap_or_else(|problem| problem.answer())
+    let context = request_context(&http_request, principal, deadline.min(Instant::now() + timeout));
+    let req = RestRequest { api, context, query, http_request, body: body.freeze(), _in_flight_guard: guard };
+    handler(req).await.unwrap_or_else(|problem| problem.to_response())
 }
 
 /// Rejects a compressed body, which would otherwise be mistaken for its decoded content (RFC 9110, section
 /// 8.4).
 fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
-    let plain = |value: &HeaderValue| value.is_empty() || value.as_bytes().eq_ignore_ascii_case(b"identity");
-    if headers.get_all(header::CONTENT_ENCODING).iter().all(plain) {
+    let is_identity =
+        |value: &HeaderValue| value.is_empty() || value.as_bytes().eq_ignore_ascii_case(b"identity");
+    if headers.get_all(header::CONTENT_ENCODING).iter().all(is_identity) {
         return Ok(());
     }
     let problem = Problem::invalid(
@@ -338,17 +353,18 @@ fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     Err(problem.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE))
 }
 
-fn context(call: &Call, principal: Principal, deadline: Instant) -> RequestContext {
-    let headers = &call.head.headers;
-    let agent = text(headers, header::USER_AGENT.as_str()).filter(|agent| agent.len() <= NAME_BYTES_MAX);
+fn request_context(http_request: &HttpRequest, principal: Principal, deadline: Instant) -> RequestContext {
+    let headers = &http_request.head.headers;
+    let agent =
+        header_str(headers, header::USER_AGENT.as_str()).filter(|agent| agent.len() <= NAME_BYTES_MAX);
     RequestContext {
         principal,
         client_id: agent.unwrap_or_default().into(),
-        host: Some(call.from()),
+        host: Some(http_request.client_ip()),
         listener: LISTENER.clone(),
-        trace: text(headers, TRACEPARENT).and_then(|parent| parent.parse().ok()),
+        trace: header_str(headers, TRACEPARENT).and_then(|parent| parent.parse().ok()),
         trace_state: trace_state(headers).into(),
-        reach: Reach::Cluster,
+        routing_scope: RoutingScope::Cluster,
         ..RequestContext::anonymous("", deadline)
     }
 }
@@ -359,6 +375,6 @@ fn trace_state(headers: &HeaderMap) -> String {
     fields.filter(|field| !field.is_empty()).collect::<Vec<_>>().join(",")
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_str<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }

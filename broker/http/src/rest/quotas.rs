@@ -4,15 +4,15 @@ use api::{Quota, QuotaKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{Answered, Asked, operations};
-use super::rules::named;
+use super::operation::{JsonResponse, RestRequest, operations};
+use super::rules::parse_variant;
 use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/quotas" "List quotas" => new(list);
     "POST /api/v1/quotas" "Set or replace the per-broker quota of a user, client or topic"
-        => taking(set);
+        => with_json_body(set);
     "DELETE /api/v1/quotas/{kind}/{name}" "Remove a quota" => new(delete);
 }
 
@@ -44,34 +44,34 @@ document! {
     }
 }
 
-fn kind(text: &str) -> Result<QuotaKind, Problem> {
-    Ok(named("a valid quota kind", &QuotaKind::EVERY, QuotaKind::name, text)?)
+fn parse_kind(text: &str) -> Result<QuotaKind, Problem> {
+    Ok(parse_variant("a valid quota kind", &QuotaKind::ALL, QuotaKind::name, text)?)
 }
 
-fn all(asked: &Asked) -> Result<Answered<Quotas>, Problem> {
-    let quotas = asked.api.list_quotas(&asked.context)?;
+fn list_response(req: &RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+    let quotas = req.api.list_quotas(&req.context)?;
     Ok(Quotas { quotas: quotas.into_iter().map(QuotaDocument::from).collect() }.into())
 }
 
-async fn list(asked: Asked) -> Result<Answered<Quotas>, Problem> {
-    all(&asked)
+async fn list(req: RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+    list_response(&req)
 }
 
-async fn set(asked: Asked, new: QuotaDocument) -> Result<Answered<Quotas>, Problem> {
+async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quotas>, Problem> {
     let QuotaDocument {
-        kind: of,
+        kind: kind_name,
         name,
         produce_bytes: produced,
         fetch_bytes: fetched,
         requests,
         connections,
-    } = new;
-    let quota = Quota { kind: kind(&of)?, name, produced, fetched, requests, connections };
-    asked.api.set_quota(&asked.context, quota).await?;
-    all(&asked)
+    } = body;
+    let quota = Quota { kind: parse_kind(&kind_name)?, name, produced, fetched, requests, connections };
+    req.api.set_quota(&req.context, quota).await?;
+    list_response(&req)
 }
 
-async fn delete(asked: Asked) -> Result<Answered<Quotas>, Problem> {
-    asked.api.delete_quota(&asked.context, kind(&asked.parameter("kind"))?, asked.parameter("name")).await?;
-    all(&asked)
+async fn delete(req: RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+    req.api.delete_quota(&req.context, parse_kind(&req.path_param("kind"))?, req.path_param("name")).await?;
+    list_response(&req)
 }

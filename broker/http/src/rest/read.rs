@@ -9,21 +9,24 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::events::{self, EVENTS};
-use super::operation::{Asked, Content, JSON, operations};
+use super::events::{self, EVENT_STREAM};
+use super::operation::{BodySchema, JSON, RestRequest, operations};
 use super::query::Parameter;
-use super::reader::{Missed, Reading};
-use super::record::{RecordDocument, put_line};
-use super::search::{CONTAINS, FILTER, HEADER, KEY, PARTITION, SIGN_OF_LIFE, Search, TEXT, Wanted, is_last};
-use crate::answer::{Answer, Interrupted, streamed, whole};
+use super::reader::{MissedRange, ReadEvent};
+use super::record::{RecordDocument, append_json_line};
+use super::search::{
+    CONTAINS, FILTER, HEADER, KEEP_ALIVE_INTERVAL, KEY, PARTITION, ReadOptions, ReadSession, TEXT,
+    count_toward_limit,
+};
+use crate::answer::{BodyStreamError, HttpResponse, full_response, streaming_response};
 use crate::problem::Problem;
 
 /// Default number of records per page.
-pub(super) const PAGE: usize = 100;
+pub(super) const DEFAULT_PAGE_SIZE: usize = 100;
 /// A page ends once its records reach this many bytes.
-pub(super) const PAGE_BYTES: usize = 8 << 20;
+pub(super) const MAX_PAGE_BYTES: usize = 8 << 20;
 /// A page with few matches ends after this time, and the next page continues the scan.
-const PAGE_WITHIN: Duration = Duration::from_secs(10);
+const PAGE_TIME_BUDGET: Duration = Duration::from_secs(10);
 const NDJSON: &str = "application/x-ndjson";
 
 const PARAMETERS: &[Parameter] = &[
@@ -51,16 +54,16 @@ const HEADERS: &[Parameter] =
 
 operations! {
     "GET /api/v1/topics/{topic}/messages" "Read records as a page, as an NDJSON stream or as Server-Sent Events"
-        => free(read), parameters(PARAMETERS), headers(HEADERS),
-        answers(StatusCode::OK, Content::json::<Page>()),
-        answers(StatusCode::OK, Content::of::<String>(NDJSON)),
-        answers(StatusCode::OK, Content::of::<String>(EVENTS));
+        => raw(read), parameters(PARAMETERS), headers(HEADERS),
+        responds_with(StatusCode::OK, BodySchema::json::<RecordPage>()),
+        responds_with(StatusCode::OK, BodySchema::new::<String>(NDJSON)),
+        responds_with(StatusCode::OK, BodySchema::new::<String>(EVENT_STREAM));
 }
 
 /// A page of records from a topic.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Page")]
-struct Page {
+struct RecordPage {
     /// The records, in offset order within a partition and in approximate timestamp order across partitions.
     messages: Vec<RecordDocument>,
     /// The `from` value for the next page, or null if this page reaches the end.
@@ -69,97 +72,97 @@ struct Page {
     cursor: String,
     /// Offset ranges that were deleted between the requested position and this page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    missed: Vec<Missed>,
+    missed: Vec<MissedRange>,
 }
 
-async fn read(asked: Asked) -> Result<Answer, Problem> {
-    let accepted = asked.header(header::ACCEPT.as_str()).unwrap_or_default().to_owned();
-    let patience = &asked.call.connection.patience;
-    if accepted.contains(EVENTS) {
-        patience.streaming();
-        return events::answer(Search::of(&asked, true)?).await;
+async fn read(req: RestRequest) -> Result<HttpResponse, Problem> {
+    let accepted = req.header(header::ACCEPT.as_str()).unwrap_or_default().to_owned();
+    let timeouts = &req.http_request.connection.timeouts;
+    if accepted.contains(EVENT_STREAM) {
+        timeouts.mark_streaming();
+        return events::sse_response(ReadOptions::from_request(&req, true)?).await;
     }
     if accepted.contains(NDJSON) {
-        patience.streaming();
-        return Ok(lines(Search::of(&asked, false)?.begin().await?));
+        timeouts.mark_streaming();
+        return Ok(ndjson_response(ReadOptions::from_request(&req, false)?.open_session().await?));
     }
-    let page = page(Search::of(&asked, false)?.begin().await?).await?;
+    let page = read_page(ReadOptions::from_request(&req, false)?.open_session().await?).await?;
     let mut text = String::new();
-    put_line(&mut text, &page);
-    Ok(whole(StatusCode::OK, JSON, text))
+    append_json_line(&mut text, &page);
+    Ok(full_response(StatusCode::OK, JSON, text))
 }
 
-async fn page(mut wanted: Wanted) -> Result<Page, Problem> {
-    let (limit, begun) = (wanted.limit.unwrap_or(PAGE), Instant::now());
-    let until = begun + wanted.wait;
+async fn read_page(mut session: ReadSession) -> Result<RecordPage, Problem> {
+    let (limit, started) = (session.limit.unwrap_or(DEFAULT_PAGE_SIZE), Instant::now());
+    let deadline = started + session.wait;
     let (mut messages, mut missed, mut bytes, mut is_waiting) = (Vec::new(), Vec::new(), 0, false);
-    let is_cut = 'reading: loop {
-        wanted.pass_over();
-        let records = match wanted.reader.next(until).await? {
-            Reading::Records(records) => records,
-            Reading::Missed(gone) => {
-                missed.push(gone);
+    let is_truncated = 'reading: loop {
+        session.skip_filtered();
+        let records = match session.reader.next(deadline).await? {
+            ReadEvent::Records(records) => records,
+            ReadEvent::MissedRange(range) => {
+                missed.push(range);
                 continue;
             }
-            Reading::CaughtUp if messages.is_empty() && !wanted.wait.is_zero() => {
+            ReadEvent::CaughtUp if messages.is_empty() && !session.wait.is_zero() => {
                 is_waiting = true;
                 continue;
             }
-            Reading::CaughtUp | Reading::Idle | Reading::Done => break false,
+            ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done => break false,
         };
         for record in records {
-            wanted.progress.pass(&record);
-            if !wanted.filter.takes(&record) {
+            session.cursor_tracker.advance_past(&record);
+            if !session.filter.matches(&record) {
                 continue;
             }
-            bytes += record.bytes();
+            bytes += record.estimated_size();
             messages.push(RecordDocument::from(&record));
-            if messages.len() >= limit || bytes >= PAGE_BYTES {
+            if messages.len() >= limit || bytes >= MAX_PAGE_BYTES {
                 break 'reading true;
             }
         }
         if is_waiting && !messages.is_empty() {
             break false;
         }
-        if begun.elapsed() >= PAGE_WITHIN.max(wanted.wait) {
+        if started.elapsed() >= PAGE_TIME_BUDGET.max(session.wait) {
             break true;
         }
     };
-    let cursor = wanted.progress.cursor();
-    let next = (is_cut && wanted.reader.has_more(cursor)).then(|| cursor.to_string());
-    Ok(Page { messages, next, cursor: cursor.to_string(), missed })
+    let cursor = session.cursor_tracker.cursor();
+    let next = (is_truncated && session.reader.has_more(cursor)).then(|| cursor.to_string());
+    Ok(RecordPage { messages, next, cursor: cursor.to_string(), missed })
 }
 
 /// Streams the records as NDJSON, one per line, up to the end position.
-fn lines(wanted: Wanted) -> Answer {
-    let pieces = futures::stream::unfold(Some((wanted, None)), |left| async {
-        let (mut wanted, until): (Wanted, Option<Instant>) = left?;
-        let begun = Instant::now();
-        let until = until.unwrap_or(begun + wanted.wait);
+fn ndjson_response(session: ReadSession) -> HttpResponse {
+    let chunks = futures::stream::unfold(Some((session, None)), |state| async {
+        let (mut session, deadline): (ReadSession, Option<Instant>) = state?;
+        let started = Instant::now();
+        let deadline = deadline.unwrap_or(started + session.wait);
         loop {
-            let records = match wanted.next(until).await {
-                Ok(Reading::Records(records)) => records,
-                Ok(Reading::Missed(_)) => continue,
-                Ok(Reading::CaughtUp) if !wanted.wait.is_zero() => continue,
-                Ok(Reading::CaughtUp | Reading::Idle | Reading::Done) => return None,
+            let records = match session.next(deadline).await {
+                Ok(ReadEvent::Records(records)) => records,
+                Ok(ReadEvent::MissedRange(_)) => continue,
+                Ok(ReadEvent::CaughtUp) if !session.wait.is_zero() => continue,
+                Ok(ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done) => return None,
                 // Abort the connection so that the client cannot mistake a partial response for a complete
                 // one.
-                Err(error) => return Some((Err(Interrupted::from(error)), None)),
+                Err(error) => return Some((Err(BodyStreamError::from(error)), None)),
             };
             let mut text = String::new();
-            for record in records.iter().filter(|record| wanted.filter.takes(record)) {
-                put_line(&mut text, &RecordDocument::from(record));
-                if is_last(&mut wanted.limit) {
+            for record in records.iter().filter(|record| session.filter.matches(record)) {
+                append_json_line(&mut text, &RecordDocument::from(record));
+                if count_toward_limit(&mut session.limit) {
                     return Some((Ok(Bytes::from(text)), None));
                 }
             }
             if !text.is_empty() {
-                return Some((Ok(Bytes::from(text)), Some((wanted, None))));
+                return Some((Ok(Bytes::from(text)), Some((session, None))));
             }
-            if begun.elapsed() >= SIGN_OF_LIFE {
-                return Some((Ok(Bytes::from_static(b"\n")), Some((wanted, Some(until)))));
+            if started.elapsed() >= KEEP_ALIVE_INTERVAL {
+                return Some((Ok(Bytes::from_static(b"\n")), Some((session, Some(deadline)))));
             }
         }
     });
-    streamed(StatusCode::OK, NDJSON, pieces.boxed())
+    streaming_response(StatusCode::OK, NDJSON, chunks.boxed())
 }

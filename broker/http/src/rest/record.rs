@@ -18,36 +18,36 @@ use crate::document::document;
 pub(super) struct Record {
     pub(super) topic: Arc<str>,
     /// Identifies the topic among others that had the same name, if known.
-    pub(super) mark: Option<TopicMark>,
+    pub(super) id_prefix: Option<TopicIdPrefix>,
     pub(super) partition: u32,
     pub(super) record: OwnedRecord,
 }
 
 /// The first four bytes of a topic ID, which distinguish a topic from a later one with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TopicMark(pub(super) u32);
+pub(super) struct TopicIdPrefix(pub(super) u32);
 
-impl From<TopicId> for TopicMark {
+impl From<TopicId> for TopicIdPrefix {
     fn from(id: TopicId) -> Self {
         let [a, b, c, d, ..] = *id.0.as_bytes();
         Self(u32::from_be_bytes([a, b, c, d]))
     }
 }
 
-impl TopicMark {
+impl TopicIdPrefix {
     /// Returns true if both prefixes are known and belong to different topics.
-    pub(super) fn differ(one: Option<Self>, other: Option<Self>) -> bool {
-        one.zip(other).is_some_and(|(one, other)| one != other)
+    pub(super) fn differ(first: Option<Self>, second: Option<Self>) -> bool {
+        first.zip(second).is_some_and(|(first, second)| first != second)
     }
 }
 
 impl Record {
     /// Returns the approximate size of the record in a response, in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        const AROUND: usize = 200;
+    pub(super) fn estimated_size(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 200;
         let headers: usize = self.record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-        let of = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        AROUND + headers + of(&self.record.key) + of(&self.record.value)
+        let len_or_zero = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        OVERHEAD_BYTES + headers + len_or_zero(&self.record.key) + len_or_zero(&self.record.value)
     }
 }
 
@@ -68,7 +68,7 @@ document! {
         /// The record timestamp, as Unix time in milliseconds.
         timestamp_ms: i64 = record.timestamp_ms,
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     }
 }
 
@@ -107,7 +107,7 @@ struct HeaderDocument {
 }
 
 /// Returns the text field and the base64 field for `bytes`. Missing data becomes a null text field.
-fn shown(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
+fn text_or_base64(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes))) {
         None => (Some(None), None),
         Some(Ok(text)) => (Some(Some(text.to_owned())), None),
@@ -116,10 +116,10 @@ fn shown(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
 }
 
 impl ContentDocument {
-    pub(super) fn of(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[(String, Bytes)]) -> Self {
-        let ((key, key_base64), (value, value_base64)) = (shown(key), shown(value));
+    pub(super) fn new(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[(String, Bytes)]) -> Self {
+        let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(value));
         let header = |(name, value): &(String, Bytes)| {
-            let (value, value_base64) = shown(Some(value).filter(|value| !is_null(value)));
+            let (value, value_base64) = text_or_base64(Some(value).filter(|value| !is_null(value)));
             HeaderDocument { key: name.clone(), value, value_base64 }
         };
         Self { key, key_base64, value, value_base64, headers: headers.iter().map(header).collect() }
@@ -133,7 +133,7 @@ impl From<&Record> for RecordDocument {
 }
 
 /// Appends `document` to `out` as one line of JSON.
-pub(super) fn put_line(out: &mut String, document: &impl Serialize) {
+pub(super) fn append_json_line(out: &mut String, document: &impl Serialize) {
     // Serialization cannot fail, because all map keys are strings.
     let _ = write!(out, "{}", serde_json::to_string(document).unwrap_or_default());
     out.push('\n');
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_have_a_name_of_their_own() {
+    fn non_utf8_bytes_use_the_base64_field() {
         let record = OwnedRecord {
             offset: Offset(7),
             timestamp_ms: 0,
@@ -155,12 +155,12 @@ mod tests {
             value: None,
             headers: vec![("via".into(), Bytes::from_static(b"curl"))],
         };
-        let record = Record { topic: "orders".into(), mark: None, partition: 3, record };
+        let record = Record { topic: "orders".into(), id_prefix: None, partition: 3, record };
         let document = serde_json::to_value(RecordDocument::from(&record)).unwrap();
-        let wanted = json!({
+        let expected = json!({
             "topic": "orders", "partition": 3, "offset": 7, "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0,
             "key_base64": "/wA=", "value": null, "headers": [{"key": "via", "value": "curl"}],
         });
-        assert_eq!(document, wanted);
+        assert_eq!(document, expected);
     }
 }

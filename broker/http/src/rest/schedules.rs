@@ -5,13 +5,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::place::time_text;
 
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
 use super::record::ContentDocument;
 use crate::document::document;
 use crate::problem::Problem;
 
-const LIST: &[Parameter] = &[
+const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("topic", "Return only records for this topic"),
     Parameter::number("limit", (1, 10_000), "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
@@ -19,9 +19,9 @@ const LIST: &[Parameter] = &[
 
 operations! {
     "GET /api/v1/schedules" "List delayed records"
-        => new(list), parameters(LIST), patient();
+        => new(list), parameters(LIST_PARAMETERS), long_timeout();
     "DELETE /api/v1/schedules/{schedule}" "Cancel a delayed record"
-        => new(cancel), patient();
+        => new(cancel), long_timeout();
 }
 
 /// A page of delayed records.
@@ -50,7 +50,7 @@ document! {
         /// Why the topic would reject the record with its current settings, or null if it would accept it.
         error: Option<String> = scheduled.error.map(|error| error.message),
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     } where {
         let record = scheduled.record;
     }
@@ -65,18 +65,18 @@ struct CancelledMessage {
     cancelled: bool,
 }
 
-async fn list(asked: Asked) -> Result<Answered<Schedules>, Problem> {
-    let text = |name| asked.query.text(name).unwrap_or_default().to_owned();
+async fn list(req: RestRequest) -> Result<JsonResponse<Schedules>, Problem> {
+    let text = |name| req.query.text(name).unwrap_or_default().to_owned();
     let (topic, after) = (text("topic"), text("after"));
-    let query = ScheduledQuery { topic, limit: asked.query.count("limit").unwrap_or(0), after };
-    let found = asked.api.scheduled(&asked.context, query).await?;
-    let next = Some(found.next).filter(|next| !next.is_empty());
-    let messages = found.records.into_iter().map(Scheduled::from).collect();
-    Ok(Schedules { messages, next, waiting: found.waiting }.into())
+    let query = ScheduledQuery { topic, limit: req.query.count("limit").unwrap_or(0), after };
+    let page = req.api.list_scheduled(&req.context, query).await?;
+    let next = Some(page.next).filter(|next| !next.is_empty());
+    let messages = page.records.into_iter().map(Scheduled::from).collect();
+    Ok(Schedules { messages, next, waiting: page.waiting }.into())
 }
 
-async fn cancel(asked: Asked) -> Result<Answered<CancelledMessage>, Problem> {
-    let id = asked.parameter("schedule");
-    asked.api.cancel_scheduled(&asked.context, id.clone()).await?;
+async fn cancel(req: RestRequest) -> Result<JsonResponse<CancelledMessage>, Problem> {
+    let id = req.path_param("schedule");
+    req.api.cancel_scheduled(&req.context, id.clone()).await?;
     Ok(CancelledMessage { id, cancelled: true }.into())
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, RequestContext, TopicDescription, filter_of};
+use api::{Api, RequestContext, TopicDescription, parse_filter};
 use bytes::Bytes;
 use engine::queue;
 use tokio::time::Instant;
@@ -14,26 +14,26 @@ use wire::ids::TopicPartition;
 use wire::place::Place;
 use wire::record::is_null;
 
-use super::cursor::{Cursor, Progress};
+use super::cursor::{Cursor, CursorTracker};
 use super::lookup;
-use super::operation::{Asked, WITHIN};
-use super::query::{Parameter, Query, shown};
-use super::reader::{Reader, Reading, Start};
+use super::operation::{REQUEST_TIMEOUT, RestRequest};
+use super::query::{Parameter, Query, quote_input};
+use super::reader::{ReadEvent, Reader, StartPosition};
 use super::record::Record;
 use crate::problem::Problem;
 
 /// Approximate number of record bytes serialized at a time. If the client stops reading, the rest stays in
 /// binary form, which is smaller.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Upper bound on the `wait` parameter.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of partitions per reader. Limited because a cursor lists all of them.
 const PARTITIONS_MAX: usize = 1_000;
 /// A stream sends a keep-alive after this long without records. The broker detects a disconnected client only
 /// by writing to it.
-pub(super) const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Backoff before another attempt to open a read session.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(super) const PARTITION: Parameter =
     Parameter::number("partition", (0, 9_999), "Read only this partition; can be repeated").repeated();
@@ -58,74 +58,77 @@ pub(super) const FILTER: Parameter = Parameter::text(
 
 /// The record filters of a read request.
 #[derive(Debug, Default)]
-pub(super) struct Filter {
+pub(super) struct RecordFilter {
     key: Option<String>,
     headers: Vec<(String, Option<String>)>,
     contains: Option<String>,
     text: Option<String>,
-    fits: Option<queue::Filter>,
+    expression: Option<queue::Filter>,
 }
 
-impl Filter {
+impl RecordFilter {
     /// Parses the filter parameters.
-    pub(super) fn of(query: &Query) -> Result<Self, Problem> {
+    pub(super) fn from_query(query: &Query) -> Result<Self, Problem> {
         let header = |text: &str| match text.split_once(':') {
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (text.to_owned(), None),
         };
-        let fits = query.text("filter").map(queue::Filter::of_search).transpose();
+        let expression = query.text("filter").map(queue::Filter::from_search).transpose();
         Ok(Self {
-            key: query.given("key").map(str::to_owned),
+            key: query.text_allow_empty("key").map(str::to_owned),
             headers: query.all("header").map(header).collect(),
             contains: query.text("contains").map(str::to_owned),
             text: query.text("text").map(str::to_owned),
-            fits: fits.map_err(|error| ApiError::new(ErrorCode::InvalidFilter, error.to_string()))?,
+            expression: expression
+                .map_err(|error| ApiError::new(ErrorCode::InvalidFilter, error.to_string()))?,
         })
     }
 
-    pub(super) fn takes(&self, Record { record, .. }: &Record) -> bool {
-        let is = |bytes: &Bytes, text: &String| bytes == text.as_bytes() && !is_null(bytes);
+    pub(super) fn matches(&self, Record { record, .. }: &Record) -> bool {
+        let equals = |bytes: &Bytes, text: &String| bytes == text.as_bytes() && !is_null(bytes);
         let has_header = |(name, value): &(String, Option<String>)| {
-            let fits = |found: &&(String, Bytes)| {
-                found.0 == *name && value.as_ref().is_none_or(|value| is(&found.1, value))
+            let header_matches = |found: &&(String, Bytes)| {
+                found.0 == *name && value.as_ref().is_none_or(|value| equals(&found.1, value))
             };
-            record.headers.iter().any(|found| fits(&found))
+            record.headers.iter().any(|found| header_matches(&found))
         };
         let text =
             record.value.as_ref().and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default();
-        self.key.as_ref().is_none_or(|key| record.key.as_ref().is_some_and(|own| is(own, key)))
+        self.key
+            .as_ref()
+            .is_none_or(|key| record.key.as_ref().is_some_and(|record_key| equals(record_key, key)))
             && self.headers.iter().all(has_header)
-            && self.contains.as_ref().is_none_or(|wanted| text.contains(wanted.as_str()))
-            && self.text.as_ref().is_none_or(|wanted| {
+            && self.contains.as_ref().is_none_or(|needle| text.contains(needle.as_str()))
+            && self.text.as_ref().is_none_or(|needle| {
                 let values = || record.headers.iter().map(|(_, value)| value);
                 let texts = || record.key.iter().chain(&record.value).chain(values());
-                wanted.split_whitespace().all(|word| texts().any(|text| has(text, word.as_bytes())))
+                needle.split_whitespace().all(|word| texts().any(|text| contains_term(text, word.as_bytes())))
             })
-            && self.fits.as_ref().is_none_or(|fits| {
-                fits.finds(record.key.as_deref(), &record.headers, record.value.as_deref())
+            && self.expression.as_ref().is_none_or(|expression| {
+                expression.matches_with_value(record.key.as_deref(), &record.headers, record.value.as_deref())
             })
     }
 }
 
 /// Returns true if `text` contains `needle`, ignoring ASCII case. A number does not match inside a longer
 /// number.
-fn has(text: &[u8], wanted: &[u8]) -> bool {
+fn contains_term(text: &[u8], needle: &[u8]) -> bool {
     let is_digit = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_digit);
-    let splits_number = |at: usize, other: Option<&u8>| is_digit(wanted.get(at)) && is_digit(other);
-    text.windows(wanted.len().max(1)).enumerate().any(|(at, part)| {
-        part.eq_ignore_ascii_case(wanted)
-            && !splits_number(0, at.checked_sub(1).and_then(|before| text.get(before)))
-            && !splits_number(wanted.len() - 1, text.get(at + wanted.len()))
+    let splits_number = |index: usize, other: Option<&u8>| is_digit(needle.get(index)) && is_digit(other);
+    text.windows(needle.len().max(1)).enumerate().any(|(index, window)| {
+        window.eq_ignore_ascii_case(needle)
+            && !splits_number(0, index.checked_sub(1).and_then(|before| text.get(before)))
+            && !splits_number(needle.len() - 1, text.get(index + needle.len()))
     })
 }
 
 /// The parsed options of a read request. They are kept so that opening the session can be retried.
-pub(super) struct Search {
+pub(super) struct ReadOptions {
     api: Api,
     context: RequestContext,
     topic: String,
     query: Query,
-    start: Start,
+    start: StartPosition,
     to: Option<Place>,
     wait: Duration,
     is_live: bool,
@@ -133,65 +136,75 @@ pub(super) struct Search {
 }
 
 /// A reader together with the client's filter, limit and cursor.
-pub(super) struct Wanted {
+pub(super) struct ReadSession {
     pub(super) reader: Reader,
     /// Records that were fetched but not returned yet.
     records: VecDeque<Record>,
     /// The position after the last record that was returned or filtered out.
-    pub(super) progress: Progress,
-    pub(super) filter: Filter,
+    pub(super) cursor_tracker: CursorTracker,
+    pub(super) filter: RecordFilter,
     pub(super) limit: Option<usize>,
     pub(super) wait: Duration,
 }
 
-impl Wanted {
+impl ReadSession {
     /// Advances the cursor past the records that the leaders filtered out. Call it only when all fetched
     /// records have been returned.
-    pub(super) fn pass_over(&mut self) {
+    pub(super) fn skip_filtered(&mut self) {
         if self.reader.filter.is_some() {
-            self.progress.reach(self.reader.cursor());
+            self.cursor_tracker.advance_to(self.reader.cursor());
         }
     }
 
     /// Like [`Reader::next`], but returns the records in chunks of about `CHUNK_BYTES`.
-    pub(super) async fn next(&mut self, until: Instant) -> Result<Reading, ApiError> {
+    pub(super) async fn next(&mut self, deadline: Instant) -> Result<ReadEvent, ApiError> {
         if self.records.is_empty() {
-            self.pass_over();
-            match self.reader.next(until).await? {
-                Reading::Records(records) => self.records = records.into(),
+            self.skip_filtered();
+            match self.reader.next(deadline).await? {
+                ReadEvent::Records(records) => self.records = records.into(),
                 other => return Ok(other),
             }
         }
-        let (mut piece, mut bytes) = (Vec::new(), 0);
-        while bytes < PIECE_BYTES
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES
             && let Some(record) = self.records.pop_front()
         {
-            bytes += record.bytes();
-            piece.push(record);
+            bytes += record.estimated_size();
+            chunk.push(record);
         }
-        Ok(Reading::Records(piece))
+        Ok(ReadEvent::Records(chunk))
     }
 }
 
 /// Determines the start position: `last_event_id` if given, otherwise `from`, otherwise `default_position`.
-pub(super) fn start(last_event_id: Option<&str>, from: Option<&str>, usual: Place) -> Result<Start, Problem> {
+pub(super) fn parse_start(
+    last_event_id: Option<&str>,
+    from: Option<&str>,
+    default_position: Place,
+) -> Result<StartPosition, Problem> {
     match last_event_id.or(from) {
-        None => Ok(Start::At(usual)),
-        Some(text) if last_event_id.is_some() || Cursor::is_cursor(text) => Ok(Start::After(text.parse()?)),
-        Some(text) => Ok(Start::At(lookup::place(text)?)),
+        None => Ok(StartPosition::At(default_position)),
+        Some(text) if last_event_id.is_some() || Cursor::is_cursor(text) => {
+            Ok(StartPosition::After(text.parse()?))
+        }
+        Some(text) => Ok(StartPosition::At(lookup::parse_position(text)?)),
     }
 }
 
 /// Removes the partitions of `topic` that the `partition` parameters do not select.
-pub(super) fn keep_wanted(topic: &mut TopicDescription, query: &Query) -> Result<(), Problem> {
-    let wanted: Vec<u32> = query.all("partition").filter_map(|text| text.parse().ok()).collect();
-    if let Some(missing) =
-        wanted.iter().find(|wanted| topic.partitions.iter().all(|one| one.index.0 != **wanted))
+pub(super) fn retain_requested_partitions(
+    topic: &mut TopicDescription,
+    query: &Query,
+) -> Result<(), Problem> {
+    let requested: Vec<u32> = query.all("partition").filter_map(|text| text.parse().ok()).collect();
+    if let Some(missing) = requested
+        .iter()
+        .find(|requested| topic.partitions.iter().all(|partition| partition.index.0 != **requested))
     {
         let message = format!("topic {:?} has no partition {missing}", topic.name);
         return Err(ApiError::new(ErrorCode::UnknownPartition, message).into());
     }
-    topic.partitions.retain(|one| wanted.is_empty() || wanted.contains(&one.index.0));
+    topic.partitions.retain(|partition| requested.is_empty() || requested.contains(&partition.index.0));
     Ok(())
 }
 
@@ -205,65 +218,66 @@ pub(super) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartiti
         );
         return Err(Problem::invalid(message, "select the partitions to read: partition=0&partition=1"));
     }
-    let one = |index| TopicPartition { topic: topic.name.clone(), partition: index };
-    Ok(topic.partitions.iter().map(|partition| one(partition.index)).collect())
+    let to_topic_partition = |index| TopicPartition { topic: topic.name.clone(), partition: index };
+    Ok(topic.partitions.iter().map(|partition| to_topic_partition(partition.index)).collect())
 }
 
-impl Search {
+impl ReadOptions {
     /// Parses the options from the request.
-    pub(super) fn of(asked: &Asked, is_live: bool) -> Result<Self, Problem> {
-        let query = &asked.query;
-        let last_event_id = asked.header("last-event-id").or(query.text("last_event_id"));
-        let usual = if is_live { Place::Latest } else { Place::Earliest };
-        let start = start(last_event_id, query.text("from"), usual)?;
+    pub(super) fn from_request(req: &RestRequest, is_live: bool) -> Result<Self, Problem> {
+        let query = &req.query;
+        let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
+        let default_position = if is_live { Place::Latest } else { Place::Earliest };
+        let start = parse_start(last_event_id, query.text("from"), default_position)?;
         let wait = match query.text("wait") {
             None => Duration::ZERO,
             Some(text) => humantime::parse_duration(text).map_err(|_| {
                 Problem::invalid(
-                    format!("invalid value for wait: {}", shown(text)),
+                    format!("invalid value for wait: {}", quote_input(text)),
                     "use a duration such as 5s",
                 )
             })?,
         };
         let to = match query.text("to") {
-            Some(text) => Some(lookup::place(text)?),
+            Some(text) => Some(lookup::parse_position(text)?),
             // Without `wait`, read only up to the current end of the log.
             None if !is_live && wait.is_zero() => Some(Place::Latest),
             None => None,
         };
-        if let (Start::At(from), Some(to)) = (&start, to)
+        if let (StartPosition::At(from), Some(to)) = (&start, to)
             && from.is_behind(to)
         {
             return Err(Problem::invalid("invalid range: to is before from", "swap from and to"));
         }
-        Filter::of(query)?;
+        RecordFilter::from_query(query)?;
         // The leaders apply the filter if they can. An expression that refers to values is evaluated here.
-        let filter = filter_of(query.text("filter").unwrap_or_default()).ok().flatten();
-        let (api, context, query) = (asked.api.clone(), asked.context.clone(), query.clone());
-        Ok(Self { api, context, topic: asked.parameter("topic"), query, start, to, wait, is_live, filter })
+        let filter = parse_filter(query.text("filter").unwrap_or_default()).ok().flatten();
+        let (api, context, query) = (req.api.clone(), req.context.clone(), query.clone());
+        Ok(Self { api, context, topic: req.path_param("topic"), query, start, to, wait, is_live, filter })
     }
 
     /// Resolves the start offsets and opens a read session. Can be retried after a failure.
-    pub(super) async fn begin(&self) -> Result<Wanted, Problem> {
+    pub(super) async fn open_session(&self) -> Result<ReadSession, Problem> {
         let Self { api, query, .. } = self;
-        let context = self.context.until(Instant::now() + WITHIN);
-        let mut topic = lookup::topic(api, &context, &self.topic).await?;
-        api.begin_reading(&context, &topic.name)?;
-        keep_wanted(&mut topic, query)?;
+        let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+        let mut topic = lookup::find_topic(api, &context, &self.topic).await?;
+        api.authorize_fetch(&context, &topic.name)?;
+        retain_requested_partitions(&mut topic, query)?;
         let mut reader = Reader::new(api.clone(), context);
         reader.filter.clone_from(&self.filter);
         let partitions = partitions_of(&topic)?;
         if self.is_live && self.to.is_none() {
             reader.follow(&partitions, &self.start).await?;
             if query.text("partition").is_none() {
-                reader.read_new();
+                reader.follow_new_partitions();
             }
         } else {
             reader.add(&partitions, &self.start, self.to).await?;
         }
-        let (progress, filter) = (Progress::new(reader.cursor()), Filter::of(query)?);
+        let (cursor_tracker, filter) =
+            (CursorTracker::new(reader.cursor()), RecordFilter::from_query(query)?);
         let (records, limit) = (VecDeque::new(), query.count("limit"));
-        Ok(Wanted { reader, records, progress, filter, limit, wait: self.wait.min(WAIT_MAX) })
+        Ok(ReadSession { reader, records, cursor_tracker, filter, limit, wait: self.wait.min(WAIT_MAX) })
     }
 
     /// Returns the cluster time, as Unix time in milliseconds.
@@ -272,28 +286,28 @@ impl Search {
     }
 
     /// Waits before a retry. Returns false if the broker is stopping.
-    pub(super) async fn pause(&self) -> bool {
+    pub(super) async fn backoff(&self) -> bool {
         tokio::select! {
-            () = tokio::time::sleep(PAUSE) => true,
+            () = tokio::time::sleep(RETRY_BACKOFF) => true,
             () = self.api.stopping() => false,
         }
     }
 
     /// Replaces a `latest` start position with the timestamp `ms`, so that a retry does not miss the records
     /// written since the first attempt.
-    pub(super) fn begin_at(&mut self, ms: i64) {
-        if let Start::At(Place::Latest) = self.start {
-            self.start = Start::At(Place::Time(ms));
+    pub(super) fn pin_start_time(&mut self, ms: i64) {
+        if let StartPosition::At(Place::Latest) = self.start {
+            self.start = StartPosition::At(Place::Time(ms));
         }
     }
 }
 
 /// Counts one record against the limit. Returns true if the limit has been reached.
-pub(super) fn is_last(left: &mut Option<usize>) -> bool {
-    if let Some(left) = left {
-        *left = left.saturating_sub(1);
+pub(super) fn count_toward_limit(remaining: &mut Option<usize>) -> bool {
+    if let Some(remaining) = remaining {
+        *remaining = remaining.saturating_sub(1);
     }
-    *left == Some(0)
+    *remaining == Some(0)
 }
 
 #[cfg(test)]
@@ -301,8 +315,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_not_found_inside_of_a_longer_one() {
-        let found = |text: &str, wanted: &str| has(text.as_bytes(), wanted.as_bytes());
+    fn number_does_not_match_inside_longer_number() {
+        let found = |text: &str, needle: &str| contains_term(text.as_bytes(), needle.as_bytes());
         for text in ["4711", "{\"order\":4711}", "47110, 4711", "order-4711b"] {
             assert!(found(text, "4711"), "{text}");
         }

@@ -1,25 +1,25 @@
 //! Browser sessions: login and logout with an `HttpOnly` cookie, and the current user's permissions.
 
-use api::{ADMIN, Api, LoginByPassword, RequestContext, ResourceKind, Right};
+use api::{ADMIN_ROLE, AclOperation, Api, PasswordLoginRequest, RequestContext, ResourceKind};
 use http::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
 use super::rules;
 use crate::problem::Problem;
-use crate::request::{Call, SESSION};
+use crate::request::{HttpRequest, SESSION_COOKIE};
 
 operations! {
-    "GET /api/v1/session" "Get the current user and whether authentication is required" => new(show);
-    "GET /api/v1/session/rights" "Get the current user's permissions" => new(rights), parameters(ABOUT);
-    "POST /api/v1/session" "Log in and receive a session cookie" => taking(create);
-    "DELETE /api/v1/session" "Log out and clear the session cookie" => new(delete);
+    "GET /api/v1/session" "Get the current user and whether authentication is required" => new(get_session);
+    "GET /api/v1/session/rights" "Get the current user's permissions" => new(get_permissions), parameters(RESOURCE_PARAMETERS);
+    "POST /api/v1/session" "Log in and receive a session cookie" => with_json_body(log_in);
+    "DELETE /api/v1/session" "Log out and clear the session cookie" => new(log_out);
 }
 
-const ABOUT: &[Parameter] = &[
+const RESOURCE_PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "resource",
         "The resource type: cluster, topic (default), group, subscription or transactional-id",
@@ -33,16 +33,17 @@ const ABOUT: &[Parameter] = &[
 /// The current user's permissions on a resource.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Rights")]
-struct Rights {
+struct PermissionList {
     /// A subset of read, write, create, delete, alter and describe.
     rights: Vec<&'static str>,
 }
 
-async fn rights(asked: Asked) -> Result<Answered<Rights>, Problem> {
-    let resource = asked.query.text("resource").unwrap_or(ResourceKind::Topic.name());
-    let kind = rules::kind(resource)?;
-    let found = asked.api.own_rights(&asked.context, kind, asked.query.text("name").unwrap_or_default())?;
-    Ok(Rights { rights: found.into_iter().map(Right::name).collect() }.into())
+async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, Problem> {
+    let resource = req.query.text("resource").unwrap_or(ResourceKind::Topic.name());
+    let kind = rules::parse_resource_kind(resource)?;
+    let permissions =
+        req.api.list_own_permissions(&req.context, kind, req.query.text("name").unwrap_or_default())?;
+    Ok(PermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())
 }
 
 /// Login credentials.
@@ -69,40 +70,42 @@ struct Session {
 }
 
 /// Returns true if the browser uses HTTPS, either directly or through a proxy that terminates TLS.
-fn is_safe(call: &Call) -> bool {
-    let origin = call.head.headers.get(header::ORIGIN);
-    call.is_private() || origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"))
+fn is_https(request: &HttpRequest) -> bool {
+    let origin = request.head.headers.get(header::ORIGIN);
+    request.is_encrypted() || origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"))
 }
 
 /// Builds a response that sets the session cookie, or clears it if `value` is empty.
-fn with_cookie(session: Session, value: &str, is_safe: bool) -> Answered<Session> {
-    let lasts = if value.is_empty() { 0 } else { 12 * 3_600 };
-    let secure = if is_safe { "; Secure" } else { "" };
-    let cookie = format!("{SESSION}={value}; Path=/; Max-Age={lasts}; HttpOnly; SameSite=Strict{secure}");
-    Answered { status: StatusCode::OK, header: Some((header::SET_COOKIE, cookie)), body: session }
+fn with_cookie(session: Session, value: &str, is_https: bool) -> JsonResponse<Session> {
+    let max_age_secs = if value.is_empty() { 0 } else { 12 * 3_600 };
+    let secure = if is_https { "; Secure" } else { "" };
+    let cookie = format!(
+        "{SESSION_COOKIE}={value}; Path=/; Max-Age={max_age_secs}; HttpOnly; SameSite=Strict{secure}"
+    );
+    JsonResponse { status: StatusCode::OK, header: Some((header::SET_COOKIE, cookie)), body: session }
 }
 
-fn session(api: &Api, context: &RequestContext) -> Result<Session, ApiError> {
-    let (secured, user) = (api.is_secured(), api.who_am_i(context)?);
-    let admin = !secured || user.roles.iter().any(|role| role == ADMIN);
+fn current_session(api: &Api, context: &RequestContext) -> Result<Session, ApiError> {
+    let (secured, user) = (api.is_security_enabled(), api.who_am_i(context)?);
+    let admin = !secured || user.roles.iter().any(|role| role == ADMIN_ROLE);
     Ok(Session { secured, user: Some(user.name).filter(|name| !name.is_empty()), roles: user.roles, admin })
 }
 
-async fn show(asked: Asked) -> Result<Answered<Session>, Problem> {
-    Ok(session(&asked.api, &asked.context)?.into())
+async fn get_session(req: RestRequest) -> Result<JsonResponse<Session>, Problem> {
+    Ok(current_session(&req.api, &req.context)?.into())
 }
 
-async fn create(asked: Asked, Login { user, password }: Login) -> Result<Answered<Session>, Problem> {
-    let (is_private, host) = (asked.call.hides_passwords(), Some(asked.call.from()));
-    let login = LoginByPassword { user, password, is_private, host };
-    let (principal, cookie) = asked.api.log_in(login).await?;
-    let context = RequestContext { principal, ..asked.context.clone() };
-    Ok(with_cookie(session(&asked.api, &context)?, &cookie, is_safe(&asked.call)))
+async fn log_in(req: RestRequest, Login { user, password }: Login) -> Result<JsonResponse<Session>, Problem> {
+    let (is_private, host) = (req.http_request.is_safe_for_passwords(), Some(req.http_request.client_ip()));
+    let login = PasswordLoginRequest { user, password, is_private, host };
+    let (principal, cookie) = req.api.log_in(login).await?;
+    let context = RequestContext { principal, ..req.context.clone() };
+    Ok(with_cookie(current_session(&req.api, &context)?, &cookie, is_https(&req.http_request)))
 }
 
-async fn delete(asked: Asked) -> Result<Answered<Session>, Problem> {
-    asked.api.log_out(&asked.context).await?;
-    let secured = asked.api.is_secured();
-    let nobody = Session { secured, user: None, roles: Vec::new(), admin: !secured };
-    Ok(with_cookie(nobody, "", is_safe(&asked.call)))
+async fn log_out(req: RestRequest) -> Result<JsonResponse<Session>, Problem> {
+    req.api.log_out(&req.context).await?;
+    let secured = req.api.is_security_enabled();
+    let anonymous = Session { secured, user: None, roles: Vec::new(), admin: !secured };
+    Ok(with_cookie(anonymous, "", is_https(&req.http_request)))
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{Api, RequestContext, TopicChanges, TopicDescription, WantedTopics, filter_of};
+use api::{Api, RequestContext, RequestedSubscription, TopicDescription, TopicWatcher, parse_filter};
 use engine::runtime::BoxStream;
 use futures::FutureExt as _;
 use http::{HeaderValue, StatusCode, header};
@@ -22,31 +22,31 @@ use wire::ids::{MemberEpoch, TopicPartition};
 use wire::place::Place;
 use wire::topic_pattern::TopicPattern;
 
-use super::cursor::{Cursor, Progress};
-use super::frames::{FromBroker, FromClient, Named, Socket, acknowledged};
-use super::left_out::LeftOut;
-use super::member::{self, Acks, Membership};
-use super::operation::{Asked, Content, WITHIN, operations};
+use super::cursor::{Cursor, CursorTracker};
+use super::frames::{ClientMessage, ClientMessageId, ServerMessage, ServerSocket, parse_ack};
+use super::left_out::FilteredOffsets;
+use super::member::{self, Membership, PendingAcks};
+use super::operation::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
 use super::query::Parameter;
-use super::reader::{Reader, Reading, Start};
+use super::reader::{ReadEvent, Reader, StartPosition};
 use super::record::Record;
-use super::writes::Writes;
+use super::writes::SocketProducer;
 use super::{body, lookup, search};
-use crate::answer::Answer;
+use crate::answer::HttpResponse;
 use crate::problem::Problem;
 
 const PROTOCOL: &str = "altair.v1";
 /// How often to check for new topics and partitions.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the client is pinged. It is disconnected after `CLIENT_IDLE_TIMEOUT` of silence, which is long
 /// because a client that is processing records does not read pings.
-const PING_EVERY: Duration = Duration::from_secs(10);
-const SILENT_FOR: Duration = Duration::from_secs(5 * 60);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Limit on the cursor size. A client without a group resumes by passing a cursor with every partition in the
 /// URL, and a request head is limited to 64 KiB.
-const ID_BYTES_MAX: usize = 40 << 10;
+const MAX_CURSOR_BYTES: usize = 40 << 10;
 /// Time allowed for finishing the client's pending writes when the socket closes.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+const WRITE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PARAMETERS: &[Parameter] = &[
     Parameter::text("topic", "A topic to read; can be repeated").repeated(),
@@ -75,103 +75,108 @@ const HEADERS: &[Parameter] = &[Parameter::text("Last-Event-ID", "Same as the la
 
 operations! {
     "GET /ws/v1/consume" "Open a WebSocket to consume, acknowledge and produce records"
-        => free(consume), parameters(PARAMETERS), headers(HEADERS),
-        answers(StatusCode::SWITCHING_PROTOCOLS, Content::json::<FromBroker>());
+        => raw(consume), parameters(PARAMETERS), headers(HEADERS),
+        responds_with(StatusCode::SWITCHING_PROTOCOLS, BodySchema::json::<ServerMessage>());
 }
 
 /// The subscription and state of one WebSocket connection.
-struct Session {
+struct SocketSession {
     api: Api,
     context: RequestContext,
     topics: Vec<String>,
     pattern: Option<TopicPattern>,
-    start: Start,
+    start: StartPosition,
     membership: Option<Membership>,
     reader: Reader,
-    changes: TopicChanges,
+    changes: TopicWatcher,
     /// Set while a scan for new partitions is due or must be retried.
-    is_behind: bool,
+    needs_partition_scan: bool,
     /// The position after the last record sent. Used only for clients without a group.
-    progress: Progress,
+    cursor_tracker: CursorTracker,
     /// The partitions that the member owns, each with the epoch in which it was assigned.
     owned: BTreeMap<TopicPartition, MemberEpoch>,
-    left_out: LeftOut,
+    filtered_offsets: FilteredOffsets,
     /// Errors from committing the client's acknowledgements.
-    refused: mpsc::Receiver<ApiError>,
-    writes: Writes,
+    commit_errors: mpsc::Receiver<ApiError>,
+    producer: SocketProducer,
 }
 
 /// The supported WebSocket protocol version (RFC 6455).
-const VERSION: &str = "13";
+const WEBSOCKET_VERSION: &str = "13";
 
-async fn consume(asked: Asked) -> Result<Answer, Problem> {
-    let session = Session::open(&asked).await?;
-    let headers = &asked.call.head.headers;
-    let is_spoken = headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == VERSION);
-    let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_spoken);
+async fn consume(req: RestRequest) -> Result<HttpResponse, Problem> {
+    let session = SocketSession::open(&req).await?;
+    let headers = &req.http_request.head.headers;
+    let is_supported_version =
+        headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == WEBSOCKET_VERSION);
+    let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_supported_version);
     let accept = key.map(|key| derive_accept_key(key.as_bytes()));
-    let protocols = asked.header(header::SEC_WEBSOCKET_PROTOCOL.as_str()).unwrap_or_default();
-    let is_ours = protocols.split(',').any(|protocol| protocol.trim() == PROTOCOL);
+    let protocols = req.header(header::SEC_WEBSOCKET_PROTOCOL.as_str()).unwrap_or_default();
+    let offers_our_protocol = protocols.split(',').any(|protocol| protocol.trim() == PROTOCOL);
     let Some(accept) = accept.and_then(|accept| HeaderValue::from_str(&accept).ok()) else {
         let problem = Problem::invalid(
             "this endpoint requires a WebSocket upgrade",
             "connect with a WebSocket client (protocol version 13)",
         );
-        let mut answer = problem.with_status(StatusCode::UPGRADE_REQUIRED).answer();
-        answer.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
-        return Ok(answer);
+        let mut response = problem.with_status(StatusCode::UPGRADE_REQUIRED).to_response();
+        response
+            .headers_mut()
+            .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(WEBSOCKET_VERSION));
+        return Ok(response);
     };
-    let mut answer = asked.call.upgrade("websocket", |stream, stop| talk(session, stream, stop).boxed());
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let headers = answer.headers_mut();
+    let mut response =
+        req.http_request.upgrade("websocket", |stream, stop| run_socket(session, stream, stop).boxed());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let headers = response.headers_mut();
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-        if is_ours {
+        if offers_our_protocol {
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Serves a WebSocket until either side closes it.
-async fn talk(mut session: Session, stream: BoxStream, stop: CancellationToken) {
-    let mut socket = Socket::new(stream).await;
-    let (place, mut places) = watch::channel(None);
+async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: CancellationToken) {
+    let mut socket = ServerSocket::new(stream).await;
+    let (member_tx, mut member_rx) = watch::channel(None);
     let membership = session.membership.clone();
     // Heartbeats continue while the client is slow to read its records.
-    let keeping = async {
+    let membership_task = async {
         match &membership {
-            Some(membership) => membership.keep(&place).await,
+            Some(membership) => membership.run(&member_tx).await,
             None => std::future::pending().await,
         }
     };
-    let ended = tokio::select! {
-        ended = session.serve(&mut socket, &mut places) => ended,
-        error = keeping => socket.tell(Err(error.into())).await,
+    let outcome = tokio::select! {
+        outcome = session.serve(&mut socket, &mut member_rx) => outcome,
+        error = membership_task => socket.report_error(Err(error.into())).await,
         () = stop.cancelled() => Ok(()),
     };
     // Ignore the error, because it can no longer be reported to the client.
-    drop(session.pass_over());
-    let me = places.borrow().as_ref().map(|place: &member::Place| place.me.clone());
+    drop(session.skip_filtered());
+    let identity =
+        member_rx.borrow().as_ref().map(|member_state: &member::MemberState| member_state.identity.clone());
     // Finish the writes and commits that the client sent before the socket closed.
     let writing = async {
-        while let Some(answers) = session.writes.next().await {
-            drop(socket.answer(answers).await);
+        while let Some(results) = session.producer.next().await {
+            drop(socket.send_produce_results(results).await);
         }
     };
     let leaving = async {
         let Some(membership) = &membership else { return };
-        if let Some(me) = me {
-            membership.commit(&me).await;
+        if let Some(identity) = identity {
+            membership.commit(&identity).await;
         }
         membership.leave().await;
     };
-    let (_, ()) = tokio::join!(tokio::time::timeout(WRITTEN_WITHIN, writing), leaving);
-    socket.close(&ended).await;
+    let (_, ()) = tokio::join!(tokio::time::timeout(WRITE_DRAIN_TIMEOUT, writing), leaving);
+    socket.close(&outcome).await;
 }
 
-impl Session {
-    async fn open(asked: &Asked) -> Result<Self, Problem> {
-        let (query, api, context) = (&asked.query, asked.api.clone(), asked.context.clone());
+impl SocketSession {
+    async fn open(req: &RestRequest) -> Result<Self, Problem> {
+        let (query, api, context) = (&req.query, req.api.clone(), req.context.clone());
         let topics: Vec<String> = query.all("topic").map(str::to_owned).collect();
         let pattern = query.text("pattern").map(TopicPattern::parse).transpose()?;
         if topics.is_empty() && pattern.is_none() {
@@ -180,24 +185,24 @@ impl Session {
                 "add ?topic=orders or ?pattern=orders.* to the URL",
             ));
         }
-        let (acks, refused) = Acks::new();
+        let (acks, commit_errors) = PendingAcks::new();
         let membership = query.text("group").map(|group| Membership {
             api: api.clone(),
             context: context.clone(),
             group: group.to_owned(),
             id: api.new_member_id().to_string(),
-            wanted: WantedTopics {
+            subscription: RequestedSubscription {
                 topics: topics.clone(),
                 patterns: pattern.iter().map(ToString::to_string).collect(),
             },
             acks,
         });
-        let usual = if membership.is_some() { Place::Earliest } else { Place::Latest };
-        let last = asked.header("last-event-id").or(query.text("last_event_id"));
-        let start = search::start(last, query.text("from"), usual)?;
-        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.topic_changes());
-        reader.filter = filter_of(query.text("filter").unwrap_or_default())?;
-        let writes = Writes::new(api.clone(), context.clone());
+        let default_position = if membership.is_some() { Place::Earliest } else { Place::Latest };
+        let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
+        let start = search::parse_start(last_event_id, query.text("from"), default_position)?;
+        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.watch_topics());
+        reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
+        let producer = SocketProducer::request(api.clone(), context.clone());
         let mut session = Self {
             api,
             context,
@@ -207,176 +212,178 @@ impl Session {
             membership,
             reader,
             changes,
-            is_behind: false,
-            progress: Progress::new(Cursor::default()),
+            needs_partition_scan: false,
+            cursor_tracker: CursorTracker::new(Cursor::default()),
             owned: BTreeMap::new(),
-            left_out: LeftOut::default(),
-            refused,
-            writes,
+            filtered_offsets: FilteredOffsets::default(),
+            commit_errors,
+            producer,
         };
         for topic in &session.topics {
-            lookup::topic(&session.api, &session.context, topic).await?;
+            lookup::find_topic(&session.api, &session.context, topic).await?;
         }
         if session.membership.is_none() {
             let start = session.start.clone();
-            session.look_for_partitions(&start).await?;
-            session.progress = Progress::new(session.reader.cursor());
+            session.add_new_partitions(&start).await?;
+            session.cursor_tracker = CursorTracker::new(session.reader.cursor());
         }
         Ok(session)
     }
 
     /// Starts reading the subscribed partitions that are not being read yet.
-    async fn look_for_partitions(&mut self, start: &Start) -> Result<(), Problem> {
-        let context = self.context.until(Instant::now() + WITHIN);
-        let all = match &self.pattern {
+    async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), Problem> {
+        let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+        let topics = match &self.pattern {
             Some(_) => self.api.describe_topics(&context, &[])?,
             None => self.api.describe_topics(&context, &self.topics)?,
         };
-        let is_wanted = |topic: &TopicDescription| {
+        let is_subscribed = |topic: &TopicDescription| {
             self.topics.contains(&topic.name)
                 || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(&topic.name))
                     && self.api.may_read(&context, &topic.name)
         };
-        let all: Vec<TopicDescription> =
-            all.into_iter().filter_map(|named| named.result.ok()).filter(is_wanted).collect();
-        if id_bytes(&all) > ID_BYTES_MAX {
-            let message = format!("too many topics ({}) to read without a consumer group", all.len());
+        let topics: Vec<TopicDescription> =
+            topics.into_iter().filter_map(|named| named.result.ok()).filter(is_subscribed).collect();
+        if estimate_cursor_bytes(&topics) > MAX_CURSOR_BYTES {
+            let message = format!("too many topics ({}) to read without a consumer group", topics.len());
             return Err(Problem::invalid(
                 message,
                 "subscribe to fewer topics, or open the socket with ?group=…",
             ));
         }
-        let mut fresh = Vec::new();
-        for topic in &all {
-            fresh.extend(search::partitions_of(topic)?.into_iter().filter(|at| !self.reader.reads(at)));
+        let mut new_partitions = Vec::new();
+        for topic in &topics {
+            new_partitions
+                .extend(search::partitions_of(topic)?.into_iter().filter(|tp| !self.reader.contains(tp)));
         }
-        if !fresh.is_empty() {
-            self.reader.follow(&fresh, start).await?;
+        if !new_partitions.is_empty() {
+            self.reader.follow(&new_partitions, start).await?;
         }
         Ok(())
     }
 
     /// Starts reading new partitions, and retries a member's partitions whose start offset could not be
     /// resolved before.
-    async fn look_again(&mut self, place: Option<member::Place>) -> Result<(), Problem> {
-        self.pass_over()?;
+    async fn refresh_partitions(&mut self, member_state: Option<member::MemberState>) -> Result<(), Problem> {
+        self.skip_filtered()?;
         if self.membership.is_some() {
-            return self.take_place(place).await;
+            return self.apply_assignment(member_state).await;
         }
-        self.is_behind |= self.changes.next().now_or_never().is_some();
-        if self.is_behind {
+        self.needs_partition_scan |= self.changes.next().now_or_never().is_some();
+        if self.needs_partition_scan {
             // Partitions created after the socket opened are read from their first record.
-            self.look_for_partitions(&Start::At(Place::Earliest)).await?;
-            self.is_behind = false;
+            self.add_new_partitions(&StartPosition::At(Place::Earliest)).await?;
+            self.needs_partition_scan = false;
         }
         Ok(())
     }
 
     async fn serve(
         &mut self,
-        socket: &mut Socket,
-        places: &mut watch::Receiver<Option<member::Place>>,
+        socket: &mut ServerSocket,
+        member_rx: &mut watch::Receiver<Option<member::MemberState>>,
     ) -> Result<(), SocketError> {
-        let (mut pings, mut heard) = (tokio::time::interval(PING_EVERY), Instant::now());
+        let (mut pings, mut last_received) = (tokio::time::interval(PING_INTERVAL), Instant::now());
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut look_at, mut is_over) = (Instant::now() + LOOK_EVERY, false);
+        let (mut next_refresh, mut is_reader_done) = (Instant::now() + REFRESH_INTERVAL, false);
         loop {
             tokio::select! {
-                said = socket.next(), if self.writes.has_room() => match said {
+                incoming = socket.next(), if self.producer.has_capacity() => match incoming {
                     None | Some(Ok(Message::Close(_))) => return Err(SocketError::ConnectionClosed),
                     Some(Err(error)) => return Err(error),
                     Some(Ok(message)) => {
-                        heard = Instant::now();
-                        if let Some(failed) = self.hear(&message) {
+                        last_received = Instant::now();
+                        if let Some(failed) = self.handle_message(&message) {
                             socket.send(&failed).await?;
                         }
                     }
                 },
-                Some(answers) = self.writes.next() => socket.answer(answers).await?,
-                Some(error) = self.refused.recv() => socket.tell(Err(error.into())).await?,
-                Ok(()) = places.changed(), if self.membership.is_some() => {
-                    let place = places.borrow_and_update().clone();
-                    socket.tell(self.take_place(place).await).await?;
+                Some(results) = self.producer.next() => socket.send_produce_results(results).await?,
+                Some(error) = self.commit_errors.recv() => socket.report_error(Err(error.into())).await?,
+                Ok(()) = member_rx.changed(), if self.membership.is_some() => {
+                    let member_state = member_rx.borrow_and_update().clone();
+                    socket.report_error(self.apply_assignment(member_state).await).await?;
                 }
                 _ = pings.tick() => {
-                    if heard.elapsed() > SILENT_FOR {
+                    if last_received.elapsed() > CLIENT_IDLE_TIMEOUT {
                         return Err(SocketError::ConnectionClosed);
                     }
                     socket.ping().await?;
                 }
-                () = tokio::time::sleep_until(look_at) => {
-                    let place = places.borrow().clone();
-                    socket.tell(self.look_again(place).await).await?;
-                    look_at = Instant::now() + LOOK_EVERY;
+                () = tokio::time::sleep_until(next_refresh) => {
+                    let member_state = member_rx.borrow().clone();
+                    socket.report_error(self.refresh_partitions(member_state).await).await?;
+                    next_refresh = Instant::now() + REFRESH_INTERVAL;
                 }
-                reading = self.reader.next(Instant::now() + LOOK_EVERY), if !is_over => {
-                    let begun = Instant::now();
+                event = self.reader.next(Instant::now() + REFRESH_INTERVAL), if !is_reader_done => {
+                    let started = Instant::now();
                     // The broker is stopping. Keep handling client messages until the socket is closed, which
                     // notifies the client.
-                    is_over = matches!(reading, Ok(Reading::Done));
-                    self.deliver(socket, reading).await?;
+                    is_reader_done = matches!(event, Ok(ReadEvent::Done));
+                    self.deliver(socket, event).await?;
                     // The socket was not read during delivery, so that time does not count as client silence.
-                    heard += begun.elapsed();
+                    last_received += started.elapsed();
                 }
             }
         }
     }
 
     /// Acknowledges filtered-out records on the client's behalf.
-    fn pass_over(&mut self) -> Result<(), Problem> {
+    fn skip_filtered(&mut self) -> Result<(), Problem> {
         if self.reader.filter.is_none() {
             return Ok(());
         }
         let Some(membership) = &self.membership else {
-            self.progress.reach(self.reader.cursor());
+            self.cursor_tracker.advance_to(self.reader.cursor());
             return Ok(());
         };
-        for (of, next) in self.left_out.due(self.reader.positions()) {
-            membership.acks.add(of, next)?;
+        for (tp, next) in self.filtered_offsets.take_committable(self.reader.positions()) {
+            membership.acks.add(tp, next)?;
         }
         Ok(())
     }
 
     async fn deliver(
         &mut self,
-        socket: &mut Socket,
-        reading: Result<Reading, ApiError>,
+        socket: &mut ServerSocket,
+        event: Result<ReadEvent, ApiError>,
     ) -> Result<(), SocketError> {
-        if let Ok(Reading::Records(records)) = &reading {
+        if let Ok(ReadEvent::Records(records)) = &event {
             // Mark all records as sent before sending the first, so that none counts as filtered out if the
             // socket closes in between.
             for record in records.iter().filter(|_| self.reader.filter.is_some()) {
                 let (topic, partition) = (record.topic.to_string(), record.partition.into());
-                self.left_out.sent(TopicPartition { topic, partition }, record.record.offset.0 + 1);
+                self.filtered_offsets
+                    .record_sent(TopicPartition { topic, partition }, record.record.offset.0 + 1);
             }
         }
-        self.tell(socket, reading).await?;
-        socket.tell(self.pass_over()).await
+        self.send_event(socket, event).await?;
+        socket.report_error(self.skip_filtered()).await
     }
 
-    async fn tell(
+    async fn send_event(
         &mut self,
-        socket: &mut Socket,
-        reading: Result<Reading, ApiError>,
+        socket: &mut ServerSocket,
+        event: Result<ReadEvent, ApiError>,
     ) -> Result<(), SocketError> {
-        match reading {
-            Ok(Reading::Records(records)) => {
+        match event {
+            Ok(ReadEvent::Records(records)) => {
                 for record in records {
                     socket.feed(&self.delivery(&record)).await?;
                 }
                 socket.flush().await
             }
-            Ok(Reading::Missed(missed)) => socket.send(&FromBroker::Missed { missed }).await,
-            Ok(Reading::CaughtUp) => {
-                let id = self.membership.is_none().then(|| self.progress.tell(Instant::now()));
-                socket.send(&FromBroker::CaughtUp { caught_up: true, id }).await
+            Ok(ReadEvent::MissedRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
+            Ok(ReadEvent::CaughtUp) => {
+                let id = self.membership.is_none().then(|| self.cursor_tracker.emit(Instant::now()));
+                socket.send(&ServerMessage::CaughtUp { caught_up: true, id }).await
             }
-            Ok(Reading::Idle | Reading::Done) => Ok(()),
+            Ok(ReadEvent::Idle | ReadEvent::Done) => Ok(()),
             Err(error) => {
-                let is_gone = error.code == ErrorCode::UnknownTopic && self.pattern.is_some();
+                let is_deleted = error.code == ErrorCode::UnknownTopic && self.pattern.is_some();
                 // Deleting a topic that was matched only by the pattern is not an error.
-                let is_fine = is_gone && self.missing_topic().is_none();
-                socket.tell(if is_fine { Ok(()) } else { Err(error.into()) }).await
+                let is_expected = is_deleted && self.missing_topic().is_none();
+                socket.report_error(if is_expected { Ok(()) } else { Err(error.into()) }).await
             }
         }
     }
@@ -386,135 +393,145 @@ impl Session {
         if self.topics.is_empty() {
             return None;
         }
-        let context = self.context.until(Instant::now() + WITHIN);
+        let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let named = self.api.describe_topics(&context, &self.topics).ok()?;
         let mut missing = named.into_iter().filter_map(|named| named.result.err());
         missing.find(|error| error.code == ErrorCode::UnknownTopic)
     }
 
-    fn delivery(&mut self, record: &Record) -> FromBroker {
+    fn delivery(&mut self, record: &Record) -> ServerMessage {
         let ack = format!("{}/{}@{}", record.topic, record.partition, record.record.offset);
         let id = if self.membership.is_none() {
-            self.progress.pass(record);
-            self.progress.due(Instant::now())
+            self.cursor_tracker.advance_past(record);
+            self.cursor_tracker.emit_if_due(Instant::now())
         } else {
             None
         };
-        FromBroker::Delivery { message: Box::new(record.into()), ack, id }
+        ServerMessage::Delivery { message: Box::new(record.into()), ack, id }
     }
 
     /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
-    fn hear(&mut self, message: &Message) -> Option<FromBroker> {
+    fn handle_message(&mut self, message: &Message) -> Option<ServerMessage> {
         let text: &[u8] = match message {
             Message::Text(text) => text.as_bytes(),
             Message::Binary(bytes) => bytes,
             _ => return None,
         };
-        let problem = self.take(text).err()?;
-        let id = serde_json::from_slice(text).map_or(Value::Null, |Named { id }| id);
-        Some(FromBroker::failed(&problem, id))
+        let problem = self.handle_request(text).err()?;
+        let id = serde_json::from_slice(text).map_or(Value::Null, |ClientMessageId { id }| id);
+        Some(ServerMessage::failed(&problem, id))
     }
 
     /// Parses and executes an `ack` or `produce` request.
-    fn take(&mut self, text: &[u8]) -> Result<(), Problem> {
-        let said: FromClient = body::read(text)?;
-        if said.ack.is_none() && said.produce.is_none() {
+    fn handle_request(&mut self, text: &[u8]) -> Result<(), Problem> {
+        let request: ClientMessage = body::parse(text)?;
+        if request.ack.is_none() && request.produce.is_none() {
             return Err(Problem::invalid(
                 "the message contains neither ack nor produce",
                 r#"send {"ack": "orders/3@4711"} or {"produce": {…}}"#,
             ));
         }
-        if let Some(ack) = &said.ack {
-            let (of, offset) = acknowledged(ack)?;
+        if let Some(ack) = &request.ack {
+            let (tp, offset) = parse_ack(ack)?;
             let Some(membership) = &self.membership else {
                 return Err(Problem::invalid(
                     "acknowledgements require a consumer group",
                     "open the socket with ?group=…",
                 ));
             };
-            if self.reader.is_beyond_end(&of, offset) {
+            if self.reader.is_beyond_end(&tp, offset) {
                 let message = format!(
                     "cannot acknowledge offset {offset}: it is beyond the end of {}/{}",
-                    of.topic, of.partition
+                    tp.topic, tp.partition
                 );
                 return Err(Problem::invalid(message, "send the ack value exactly as delivered"));
             }
-            self.left_out.acknowledged(&of, offset.saturating_add(1));
-            membership.acks.add(of, offset.saturating_add(1))?;
+            self.filtered_offsets.record_ack(&tp, offset.saturating_add(1));
+            membership.acks.add(tp, offset.saturating_add(1))?;
         }
-        if let Some(new) = said.produce {
-            self.writes.push(new, said.id, text.len())?;
+        if let Some(new_record) = request.produce {
+            self.producer.push(new_record, request.id, text.len())?;
         }
         Ok(())
     }
 
     /// Updates the reader so that it reads exactly the partitions that the group assigned.
-    async fn take_place(&mut self, place: Option<member::Place>) -> Result<(), Problem> {
-        let assignment = place.map(|place| place.assignment).unwrap_or_default();
-        let wanted = if assignment.paused { Vec::new() } else { assignment.partitions };
+    async fn apply_assignment(&mut self, member_state: Option<member::MemberState>) -> Result<(), Problem> {
+        let assignment = member_state.map(|member_state| member_state.assignment).unwrap_or_default();
+        let assigned = if assignment.paused { Vec::new() } else { assignment.partitions };
         let kept: BTreeMap<&TopicPartition, MemberEpoch> =
-            wanted.iter().map(|one| (&one.of, one.since)).collect();
-        let gone: Vec<TopicPartition> = self
+            assigned.iter().map(|partition| (&partition.topic_partition, partition.assigned_epoch)).collect();
+        let revoked: Vec<TopicPartition> = self
             .owned
             .iter()
-            .filter(|(at, since)| kept.get(at) != Some(since))
-            .map(|(at, _)| at.clone())
+            .filter(|(tp, since)| kept.get(tp) != Some(since))
+            .map(|(tp, _)| tp.clone())
             .collect();
-        let mut is_news = false;
-        for at in gone {
-            self.owned.remove(&at);
+        let mut stopped_reading = false;
+        for tp in revoked {
+            self.owned.remove(&tp);
             // If the reader has already dropped the partition, it has also reported the deleted topic.
-            is_news |= self.reader.reads(&at);
-            self.reader.remove(&at);
-            self.left_out.forget(&at);
+            stopped_reading |= self.reader.contains(&tp);
+            self.reader.remove(&tp);
+            self.filtered_offsets.forget(&tp);
         }
-        let mut fresh = Vec::new();
-        for one in wanted {
-            if self.owned.contains_key(&one.of) {
+        let mut new_partitions = Vec::new();
+        for partition in assigned {
+            if self.owned.contains_key(&partition.topic_partition) {
                 continue;
             }
-            let is_whole = one.is_later || matches!(self.start, Start::At(Place::Earliest));
-            if one.committed.is_none() && !is_whole {
-                fresh.push(one);
+            let reads_from_start =
+                partition.is_new_partition || matches!(self.start, StartPosition::At(Place::Earliest));
+            if partition.committed.is_none() && !reads_from_start {
+                new_partitions.push(partition);
                 continue;
             }
             // If the log starts at a later offset, the reader finds it. This way no leader has to respond
             // before the other partitions are read.
-            self.reader.add_at(one.of.clone(), one.committed.map(|next| next.0));
-            self.owned.insert(one.of, one.since);
+            self.reader
+                .add_from_offset(partition.topic_partition.clone(), partition.committed.map(|next| next.0));
+            self.owned.insert(partition.topic_partition, partition.assigned_epoch);
         }
-        if !fresh.is_empty() {
-            let of: Vec<TopicPartition> = fresh.iter().map(|one| one.of.clone()).collect();
-            self.reader.follow(&of, &self.start).await?;
-            self.owned.extend(fresh.into_iter().map(|one| (one.of, one.since)));
+        if !new_partitions.is_empty() {
+            let tps: Vec<TopicPartition> =
+                new_partitions.iter().map(|partition| partition.topic_partition.clone()).collect();
+            self.reader.follow(&tps, &self.start).await?;
+            self.owned.extend(
+                new_partitions
+                    .into_iter()
+                    .map(|partition| (partition.topic_partition, partition.assigned_epoch)),
+            );
         }
-        let missing = if is_news { self.missing_topic() } else { None };
+        let missing = if stopped_reading { self.missing_topic() } else { None };
         missing.map_or(Ok(()), |error| Err(error.into()))
     }
 }
 
 /// Estimates the length of the cursor (a record's `id`) when all of `topics` are read.
-fn id_bytes(topics: &[TopicDescription]) -> usize {
-    const OF_TOPIC: usize = 20;
-    const OF_PARTITION: usize = 17;
-    topics.iter().map(|topic| topic.name.len() + OF_TOPIC + topic.partitions.len() * OF_PARTITION).sum()
+fn estimate_cursor_bytes(topics: &[TopicDescription]) -> usize {
+    const BYTES_PER_TOPIC: usize = 20;
+    const BYTES_PER_PARTITION: usize = 17;
+    topics
+        .iter()
+        .map(|topic| topic.name.len() + BYTES_PER_TOPIC + topic.partitions.len() * BYTES_PER_PARTITION)
+        .sum()
 }
 
 #[cfg(test)]
 mod tests {
     use api::PartitionDescription;
 
-    use super::super::record::TopicMark;
+    use super::super::record::TopicIdPrefix;
     use super::*;
 
     #[test]
-    fn whoever_comes_back_can_name_all_that_was_read() {
+    fn largest_cursor_fits_in_a_request_url() {
         let (mut topics, mut cursor) = (Vec::new(), Cursor::default());
-        while id_bytes(&topics) < ID_BYTES_MAX {
+        while estimate_cursor_bytes(&topics) < MAX_CURSOR_BYTES {
             let name = format!("orders.of.customer.{}", topics.len());
             for partition in 0..12_u32 {
-                let at = TopicPartition { topic: name.clone(), partition: partition.into() };
-                cursor.set(at, Some(TopicMark(u32::MAX)), 9_999_999_999);
+                let tp = TopicPartition { topic: name.clone(), partition: partition.into() };
+                cursor.set(tp, Some(TopicIdPrefix(u32::MAX)), 9_999_999_999);
             }
             let partitions = vec![PartitionDescription::default(); 12];
             topics.push(TopicDescription { name, partitions, ..Default::default() });

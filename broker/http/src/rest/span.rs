@@ -3,38 +3,46 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Fetched;
+use api::FetchResult;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, TopicPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
-use super::record::{Record, TopicMark};
+use super::record::{Record, TopicIdPrefix};
 
 /// The client is notified once a partition has been failing for this long, and again at this interval.
-const TROUBLE_AFTER: Duration = Duration::from_secs(5);
+const ERROR_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The remaining offset range of one partition, and its fetch state.
 #[derive(Debug, Clone)]
-pub(super) struct Span {
+pub(super) struct PartitionRange {
     pub(super) next: u64,
     /// The exclusive end offset; `None` reads indefinitely.
     pub(super) end: Option<u64>,
     pub(super) leader: Option<BrokerId>,
-    pub(super) is_asked: bool,
+    pub(super) is_fetch_in_flight: bool,
     /// When fetches started to fail, or when the failure was last reported.
-    pub(super) trouble: Option<Instant>,
+    pub(super) failing_since: Option<Instant>,
     /// The highest high watermark that a leader has reported.
     pub(super) known_end: Option<u64>,
     /// Whether everything before `next` was read, in this session or an earlier one. If so, records deleted
     /// from `next` onward are reported as missed.
-    pub(super) is_continued: bool,
+    pub(super) is_contiguous: bool,
 }
 
-impl Span {
+impl PartitionRange {
     pub(super) fn new(next: u64, end: Option<u64>) -> Self {
-        Self { next, end, leader: None, is_asked: false, trouble: None, known_end: None, is_continued: false }
+        Self {
+            next,
+            end,
+            leader: None,
+            is_fetch_in_flight: false,
+            failing_since: None,
+            known_end: None,
+            is_contiguous: false,
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -42,32 +50,32 @@ impl Span {
     }
 
     /// Records a fetch error. Returns true if it should be reported to the client now.
-    pub(super) fn note(&mut self, error: &ApiError) -> bool {
-        let is_told = match self.trouble {
-            Some(since) => since.elapsed() >= TROUBLE_AFTER,
+    pub(super) fn record_error(&mut self, error: &ApiError) -> bool {
+        let should_report = match self.failing_since {
+            Some(since) => since.elapsed() >= ERROR_REPORT_INTERVAL,
             None => !error.retriable(),
         };
-        if is_told || self.trouble.is_none() {
-            self.trouble = Some(Instant::now());
+        if should_report || self.failing_since.is_none() {
+            self.failing_since = Some(Instant::now());
         }
-        is_told
+        should_report
     }
 
     /// Decodes the fetched batches and advances past them. `budget` is the number of record bytes that may
     /// still be decoded.
-    pub(super) fn take(
+    pub(super) fn decode_fetched(
         &mut self,
-        at: &TopicPartition,
-        mark: Option<TopicMark>,
-        fetched: &Fetched,
-        left: &mut usize,
+        tp: &TopicPartition,
+        id_prefix: Option<TopicIdPrefix>,
+        fetched: &FetchResult,
+        budget: &mut usize,
     ) -> Result<Vec<Record>, ApiError> {
         self.known_end = self.known_end.max(Some(fetched.high_watermark.0));
-        self.is_continued = true;
-        let topic: Arc<str> = Arc::from(at.topic.as_str());
+        self.is_contiguous = true;
+        let topic: Arc<str> = Arc::from(tp.topic.as_str());
         let mut records: Vec<Record> = Vec::new();
         for batch in &fetched.batches {
-            if *left == 0 {
+            if *budget == 0 {
                 break;
             }
             let decoded = match decode_records(batch, INFLATED_BYTES_MAX) {
@@ -87,8 +95,9 @@ impl Span {
                     continue;
                 }
                 self.next = record.offset.0 + 1;
-                let record = Record { topic: Arc::clone(&topic), mark, partition: at.partition.0, record };
-                *left = left.saturating_sub(record.bytes());
+                let record =
+                    Record { topic: Arc::clone(&topic), id_prefix, partition: tp.partition.0, record };
+                *budget = budget.saturating_sub(record.estimated_size());
                 records.push(record);
             }
             if let Ok(header) = BatchHeader::parse(batch)
@@ -104,17 +113,17 @@ impl Span {
 }
 
 /// Why a fetch failed for some partitions.
-pub(super) enum Trouble {
+pub(super) enum FetchFailure {
     /// Likely to resolve soon, for example during a leader change.
-    Passing,
-    Lasting(ApiError),
+    Transient,
+    Persistent(ApiError),
 }
 
-impl Trouble {
-    pub(super) fn lasting(self) -> Option<ApiError> {
+impl FetchFailure {
+    pub(super) fn into_persistent(self) -> Option<ApiError> {
         match self {
-            Self::Passing => None,
-            Self::Lasting(error) => Some(error),
+            Self::Transient => None,
+            Self::Persistent(error) => Some(error),
         }
     }
 }
@@ -138,12 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn only_so_much_is_taken_at_once_and_a_damaged_batch_hides_none_before_it() {
-        let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let mut span = Span::new(0, None);
-        let mut take = |batches: Vec<Bytes>, mut left: usize| {
+    fn decoding_respects_budget_and_returns_records_before_corrupt_batch() {
+        let tp = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+        let mut range = PartitionRange::new(0, None);
+        let mut decode = |batches: Vec<Bytes>, mut budget: usize| {
             let (high_watermark, log_start, leader_epoch) = (Offset(9), Offset(0), LeaderEpoch(1));
-            let fetched = Fetched {
+            let fetched = FetchResult {
                 batches: batches.into(),
                 aborted: Vec::new(),
                 high_watermark,
@@ -151,12 +160,12 @@ mod tests {
                 log_start,
                 leader_epoch,
             };
-            let records = span.take(&at, None, &fetched, &mut left)?;
+            let records = range.decode_fetched(&tp, None, &fetched, &mut budget)?;
             Ok::<_, ApiError>(records.iter().map(|record| record.record.offset.0).collect::<Vec<_>>())
         };
-        let damaged = batch(2).slice(..70);
-        assert_eq!(take(vec![batch(0), batch(1)], 1), Ok(vec![0]));
-        assert_eq!(take(vec![batch(1), damaged.clone()], usize::MAX), Ok(vec![1]));
-        assert!(take(vec![damaged], usize::MAX).is_err());
+        let corrupt = batch(2).slice(..70);
+        assert_eq!(decode(vec![batch(0), batch(1)], 1), Ok(vec![0]));
+        assert_eq!(decode(vec![batch(1), corrupt.clone()], usize::MAX), Ok(vec![1]));
+        assert!(decode(vec![corrupt], usize::MAX).is_err());
     }
 }

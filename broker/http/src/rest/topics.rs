@@ -16,17 +16,17 @@ use wire::topic_label::Selector;
 use wire::topic_pattern::TopicPattern;
 
 use super::lookup::{self, millis};
-use super::operation::{Answered, Asked, operations};
-use super::query::{DRY_RUN, Parameter, shown};
+use super::operation::{JsonResponse, RestRequest, operations};
+use super::query::{DRY_RUN, Parameter, quote_input};
 use crate::document::document;
 use crate::problem::Problem;
 
 /// How long topic creation waits for the partitions to become writable.
-const READY_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default number of topics per page.
-const PAGE: usize = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 1_000;
 
-const LIST: &[Parameter] = &[
+const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "name",
         "A substring of the name, or a pattern: `orders.*` matches one more name segment, `orders.>` \
@@ -41,7 +41,7 @@ const LIST: &[Parameter] = &[
     Parameter::number("limit", (1, 10_000), "Maximum number of topics (default: 1000)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
-const UNDELETE: &[Parameter] = &[
+const UNDELETE_PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "id",
         "The topic ID, if several deleted topics had this name (default: the most recently deleted)",
@@ -51,15 +51,15 @@ const UNDELETE: &[Parameter] = &[
 ];
 
 operations! {
-    "GET /api/v1/topics" "List topics by name" => new(list), parameters(LIST);
-    "POST /api/v1/topics" "Create a topic" => taking(create), succeeds_with(StatusCode::CREATED);
+    "GET /api/v1/topics" "List topics by name" => new(list), parameters(LIST_PARAMETERS);
+    "POST /api/v1/topics" "Create a topic" => with_json_body(create), succeeds_with(StatusCode::CREATED);
     "GET /api/v1/topics/{topic}" "Describe a topic and its partitions" => new(describe);
-    "PATCH /api/v1/topics/{topic}" "Update a topic's settings or add partitions" => taking(update);
+    "PATCH /api/v1/topics/{topic}" "Update a topic's settings or add partitions" => with_json_body(update);
     "DELETE /api/v1/topics/{topic}" "Delete a topic and its records" => new(delete), parameters(DRY_RUN);
-    "GET /api/v1/deleted-topics" "List deleted topics that can be restored" => new(deleted);
+    "GET /api/v1/deleted-topics" "List deleted topics that can be restored" => new(list_deleted);
     "POST /api/v1/topics/{topic}/undelete"
         "Restore a deleted topic with its records and committed offsets"
-        => new(undelete), parameters(UNDELETE);
+        => new(undelete), parameters(UNDELETE_PARAMETERS);
 }
 
 /// A page of topics, sorted by name.
@@ -144,22 +144,23 @@ document! {
 }
 
 impl Topic {
-    fn changed(changed: CreatedTopic, dry_run: bool) -> Self {
-        let ready_ms = changed.ready.map(millis);
-        let topic = Self { warnings: changed.warnings, ready_ms, dry_run, ..Self::from(changed.topic) };
+    fn from_change(from_change: CreatedTopic, dry_run: bool) -> Self {
+        let ready_ms = from_change.ready_after.map(millis);
+        let topic =
+            Self { warnings: from_change.warnings, ready_ms, dry_run, ..Self::from(from_change.topic) };
         // A dry run has no leaders yet, so do not report them as missing.
         if dry_run { Self { status: "not changed".to_owned(), ..topic } } else { topic }
     }
 
     /// Fills in the offsets and sizes that the partition leaders report.
-    fn fill(&mut self, replicas: &[ReplicaDescription]) {
+    fn add_leader_stats(&mut self, replicas: &[ReplicaDescription]) {
         for partition in &mut self.partitions {
-            let leads = |replica: &&ReplicaDescription| {
-                replica.of.partition.0 == partition.partition
+            let is_leader = |replica: &&ReplicaDescription| {
+                replica.topic_partition.partition.0 == partition.partition
                     && Some(replica.broker.0) == partition.leader
                     && replica.error.is_empty()
             };
-            if let Some(leader) = replicas.iter().find(leads) {
+            if let Some(leader) = replicas.iter().find(is_leader) {
                 partition.log_start_offset = Some(leader.log_start.0);
                 partition.high_watermark = Some(leader.high_watermark.0);
                 partition.size_bytes = Some(leader.size_bytes);
@@ -185,7 +186,7 @@ impl Setting {
         match self {
             Self::Text(text) => text,
             Self::Number(number) => number.to_string(),
-            Self::Share(share) => share.to_string(),
+            Self::Share(ratio) => ratio.to_string(),
         }
     }
 }
@@ -245,51 +246,51 @@ struct DeletedTopic {
     removed_after_ms: u64,
 }
 
-async fn list(asked: Asked) -> Result<Answered<Topics>, Problem> {
-    let name = asked.query.text("name").unwrap_or_default();
+async fn list(req: RestRequest) -> Result<JsonResponse<Topics>, Problem> {
+    let name = req.query.text("name").unwrap_or_default();
     let pattern = TopicPattern::is_pattern(name).then(|| TopicPattern::parse(name)).transpose()?;
-    let labels = asked.query.all("label").map(Selector::parse).collect::<Result<Vec<_>, _>>()?;
-    let all = asked.api.describe_topics(&asked.context, &[])?;
-    let fits = |topic: &TopicDescription| match &pattern {
+    let labels = req.query.all("label").map(Selector::parse).collect::<Result<Vec<_>, _>>()?;
+    let all = req.api.describe_topics(&req.context, &[])?;
+    let name_matches = |topic: &TopicDescription| match &pattern {
         Some(pattern) => pattern.matches(&topic.name),
         None => topic.name.contains(name),
     };
-    let found: Vec<TopicDescription> = all
+    let matching: Vec<TopicDescription> = all
         .into_iter()
         .filter_map(|named| named.result.ok())
-        .filter(fits)
+        .filter(name_matches)
         .filter(|topic| labels.iter().all(|label| label.matches(&topic.labels)))
         .collect();
-    let (found, next) = asked.query.page(PAGE, found, |topic| &topic.name);
-    Ok(Topics { topics: found.into_iter().map(Topic::from).collect(), next }.into())
+    let (matching, next) = req.query.paginate(DEFAULT_PAGE_SIZE, matching, |topic| &topic.name);
+    Ok(Topics { topics: matching.into_iter().map(Topic::from).collect(), next }.into())
 }
 
-async fn create(asked: Asked, new: NewTopic) -> Result<Answered<Topic>, Problem> {
-    let dry_run = new.dry_run.unwrap_or(false);
-    let config = new.config.unwrap_or_default().into_iter();
+async fn create(req: RestRequest, body: NewTopic) -> Result<JsonResponse<Topic>, Problem> {
+    let dry_run = body.dry_run.unwrap_or(false);
+    let config = body.config.unwrap_or_default().into_iter();
     let request = CreateTopicRequest {
-        name: new.name,
-        partitions: new.partitions.map_or(0, NonZeroU32::get),
-        replication_factor: new.replication_factor.map_or(0, NonZeroU32::get),
+        name: body.name,
+        partitions: body.partitions.map_or(0, NonZeroU32::get),
+        replication_factor: body.replication_factor.map_or(0, NonZeroU32::get),
         config: config.map(|(key, value)| (key, value.into_text())).collect(),
-        labels: new.labels.unwrap_or_default(),
-        protected: new.protected.unwrap_or(false),
+        labels: body.labels.unwrap_or_default(),
+        protected: body.protected.unwrap_or(false),
         dry_run,
-        wait: Some(READY_WITHIN),
+        wait: Some(READY_TIMEOUT),
     };
-    let topic = Topic::changed(asked.api.create_topic(&asked.context, request).await?, dry_run);
-    Ok(Answered::created(format!("/api/v1/topics/{}", topic.name), topic))
+    let topic = Topic::from_change(req.api.create_topic(&req.context, request).await?, dry_run);
+    Ok(JsonResponse::created(format!("/api/v1/topics/{}", topic.name), topic))
 }
 
-async fn describe(asked: Asked) -> Result<Answered<Topic>, Problem> {
-    let name = asked.parameter("topic");
-    let mut topic = Topic::from(lookup::topic(&asked.api, &asked.context, &name).await?);
+async fn describe(req: RestRequest) -> Result<JsonResponse<Topic>, Problem> {
+    let name = req.path_param("topic");
+    let mut topic = Topic::from(lookup::find_topic(&req.api, &req.context, &name).await?);
     let request = DescribePartitionsRequest { topic: Some(name), ..Default::default() };
-    topic.fill(&asked.api.describe_partitions(&asked.context, request).await?);
+    topic.add_leader_stats(&req.api.describe_partitions(&req.context, request).await?);
     Ok(topic.into())
 }
 
-async fn update(asked: Asked, change: TopicChange) -> Result<Answered<Topic>, Problem> {
+async fn update(req: RestRequest, change: TopicChange) -> Result<JsonResponse<Topic>, Problem> {
     let dry_run = change.dry_run.unwrap_or(false);
     let (mut set, mut reset) = (BTreeMap::new(), Vec::new());
     for (key, value) in change.config.unwrap_or_default() {
@@ -298,8 +299,8 @@ async fn update(asked: Asked, change: TopicChange) -> Result<Answered<Topic>, Pr
             None => reset.push(key),
         }
     }
-    let name = asked.parameter("topic");
-    lookup::topic(&asked.api, &asked.context, &name).await?;
+    let name = req.path_param("topic");
+    lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = UpdateTopicRequest {
         name,
         partitions: change.partitions.map_or(0, NonZeroU32::get),
@@ -309,8 +310,8 @@ async fn update(asked: Asked, change: TopicChange) -> Result<Answered<Topic>, Pr
         protected: change.protected,
         dry_run,
     };
-    let changed = asked.api.update_topic(&asked.context, request).await?;
-    Ok(Topic::changed(changed, dry_run).into())
+    let changed = req.api.update_topic(&req.context, request).await?;
+    Ok(Topic::from_change(changed, dry_run).into())
 }
 
 /// The deleted topics that can be restored.
@@ -332,36 +333,36 @@ document! {
         deleted_ms: i64 = deleted.deleted_ms,
         /// When the data will be removed, as Unix time in milliseconds. It is removed earlier if a disk runs
         /// low on space.
-        removed_ms: i64 = deleted.removed_ms,
+        removed_ms: i64 = deleted.purge_at_ms,
         /// Time remaining until the data is removed, in milliseconds.
-        left_ms: u64 = deleted.left_ms,
+        left_ms: u64 = deleted.remaining_ms,
         /// User-defined labels.
         labels: BTreeMap<String, String> = deleted.topic.labels,
     }
 }
 
-async fn deleted(asked: Asked) -> Result<Answered<DeletedTopics>, Problem> {
-    let topics = asked.api.deleted_topics(&asked.context)?.into_iter().map(Restorable::from).collect();
+async fn list_deleted(req: RestRequest) -> Result<JsonResponse<DeletedTopics>, Problem> {
+    let topics = req.api.deleted_topics(&req.context)?.into_iter().map(Restorable::from).collect();
     Ok(DeletedTopics { topics }.into())
 }
 
-async fn undelete(asked: Asked) -> Result<Answered<Topic>, Problem> {
-    let (name, dry_run) = (asked.parameter("topic"), asked.query.flag("dry_run"));
-    let id = asked.query.text("id").map(topic_id).transpose()?;
-    let new_name = asked.query.text("as").map(str::to_owned);
+async fn undelete(req: RestRequest) -> Result<JsonResponse<Topic>, Problem> {
+    let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
+    let id = req.query.text("id").map(parse_topic_id).transpose()?;
+    let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
-    Ok(Topic::from(asked.api.undelete_topic(&asked.context, request).await?).into())
+    Ok(Topic::from(req.api.undelete_topic(&req.context, request).await?).into())
 }
 
-fn topic_id(text: &str) -> Result<TopicId, Problem> {
+fn parse_topic_id(text: &str) -> Result<TopicId, Problem> {
     let hint = "find the ID with GET /api/v1/deleted-topics";
-    text.parse().map_err(|_| Problem::invalid(format!("invalid topic ID {}", shown(text)), hint))
+    text.parse().map_err(|_| Problem::invalid(format!("invalid topic ID {}", quote_input(text)), hint))
 }
 
-async fn delete(asked: Asked) -> Result<Answered<DeletedTopic>, Problem> {
-    let (name, dry_run) = (asked.parameter("topic"), asked.query.flag("dry_run"));
-    lookup::topic(&asked.api, &asked.context, &name).await?;
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedTopic>, Problem> {
+    let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
+    lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = DeleteTopicRequest { name: name.clone(), dry_run };
-    let deleted = asked.api.delete_topic(&asked.context, request).await?;
+    let deleted = req.api.delete_topic(&req.context, request).await?;
     Ok(DeletedTopic { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }.into())
 }

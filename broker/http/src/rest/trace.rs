@@ -6,7 +6,7 @@ use serde::Serialize;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::place::time_text;
 
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::record::RecordDocument;
 use crate::document::document;
 use crate::problem::Problem;
@@ -20,7 +20,7 @@ operations! {
 /// A record and its history.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "TracedMessage")]
-struct Traced {
+struct TracedRecord {
     /// The record.
     message: RecordDocument,
     /// The events in the record's history, in chronological order where known.
@@ -38,27 +38,27 @@ document! {
         /// The group involved, or null for an event of the topic itself.
         group: Option<String> = Some(step.group).filter(|group| !group.is_empty()),
         /// A one-sentence description of the event.
-        what: String = step.what,
+        what: String = step.description,
     } where {
         let time_ms = (step.time_ms != 0).then_some(step.time_ms);
     }
 }
 
-async fn trace(asked: Asked) -> Result<Answered<Traced>, Problem> {
-    let (topic, partition) = (asked.parameter("topic"), PartitionIndex(number(&asked, "partition")?));
-    let at = TopicPartition { topic: topic.clone(), partition };
-    let traced = asked.api.trace_record(&asked.context, at, Offset(number(&asked, "offset")?)).await?;
+async fn trace(req: RestRequest) -> Result<JsonResponse<TracedRecord>, Problem> {
+    let (topic, partition) = (req.path_param("topic"), PartitionIndex(parse_path_number(&req, "partition")?));
+    let tp = TopicPartition { topic: topic.clone(), partition };
+    let traced = req.api.trace_record(&req.context, tp, Offset(parse_path_number(&req, "offset")?)).await?;
     let message = (topic.as_str(), partition.0, &*traced.record).into();
-    Ok(Traced { message, steps: traced.steps.into_iter().map(Step::from).collect() }.into())
+    Ok(TracedRecord { message, steps: traced.steps.into_iter().map(Step::from).collect() }.into())
 }
 
 /// Parses a numeric path parameter.
-fn number<T: std::str::FromStr>(asked: &Asked, name: &str) -> Result<T, Problem> {
-    let wrong = |_| {
+fn parse_path_number<T: std::str::FromStr>(req: &RestRequest, name: &str) -> Result<T, Problem> {
+    let invalid = |_| {
         Problem::invalid(
             format!("invalid {name}: must be a number"),
             "use a path such as partitions/3/messages/4711",
         )
     };
-    asked.parameter(name).parse().map_err(wrong)
+    req.path_param(name).parse().map_err(invalid)
 }

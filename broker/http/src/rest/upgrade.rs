@@ -5,14 +5,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::lookup::millis;
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::DRY_RUN;
 use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/cluster/upgrade" "Get the status of a rolling upgrade and whether rollback is possible"
-        => new(upgrade);
+        => new(upgrade_status);
     "POST /api/v1/cluster/upgrade/finalize" "Finalize an upgrade; rollback is no longer possible afterwards"
         => new(finalize), parameters(DRY_RUN);
 }
@@ -30,9 +30,9 @@ document! {
         /// All brokers.
         brokers: Vec<BrokerVersion> = status.brokers.into_iter().map(BrokerVersion::from).collect(),
         /// The features that finalizing enables.
-        gains: Vec<Gain> = status.gains.into_iter().map(Gain::from).collect(),
+        gains: Vec<Gain> = status.new_features.into_iter().map(Gain::from).collect(),
         /// The oldest release that brokers can be rolled back to, or null if rollback is not possible.
-        back_to: Option<&'static str> = status.back_to,
+        back_to: Option<&'static str> = status.oldest_downgrade,
         /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
         stale_ms: Option<u64> = status.stale.map(millis),
     }
@@ -63,18 +63,18 @@ document! {
 /// The result of finalizing an upgrade.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Finalized")]
-struct Finalized {
+struct FinalizeResult {
     /// The previous feature level.
     before: u32,
     /// The new feature level. With `dry_run`, the level that would be activated.
     after: u32,
 }
 
-async fn upgrade(asked: Asked) -> Result<Answered<Upgrade>, Problem> {
-    Ok(Upgrade::from(asked.api.upgrade_status(&asked.context)?).into())
+async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<Upgrade>, Problem> {
+    Ok(Upgrade::from(req.api.upgrade_status(&req.context)?).into())
 }
 
-async fn finalize(asked: Asked) -> Result<Answered<Finalized>, Problem> {
-    let levels = asked.api.finalize_upgrade(&asked.context, asked.query.flag("dry_run")).await?;
-    Ok(Finalized { before: levels.before, after: levels.after }.into())
+async fn finalize(req: RestRequest) -> Result<JsonResponse<FinalizeResult>, Problem> {
+    let levels = req.api.finalize_upgrade(&req.context, req.query.flag("dry_run")).await?;
+    Ok(FinalizeResult { before: levels.before, after: levels.after }.into())
 }

@@ -5,15 +5,15 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{Answered, Asked, operations};
+use super::operation::{JsonResponse, RestRequest, operations};
 use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/users" "List users" => new(list);
     "POST /api/v1/users" "Create a user; ACL rules determine the user's permissions"
-        => taking(create), succeeds_with(StatusCode::CREATED);
-    "PATCH /api/v1/users/{user}" "Change a user's roles or password" => taking(update);
+        => with_json_body(create), succeeds_with(StatusCode::CREATED);
+    "PATCH /api/v1/users/{user}" "Change a user's roles or password" => with_json_body(update);
     "DELETE /api/v1/users/{user}" "Delete a user with their API tokens and ACL rules; open sessions end within seconds"
         => new(delete);
 }
@@ -65,48 +65,48 @@ struct UserChange {
 /// The result of deleting a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Deleted")]
-struct Deleted {
+struct DeletedUser {
     /// The name of the deleted user.
     deleted: String,
 }
 
-async fn list(asked: Asked) -> Result<Answered<Users>, Problem> {
-    let users = asked.api.list_users(&asked.context)?;
+async fn list(req: RestRequest) -> Result<JsonResponse<Users>, Problem> {
+    let users = req.api.list_users(&req.context)?;
     Ok(Users { users: users.into_iter().map(User::from).collect() }.into())
 }
 
-async fn create(asked: Asked, new: NewUser) -> Result<Answered<User>, Problem> {
-    let NewUser { name, password, roles } = new;
+async fn create(req: RestRequest, body: NewUser) -> Result<JsonResponse<User>, Problem> {
+    let NewUser { name, password, roles } = body;
     let request = PutUserRequest { name, password: password.map(SecretText), roles, exists: false };
-    let user = asked.api.put_user(&asked.context, request).await?;
-    Ok(Answered::created("/api/v1/users".to_owned(), user.into()))
+    let user = req.api.put_user(&req.context, request).await?;
+    Ok(JsonResponse::created("/api/v1/users".to_owned(), user.into()))
 }
 
-async fn update(asked: Asked, change: UserChange) -> Result<Answered<Changed>, Problem> {
-    let (name, password) = (asked.parameter("user"), change.password.map(SecretText));
+async fn update(req: RestRequest, change: UserChange) -> Result<JsonResponse<UpdatedUser>, Problem> {
+    let (name, password) = (req.path_param("user"), change.password.map(SecretText));
     match (change.roles, password) {
         (Some(roles), password) => {
             let request = PutUserRequest { name: name.clone(), password, roles, exists: true };
-            asked.api.put_user(&asked.context, request).await?;
+            req.api.put_user(&req.context, request).await?;
         }
         (None, Some(password)) => {
-            asked.api.change_password(&asked.context, name.clone(), password).await?;
+            req.api.change_password(&req.context, name.clone(), password).await?;
         }
         (None, None) => return Err(Problem::invalid("no changes specified", "set roles, password or both")),
     }
-    Ok(Changed { changed: name }.into())
+    Ok(UpdatedUser { changed: name }.into())
 }
 
 /// The result of updating a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changed")]
-struct Changed {
+struct UpdatedUser {
     /// The name of the updated user.
     changed: String,
 }
 
-async fn delete(asked: Asked) -> Result<Answered<Deleted>, Problem> {
-    let name = asked.parameter("user");
-    asked.api.delete_user(&asked.context, name.clone()).await?;
-    Ok(Deleted { deleted: name }.into())
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedUser>, Problem> {
+    let name = req.path_param("user");
+    req.api.delete_user(&req.context, name.clone()).await?;
+    Ok(DeletedUser { deleted: name }.into())
 }

@@ -3,45 +3,45 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use api::{LeasedRecord, Outcome, ReceiveRequest, SettleRequest, Settlement};
+use api::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
 use futures::FutureExt as _;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::operation::{Answered, Asked, Content, operations};
+use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
 use super::record::RecordDocument;
 use super::search::WAIT_MAX;
-use super::times::Span;
+use super::times::HumanDuration;
 use super::{body, lookup};
 use crate::document::document;
-use crate::problem::{Place, Problem, ProblemDocument};
+use crate::problem::{BodyLocation, Problem, ProblemDocument};
 
 /// Maximum number of leases per outcome in one request.
 const LEASES_MAX: usize = 10_000;
 /// A failure reason is truncated to this many characters, because it is copied for each failed record.
-const REASON_MAX: usize = 1_000;
+const MAX_REASON_CHARS: usize = 1_000;
 
 operations! {
     "POST /api/v1/queues/{queue}/receive" "Receive records from a queue, each with a lease (visibility timeout)"
-        => taking(receive), patient();
+        => with_json_body(receive), long_timeout();
     "POST /api/v1/queues/{queue}/settle" "Settle leased records: acknowledge, release, fail, reject or extend them"
-        => taking(settle), answers(StatusCode::MULTI_STATUS, Content::json::<Settled>()), patient();
+        => with_json_body(settle), responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<SettleResult>()), long_timeout();
 }
 
 /// A request to receive records.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Receive")]
 #[serde(deny_unknown_fields)]
-struct Receive {
+struct ReceiveBody {
     /// Maximum number of records (default: 1).
     #[schemars(range(max = 10_000))]
     max: Option<NonZeroU32>,
     /// How long to wait for a record, for example `5s` (at most 20 seconds).
-    wait: Option<Span>,
+    wait: Option<HumanDuration>,
     /// The lease duration (visibility timeout), for example `1m`. Defaults to the queue's setting.
-    lease: Option<Span>,
+    lease: Option<HumanDuration>,
     /// Set to `true` if the worker processes records with the same key one at a time, in response order. A
     /// `keyed-queue` then returns several records per key instead of one.
     #[serde(default)]
@@ -51,7 +51,7 @@ struct Receive {
 /// The records received from a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Received")]
-struct Received {
+struct ReceivedRecords {
     /// The records. Empty if none became available in time.
     messages: Vec<Leased>,
 }
@@ -79,7 +79,7 @@ document! {
 #[derive(Default, Deserialize, JsonSchema)]
 #[schemars(rename = "Settle")]
 #[serde(deny_unknown_fields, default)]
-struct Settle {
+struct SettleBody {
     /// Leases to acknowledge. These records are not delivered again.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
@@ -89,7 +89,7 @@ struct Settle {
     #[schemars(with = "Vec<String>")]
     release: Option<Vec<String>>,
     /// Delay before the records in `release` are redelivered (default: none).
-    after: Option<Span>,
+    after: Option<HumanDuration>,
     /// Leases whose processing failed (nack). The records are redelivered after the queue's retry backoff,
     /// unless they have reached the maximum number of attempts.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
@@ -106,23 +106,23 @@ struct Settle {
     #[schemars(with = "Vec<String>")]
     extend: Option<Vec<String>>,
     /// The new lease duration for the records in `extend`, measured from now.
-    by: Option<Span>,
+    by: Option<HumanDuration>,
 }
 
 /// The result of a settle request.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Settled")]
-struct Settled {
+struct SettleResult {
     /// Number of leases that were settled.
     settled: usize,
     /// The leases that could not be settled, each with its error.
-    refused: Vec<Refused>,
+    refused: Vec<RefusedLease>,
 }
 
 /// A lease that could not be settled.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RefusedLease")]
-struct Refused {
+struct RefusedLease {
     /// The lease, as sent by the client.
     lease: String,
     /// Why the lease could not be settled.
@@ -130,36 +130,45 @@ struct Refused {
 }
 
 fn leases<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
-    body::list(deserializer, LEASES_MAX, "leases").map(Some)
+    body::bounded_list(deserializer, LEASES_MAX, "leases").map(Some)
 }
 
-impl Settle {
-    fn settlements(self) -> Result<Vec<Settlement>, Problem> {
+impl SettleBody {
+    fn into_settlements(self) -> Result<Vec<Settlement>, Problem> {
         let Self { done, release, after, failed, rejected, reason, extend, by } = self;
-        let wrong = |field: &str, message: &str, hint: &str| {
-            Err(Problem::invalid(message, hint).at(Place { pointer: Some(field.to_owned()), position: None }))
+        let invalid = |field: &str, message: &str, hint: &str| {
+            Err(Problem::invalid(message, hint)
+                .with_location(BodyLocation { pointer: Some(field.to_owned()), position: None }))
         };
         if after.is_some() && release.is_none() {
-            return wrong("/after", "after requires release", "list the leases in release, or remove after");
+            return invalid(
+                "/after",
+                "after requires release",
+                "list the leases in release, or remove after",
+            );
         }
         if reason.is_some() && failed.is_none() && rejected.is_none() {
-            return wrong(
+            return invalid(
                 "/reason",
                 "reason requires failed or rejected",
                 "list the leases in failed or rejected, or remove reason",
             );
         }
         if by.is_none() && extend.as_ref().is_some_and(|leases| !leases.is_empty()) {
-            return wrong("/by", "extend requires a duration in by", r#"add a duration such as "by": "1m""#);
+            return invalid(
+                "/by",
+                "extend requires a duration in by",
+                r#"add a duration such as "by": "1m""#,
+            );
         }
         let (after, by) = (after.unwrap_or_default().0, by.unwrap_or_default().0);
-        let reason: String = reason.unwrap_or_default().chars().take(REASON_MAX).collect();
+        let reason: String = reason.unwrap_or_default().chars().take(MAX_REASON_CHARS).collect();
         let outcomes = [
-            (done, Outcome::Done),
-            (release, Outcome::Release(after)),
-            (failed, Outcome::Failed(reason.clone())),
-            (rejected, Outcome::Rejected(reason)),
-            (extend, Outcome::Extend(by)),
+            (done, SettleOutcome::Done),
+            (release, SettleOutcome::Release(after)),
+            (failed, SettleOutcome::Failed(reason.clone())),
+            (rejected, SettleOutcome::Rejected(reason)),
+            (extend, SettleOutcome::Extend(by)),
         ];
         if outcomes.iter().all(|(leases, _)| leases.is_none()) {
             return Err(Problem::invalid(
@@ -167,56 +176,56 @@ impl Settle {
                 r#"list at least one lease, such as "done": ["orders/3@4711:1f000000025e6c1a2b"]"#,
             ));
         }
-        let of_kind = |(leases, outcome): (Option<Vec<String>>, Outcome)| {
+        let to_settlements = |(leases, outcome): (Option<Vec<String>>, SettleOutcome)| {
             let leases = leases.into_iter().flatten();
             leases.map(move |lease| Settlement { lease, outcome: outcome.clone() })
         };
-        Ok(outcomes.into_iter().flat_map(of_kind).collect())
+        Ok(outcomes.into_iter().flat_map(to_settlements).collect())
     }
 }
 
 /// Receives records. A worker that disconnects while it waits gets none. A worker that had already closed its
 /// write side may still be reading, so it gets the available records without waiting.
-async fn receive(asked: Asked, wanted: Receive) -> Result<Answered<Received>, Problem> {
-    let line = &asked.call.connection.line;
-    let only_listens = line.end().now_or_never().is_some();
-    let wait = wanted.wait.filter(|_| !only_listens).map_or(Duration::ZERO, |wait| wait.0.min(WAIT_MAX));
+async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<ReceivedRecords>, Problem> {
+    let stream = &req.http_request.connection.stream;
+    let is_half_closed = stream.wait_for_eof().now_or_never().is_some();
+    let wait = body.wait.filter(|_| !is_half_closed).map_or(Duration::ZERO, |wait| wait.0.min(WAIT_MAX));
     let request = ReceiveRequest {
-        queue: asked.parameter("queue"),
-        max_records: wanted.max.map_or(1, |most| usize::try_from(most.get()).unwrap_or(usize::MAX)),
+        queue: req.path_param("queue"),
+        max_records: body.max.map_or(1, |max| usize::try_from(max.get()).unwrap_or(usize::MAX)),
         max_bytes: 0,
-        lease: wanted.lease.map(|lease| lease.0),
+        lease: body.lease.map(|lease| lease.0),
         wait,
-        in_order: wanted.in_order,
+        in_order: body.in_order,
     };
     let records = tokio::select! {
         biased;
-        () = line.end(), if !only_listens => Vec::new(),
-        records = asked.api.receive(&asked.context, request) => records?,
+        () = stream.wait_for_eof(), if !is_half_closed => Vec::new(),
+        records = req.api.receive(&req.context, request) => records?,
     };
-    Ok(Received { messages: records.into_iter().map(Leased::from).collect() }.into())
+    Ok(ReceivedRecords { messages: records.into_iter().map(Leased::from).collect() }.into())
 }
 
-async fn settle(asked: Asked, told: Settle) -> Result<Answered<Settled>, Problem> {
-    let settlements = told.settlements()?;
-    let leases: Vec<String> = settlements.iter().map(|one| one.lease.clone()).collect();
-    let request = SettleRequest { queue: asked.parameter("queue"), settlements };
-    let results = asked.api.settle(&asked.context, request).await?;
+async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<SettleResult>, Problem> {
+    let settlements = body.into_settlements()?;
+    let leases: Vec<String> = settlements.iter().map(|settlement| settlement.lease.clone()).collect();
+    let request = SettleRequest { queue: req.path_param("queue"), settlements };
+    let results = req.api.settle(&req.context, request).await?;
     if results.len() != leases.len() {
-        return Err(lookup::nothing().into());
+        return Err(lookup::missing_result().into());
     }
     if let [Err(error)] = &results[..] {
         return Err(error.clone().into());
     }
     let settled = results.iter().filter(|result| result.is_ok()).count();
-    let refused: Vec<Refused> = leases
+    let refused: Vec<RefusedLease> = leases
         .into_iter()
         .zip(results)
         .filter_map(|(lease, result)| Some((lease, result.err()?)))
-        .map(|(lease, error)| Refused { lease, error: error.into() })
+        .map(|(lease, error)| RefusedLease { lease, error: error.into() })
         .collect();
     let status = if refused.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    Ok(Answered { status, header: None, body: Settled { settled, refused } })
+    Ok(JsonResponse { status, header: None, body: SettleResult { settled, refused } })
 }
 
 #[cfg(test)]
@@ -224,32 +233,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_lease_ends_as_its_list_says() {
-        let settlements = |json: &str| body::read::<Settle>(json.as_bytes()).and_then(Settle::settlements);
-        let told =
+    fn each_lease_gets_the_outcome_of_its_list() {
+        let settlements =
+            |json: &str| body::parse::<SettleBody>(json.as_bytes()).and_then(SettleBody::into_settlements);
+        let parsed =
             settlements(r#"{"done":["a"],"release":["b"],"after":"10s","failed":["c"],"reason":"no"}"#)
                 .unwrap();
-        let wanted = [
-            ("a", Outcome::Done),
-            ("b", Outcome::Release(Duration::from_secs(10))),
-            ("c", Outcome::Failed("no".into())),
+        let expected = [
+            ("a", SettleOutcome::Done),
+            ("b", SettleOutcome::Release(Duration::from_secs(10))),
+            ("c", SettleOutcome::Failed("no".into())),
         ];
-        let wanted = wanted.map(|(lease, outcome)| Settlement { lease: lease.into(), outcome });
-        assert_eq!(told, wanted);
+        let expected = expected.map(|(lease, outcome)| Settlement { lease: lease.into(), outcome });
+        assert_eq!(parsed, expected);
         let empty =
             settlements(r#"{"done":["a"],"failed":[],"release":[],"extend":[],"reason":"no","after":"1s"}"#);
         assert_eq!(empty.unwrap().len(), 1, "empty lists are allowed");
         assert_eq!(settlements(r#"{"done":[],"rejected":[],"reason":"no"}"#).unwrap(), []);
         let many = serde_json::json!({ "done": vec!["x"; LEASES_MAX + 1] }).to_string();
-        for (json, said) in [
+        for (json, expected_text) in [
             ("{}", "no leases"),
             (r#"{"done":["a"],"after":"1s"}"#, "/after"),
             (r#"{"done":["a"],"reason":"no"}"#, "/reason"),
             (r#"{"extend":["a"]}"#, "/by"),
             (many.as_str(), "at most 10000 leases"),
         ] {
-            let problem = serde_json::to_string(&settlements(json).unwrap_err().document()).unwrap();
-            assert!(problem.contains(said), "{said}: {problem}");
+            let problem = serde_json::to_string(&settlements(json).unwrap_err().to_document()).unwrap();
+            assert!(problem.contains(expected_text), "{expected_text}: {problem}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error::NONE;
-use crate::transactional::{identity, number};
+use crate::transactional::{producer_identity, txn_error_code};
 
 messages! {
     struct Request {
@@ -19,14 +19,14 @@ messages! {
 }
 
 /// First version that supports the `PRODUCER_FENCED` error code.
-const KNOWS_FENCED: i16 = 2;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     // `TxnOffsetCommit` names the group again, so this request only needs to start the transaction.
-    let error_code = match call.api.join_transaction(&call.context, by, Vec::new()).await {
+    let error_code = match call.api.add_partitions_to_transaction(&call.context, producer, Vec::new()).await {
         Ok(_) => NONE,
-        Err(error) => number(&error, call.version >= KNOWS_FENCED),
+        Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
     };
     Response { error_code, ..Default::default() }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::call::{Call, partition_of};
+use crate::call::{ApiCall, to_topic_partition};
 use crate::error::{self, NONE};
 use crate::messages::Topic;
-use crate::transactional::{OPERATION_NOT_ATTEMPTED, identity, number};
+use crate::transactional::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
 
 messages! {
     struct Request {
@@ -27,27 +27,28 @@ messages! {
 }
 
 /// First version that supports the `PRODUCER_FENCED` error code.
-const KNOWS_FENCED: i16 = 2;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
-    let named = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|index| partition_of(topic.name.clone(), *index)));
-    let joined = call.api.join_transaction(&call.context, by, named.collect()).await;
-    let (all, refused) = match joined {
-        Ok(refused) if refused.is_empty() => (NONE, BTreeMap::new()),
-        Ok(refused) => {
-            let refused = refused.into_iter().map(|one| (one.of, error::number(&one.error)));
-            (OPERATION_NOT_ATTEMPTED, refused.collect())
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
+    let requested = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|index| to_topic_partition(topic.name.clone(), *index))
+    });
+    let joined = call.api.add_partitions_to_transaction(&call.context, producer, requested.collect()).await;
+    let (default_code, rejected) = match joined {
+        Ok(rejected) if rejected.is_empty() => (NONE, BTreeMap::new()),
+        Ok(rejected) => {
+            let rejected = rejected
+                .into_iter()
+                .map(|failure| (failure.topic_partition, error::kafka_code(&failure.error)));
+            (OPERATION_NOT_ATTEMPTED, rejected.collect())
         }
-        Err(error) => (number(&error, call.version >= KNOWS_FENCED), BTreeMap::new()),
+        Err(error) => (txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION), BTreeMap::new()),
     };
     let results = request.topics.into_iter().map(|Topic { name, partitions }| {
         let result = |partition_index| {
-            let refused = refused.get(&partition_of(name.clone(), partition_index)).copied();
-            Partition { partition_index, partition_error_code: refused.unwrap_or(all) }
+            let rejected = rejected.get(&to_topic_partition(name.clone(), partition_index)).copied();
+            Partition { partition_index, partition_error_code: rejected.unwrap_or(default_code) }
         };
         Topic { partitions: partitions.into_iter().map(result).collect(), name }
     });

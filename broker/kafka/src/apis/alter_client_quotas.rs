@@ -3,26 +3,26 @@
 
 use std::collections::BTreeMap;
 
-use api::Meter;
+use api::QuotaMetric;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::call::{Call, in_turn};
-use crate::entities::{Entity, RATES, named};
-use crate::error::of_administration;
+use crate::call::{ApiCall, run_concurrently};
+use crate::entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
+use crate::error::admin_code_and_message;
 
 messages! {
     struct Request {
-        entries: Vec<Entry> = ..;
+        entries: Vec<QuotaAlteration> = ..;
         validate_only: bool = ..;
     }
 
-    struct Entry {
-        entity: Vec<Entity> = ..;
-        ops: Vec<Op> = ..;
+    struct QuotaAlteration {
+        entity: Vec<QuotaEntity> = ..;
+        ops: Vec<QuotaOp> = ..;
     }
 
-    struct Op {
+    struct QuotaOp {
         key: String = ..;
         value: f64 = ..;
         remove: bool = ..;
@@ -36,34 +36,37 @@ messages! {
     struct EntryResult {
         error_code: i16 = ..;
         error_message: Option<String> = ..;
-        entity: Vec<Entity> = ..;
+        entity: Vec<QuotaEntity> = ..;
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let Request { entries, validate_only } = request;
     let call = &call;
-    let entries = entries.into_iter().map(|Entry { entity, ops }| async move {
-        let changed = match named(&entity).and_then(|whom| Ok((whom, rates(ops)?))) {
-            Ok((whom, rates)) => call.api.change_rates(&call.context, whom, rates, validate_only).await,
-            Err(refused) => Err(refused),
+    let entries = entries.into_iter().map(|QuotaAlteration { entity, ops }| async move {
+        let result = match parse_quota_entity(&entity).and_then(|target| Ok((target, parse_rates(ops)?))) {
+            Ok((target, rates)) => {
+                call.api.alter_quota_rates(&call.context, target, rates, validate_only).await
+            }
+            Err(error) => Err(error),
         };
-        let (error_code, error_message) = of_administration(&changed);
+        let (error_code, error_message) = admin_code_and_message(&result);
         EntryResult { error_code, error_message, entity }
     });
-    Response { entries: in_turn(entries).await, ..Default::default() }
+    Response { entries: run_concurrently(entries).await, ..Default::default() }
 }
 
-fn rates(ops: Vec<Op>) -> Result<BTreeMap<Meter, Option<u64>>, ApiError> {
-    let refused = |message: String, hint: &str| ApiError::new(ErrorCode::InvalidRequest, message).hint(hint);
+fn parse_rates(ops: Vec<QuotaOp>) -> Result<BTreeMap<QuotaMetric, Option<u64>>, ApiError> {
+    let invalid_request =
+        |message: String, hint: &str| ApiError::new(ErrorCode::InvalidRequest, message).hint(hint);
     let mut rates = BTreeMap::new();
-    for Op { key, value, remove } in ops {
-        let Some((_, meter)) = RATES.iter().find(|(known, _)| *known == key) else {
+    for QuotaOp { key, value, remove } in ops {
+        let Some((_, meter)) = QUOTA_KEYS.iter().find(|(name, _)| *name == key) else {
             // Admin tools remove every possible quota key, including unsupported ones.
             if remove {
                 continue;
             }
-            return Err(refused(
+            return Err(invalid_request(
                 format!("unsupported quota key {key:?}"),
                 "use producer_byte_rate or consumer_byte_rate",
             ));
@@ -72,14 +75,14 @@ fn rates(ops: Vec<Op>) -> Result<BTreeMap<Meter, Option<u64>>, ApiError> {
         let rate = if remove { None } else { Some(value.to_string().parse().ok()) };
         let rate = rate.map(|rate: Option<u64>| {
             rate.ok_or_else(|| {
-                refused(
+                invalid_request(
                     format!("invalid value {value} for {key}"),
                     "use a non-negative integer number of bytes per second",
                 )
             })
         });
         if rates.insert(*meter, rate.transpose()?).is_some() {
-            return Err(refused(format!("duplicate quota key {key}"), "specify each key only once"));
+            return Err(invalid_request(format!("duplicate quota key {key}"), "specify each key only once"));
         }
     }
     Ok(rates)

@@ -7,10 +7,10 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::describe_configs::{BROKER, TOPIC, no_settings};
-use crate::call::Call;
-use crate::changes::Changes;
-use crate::configs::{in_their_words, is_known, is_list, shown};
+use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
+use crate::call::ApiCall;
+use crate::changes::TopicConfigChanges;
+use crate::configs::{describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error};
 use crate::error;
 
 messages! {
@@ -25,12 +25,12 @@ messages! {
         configs: Vec<C> = ..;
     }
 
-    struct Setting {
+    struct AlterableConfig {
         name: String = ..;
         value: Option<String> = ..;
     }
 
-    struct Change {
+    struct ConfigOperation {
         name: String = ..;
         config_operation: i8 = ..;
         value: Option<String> = ..;
@@ -64,30 +64,30 @@ const THROTTLE_RATES: [&str; 3] = [
 
 /// Handles `AlterConfigs`. Every setting that has a Kafka equivalent and is not in the request is reset to
 /// its default.
-pub(super) async fn replace(call: Call, request: Request<Setting>) -> Response {
-    alter(call, request, replacement).await
+pub(super) async fn handle_replace(call: ApiCall, request: Request<AlterableConfig>) -> Response {
+    alter(call, request, replacement_changes).await
 }
 
-pub(super) async fn change(call: Call, request: Request<Change>) -> Response {
-    alter(call, request, changes).await
+pub(super) async fn handle_incremental(call: ApiCall, request: Request<ConfigOperation>) -> Response {
+    alter(call, request, incremental_changes).await
 }
 
 /// Applies the changes that `compute_changes` returns for each resource. `None` means that there is nothing
 /// to change.
 async fn alter<C>(
-    call: Call,
+    call: ApiCall,
     request: Request<C>,
-    changes: fn(&Call, &Resource<C>) -> Result<Option<Changes>, ApiError>,
+    compute_changes: fn(&ApiCall, &Resource<C>) -> Result<Option<TopicConfigChanges>, ApiError>,
 ) -> Response {
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let changed = match changes(&call, &resource) {
+        let result = match compute_changes(&call, &resource) {
             Ok(Some(changes)) => {
-                update(&call, (resource.resource_name.clone(), changes), request.validate_only).await
+                update_topic(&call, (resource.resource_name.clone(), changes), request.validate_only).await
             }
             other => other.map(drop),
         };
-        let (error_code, error_message) = error::of_change(&changed);
+        let (error_code, error_message) = error::code_and_message(&result);
         let Resource { resource_type, resource_name, .. } = resource;
         responses.push(ResourceResponse { error_code, error_message, resource_type, resource_name });
     }
@@ -95,46 +95,56 @@ async fn alter<C>(
 }
 
 /// Rejects every resource type other than a topic.
-fn check_kind(kind: i8) -> Result<(), ApiError> {
-    match kind {
+fn require_topic(resource_type: i8) -> Result<(), ApiError> {
+    match resource_type {
         TOPIC => Ok(()),
         BROKER => {
             let message = "broker settings can only be changed in the broker's configuration file";
             Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("edit the file and restart the broker"))
         }
-        other => Err(no_settings(other)),
+        other => Err(unsupported_resource_error(other)),
     }
 }
 
-fn replacement(call: &Call, resource: &Resource<Setting>) -> Result<Option<Changes>, ApiError> {
-    check_kind(resource.resource_type)?;
-    let given = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    let mut changes = Changes::of(given)?;
-    let named = call.api.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
-    let now = named.map(|named| named.result).transpose()?.unwrap_or_default();
-    changes.forget_others(&now);
-    let is_left_out = |key: &String| !changes.set.contains_key(key) && is_known(key);
-    changes.reset = now.overridden.into_iter().filter(is_left_out).collect();
+fn replacement_changes(
+    call: &ApiCall,
+    resource: &Resource<AlterableConfig>,
+) -> Result<Option<TopicConfigChanges>, ApiError> {
+    require_topic(resource.resource_type)?;
+    let entries = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
+    let mut changes = TopicConfigChanges::from_entries(entries)?;
+    let described =
+        call.api.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
+    let current = described.map(|described| described.result).transpose()?.unwrap_or_default();
+    changes.remove_unlisted_labels(&current);
+    let is_omitted = |key: &String| !changes.set.contains_key(key) && has_kafka_equivalent(key);
+    changes.reset = current.overridden.into_iter().filter(is_omitted).collect();
     Ok(Some(changes))
 }
 
-fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, ApiError> {
+fn incremental_changes(
+    call: &ApiCall,
+    resource: &Resource<ConfigOperation>,
+) -> Result<Option<TopicConfigChanges>, ApiError> {
     if resource.resource_type == BROKER {
         return resource.configs.iter().try_for_each(check_broker_change).map(|()| None);
     }
-    check_kind(resource.resource_type)?;
-    let mut changes = Changes::default();
-    for Change { name, config_operation, value } in &resource.configs {
+    require_topic(resource.resource_type)?;
+    let mut changes = TopicConfigChanges::default();
+    for ConfigOperation { name, config_operation, value } in &resource.configs {
         let value = value.as_deref();
         match *config_operation {
             operation @ (SET | DELETE) => changes.add(name, value.filter(|_| operation != DELETE))?,
-            APPEND | SUBTRACT if !is_list(name) => {
+            APPEND | SUBTRACT if !is_list_config(name) => {
                 let message = format!("cannot append to or subtract from {name}: it is not a list");
                 return Err(ApiError::new(ErrorCode::InvalidConfig, message));
             }
             operation @ (APPEND | SUBTRACT) => {
-                let list =
-                    edited(&listed(call, resource, name)?, value.unwrap_or_default(), operation == APPEND);
+                let list = edit_list(
+                    &current_list_value(call, resource, name)?,
+                    value.unwrap_or_default(),
+                    operation == APPEND,
+                );
                 if list.is_empty() {
                     let message = format!(
                         "cannot remove {:?} from {name}: the list must not be empty",
@@ -155,8 +165,8 @@ fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, 
 
 /// Accepts the broker config changes that need no action: setting a throttle rate, and any deletion, because
 /// tools also delete configs that they never set.
-fn check_broker_change(change: &Change) -> Result<(), ApiError> {
-    let Change { name, config_operation, value } = change;
+fn check_broker_change(change: &ConfigOperation) -> Result<(), ApiError> {
+    let ConfigOperation { name, config_operation, value } = change;
     match *config_operation {
         DELETE => Ok(()),
         SET if THROTTLE_RATES.contains(&name.as_str()) => {
@@ -168,23 +178,28 @@ fn check_broker_change(change: &Change) -> Result<(), ApiError> {
                 )
             })
         }
-        _ => check_kind(BROKER),
+        _ => require_topic(BROKER),
     }
 }
 
 /// Returns the current value of a topic's list config.
-fn listed(call: &Call, resource: &Resource<Change>, name: &str) -> Result<String, ApiError> {
-    let named = call.api.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
-    let topic = named.map(|named| named.result).transpose()?.unwrap_or_default();
-    let now = shown(&topic).into_iter().find(|config| config.name == name);
-    Ok(now.and_then(|config| config.value).unwrap_or_default())
+fn current_list_value(
+    call: &ApiCall,
+    resource: &Resource<ConfigOperation>,
+    name: &str,
+) -> Result<String, ApiError> {
+    let described =
+        call.api.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
+    let topic = described.map(|described| described.result).transpose()?.unwrap_or_default();
+    let current = describe_topic_configs(&topic).into_iter().find(|config| config.name == name);
+    Ok(current.and_then(|config| config.value).unwrap_or_default())
 }
 
 /// Appends `elements` to a comma-separated list if `add` is true, and removes them otherwise.
-fn edited(list: &str, elements: &str, add: bool) -> String {
-    let split = |text: &str| text.split(',').map(|one| one.trim().to_owned()).collect::<Vec<_>>();
+fn edit_list(list: &str, elements: &str, add: bool) -> String {
+    let split = |text: &str| text.split(',').map(|element| element.trim().to_owned()).collect::<Vec<_>>();
     let (mut list, elements) = (split(list), split(elements));
-    list.retain(|one| !elements.contains(one));
+    list.retain(|element| !elements.contains(element));
     if add {
         list.extend(elements);
     }
@@ -192,8 +207,12 @@ fn edited(list: &str, elements: &str, add: bool) -> String {
 }
 
 /// Applies config changes to a topic.
-async fn update(call: &Call, (name, changes): (String, Changes), dry_run: bool) -> Result<(), ApiError> {
-    let Changes { set, reset, labels } = changes;
+async fn update_topic(
+    call: &ApiCall,
+    (name, changes): (String, TopicConfigChanges),
+    dry_run: bool,
+) -> Result<(), ApiError> {
+    let TopicConfigChanges { set, reset, labels } = changes;
     let update = UpdateTopicRequest { name, set, reset, labels, dry_run, ..Default::default() };
     let updated = match call.api.update_topic(&call.context, update.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
@@ -203,7 +222,7 @@ async fn update(call: &Call, (name, changes): (String, Changes), dry_run: bool) 
         }
         updated => updated,
     };
-    updated.map(drop).map_err(in_their_words)
+    updated.map(drop).map_err(translate_config_error)
 }
 
 #[cfg(test)]
@@ -211,10 +230,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_are_added_to_a_list_once_and_taken_from_it() {
-        assert_eq!(edited("delete", "compact", true), "delete,compact");
-        assert_eq!(edited("compact,delete", " delete", true), "compact,delete");
-        assert_eq!(edited("compact,delete", "delete", false), "compact");
-        assert_eq!(edited("delete", "delete", false), "");
+    fn edit_list_appends_without_duplicates_and_subtracts() {
+        assert_eq!(edit_list("delete", "compact", true), "delete,compact");
+        assert_eq!(edit_list("compact,delete", " delete", true), "compact,delete");
+        assert_eq!(edit_list("compact,delete", "delete", false), "compact");
+        assert_eq!(edit_list("delete", "delete", false), "");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{JobDescription, JobOrder, JobState, StartJobRequest};
+use api::{JobAction, JobDescription, JobState, StartJobRequest};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
 use crate::brokers::node_id;
-use crate::call::{Call, millis, partition_of};
+use crate::call::{ApiCall, duration_from_ms, to_topic_partition};
 use crate::error;
 use crate::messages::{PartitionResult, Topic};
 
@@ -36,25 +36,29 @@ messages! {
 const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 
-pub(super) async fn handle(mut call: Call, request: Request) -> Response {
-    call.context = call.within(millis(request.timeout_ms));
+pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+    call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let factor = new_factor(&call, &topic).filter(|_| request.allow_replication_factor_change);
+        let factor =
+            new_replication_factor(&call, &topic).filter(|_| request.allow_replication_factor_change);
         let resized = match factor {
             Some(factor) => {
-                let order = JobOrder::Replicas { topic: topic.name.clone(), factor };
-                start(&call, order).await
+                let spec = JobAction::Replicas { topic: topic.name.clone(), factor };
+                start_job(&call, spec).await
             }
             None => Ok(()),
         };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for Partition { partition_index, replicas } in topic.partitions {
-            let altered = match &resized {
-                Ok(()) => alter(&call, partition_of(&topic.name, partition_index), replicas).await,
+            let result = match &resized {
+                Ok(()) => {
+                    reassign_or_cancel(&call, to_topic_partition(&topic.name, partition_index), replicas)
+                        .await
+                }
                 Err(error) => Err(error.clone()),
             };
-            partitions.push(answer(partition_index, &altered));
+            partitions.push(to_partition_result(partition_index, &result));
         }
         responses.push(Topic { name: topic.name, partitions });
     }
@@ -67,52 +71,60 @@ pub(super) async fn handle(mut call: Call, request: Request) -> Response {
 
 /// Returns the new replication factor if the request assigns all partitions of the topic the same, different
 /// number of valid replicas. The replication factor can only change for a whole topic.
-fn new_factor(call: &Call, topic: &Topic<Partition>) -> Option<u32> {
+fn new_replication_factor(call: &ApiCall, topic: &Topic<Partition>) -> Option<u32> {
     let map = call.api.metadata(&call.context, std::slice::from_ref(&topic.name)).ok()?;
-    let now = map.topics.iter().find_map(|described| described.result.as_ref().ok())?;
-    let is_known = |id: &i32| map.brokers.iter().any(|broker| node_id(broker.id) == *id);
-    let named: BTreeMap<i32, &Vec<i32>> = topic
+    let current = map.topics.iter().find_map(|described| described.result.as_ref().ok())?;
+    let broker_exists = |id: &i32| map.brokers.iter().any(|broker| node_id(broker.id) == *id);
+    let targets: BTreeMap<i32, &Vec<i32>> = topic
         .partitions
         .iter()
         .filter_map(|partition| Some((partition.partition_index, partition.replicas.as_ref()?)))
         .collect();
-    let factor = named.values().next()?.len();
-    let is_set = |brokers: &Vec<i32>| brokers.iter().collect::<BTreeSet<_>>().len() == factor;
-    let is_whole = named.len() == now.partitions.len()
-        && named.values().all(|to| to.len() == factor && is_set(to) && to.iter().all(is_known));
-    u32::try_from(factor).ok().filter(|factor| is_whole && *factor != now.replication_factor)
+    let factor = targets.values().next()?.len();
+    let are_distinct = |brokers: &Vec<i32>| brokers.iter().collect::<BTreeSet<_>>().len() == factor;
+    let covers_topic = targets.len() == current.partitions.len()
+        && targets.values().all(|replicas| {
+            replicas.len() == factor && are_distinct(replicas) && replicas.iter().all(broker_exists)
+        });
+    u32::try_from(factor).ok().filter(|factor| covers_topic && *factor != current.replication_factor)
 }
 
-async fn start(call: &Call, order: JobOrder) -> Result<(), ApiError> {
-    call.api.start_job(&call.context, StartJobRequest { order, dry_run: false }).await.map(drop)
+async fn start_job(call: &ApiCall, spec: JobAction) -> Result<(), ApiError> {
+    call.api.start_job(&call.context, StartJobRequest { action: spec, dry_run: false }).await.map(drop)
 }
 
-async fn alter(call: &Call, of: TopicPartition, replicas: Option<Vec<i32>>) -> Result<(), ApiError> {
-    let Some(brokers) = replicas else { return stay(call, &of).await };
-    let to: Vec<BrokerId> =
+async fn reassign_or_cancel(
+    call: &ApiCall,
+    partition: TopicPartition,
+    replicas: Option<Vec<i32>>,
+) -> Result<(), ApiError> {
+    let Some(brokers) = replicas else { return cancel_reassignment(call, &partition).await };
+    let target_replicas: Vec<BrokerId> =
         brokers.iter().map(|id| BrokerId(u32::try_from(*id).unwrap_or(u32::MAX))).collect();
-    start(call, JobOrder::Move { of, to }).await
+    start_job(call, JobAction::Move { topic_partition: partition, to: target_replicas }).await
 }
 
-fn answer(partition_index: i32, altered: &Result<(), ApiError>) -> PartitionResult {
-    let error_code = match altered {
+fn to_partition_result(partition_index: i32, result: &Result<(), ApiError>) -> PartitionResult {
+    let error_code = match result {
         Ok(()) => error::NONE,
         Err(error) if error.code == ErrorCode::InvalidRequest => INVALID_REPLICA_ASSIGNMENT,
         Err(error) if error.code == ErrorCode::UnknownJob => NO_REASSIGNMENT_IN_PROGRESS,
-        Err(error) => error::of_cluster(error),
+        Err(error) => error::cluster_error_code(error),
     };
-    let error_message = altered.as_ref().err().and_then(error::text);
+    let error_message = result.as_ref().err().and_then(error::client_message);
     PartitionResult { partition_index, error_code, error_message }
 }
 
 /// Cancels the running reassignment of a partition.
-async fn stay(call: &Call, of: &TopicPartition) -> Result<(), ApiError> {
+async fn cancel_reassignment(call: &ApiCall, partition: &TopicPartition) -> Result<(), ApiError> {
     let jobs = call.api.list_jobs(&call.context).await?;
-    let moves = |job: &&JobDescription| {
-        job.state == JobState::Running && job.moves.as_ref().is_some_and(|(moved, _)| moved == of)
+    let is_reassigning = |job: &&JobDescription| {
+        job.state == JobState::Running
+            && job.partition_move.as_ref().is_some_and(|(moved, _)| moved == partition)
     };
-    let Some(job) = jobs.iter().find(moves) else {
-        let message = format!("no reassignment is in progress for {}/{}", of.topic, of.partition);
+    let Some(job) = jobs.iter().find(is_reassigning) else {
+        let message =
+            format!("no reassignment is in progress for {}/{}", partition.topic, partition.partition);
         return Err(ApiError::new(ErrorCode::UnknownJob, message));
     };
     call.api.cancel_job(&call.context, job.number, false).await.map(drop)

@@ -3,17 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use super::describe_log_dirs::DIRECTORY;
-use crate::call::Call;
+use super::describe_log_dirs::LOG_DIR_NAME;
+use crate::call::ApiCall;
 use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 
 messages! {
     struct Request {
-        dirs: Vec<Directory> = ..;
+        dirs: Vec<LogDir> = ..;
     }
 
-    struct Directory {
+    struct LogDir {
         path: String = ..;
         topics: Vec<Topic<i32>> = ..;
     }
@@ -31,14 +31,16 @@ messages! {
 
 const LOG_DIR_NOT_FOUND: i16 = 57;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let mut results = Vec::new();
     // Describing a topic is costly, and a request can name the same one many times.
-    let mut counts = BTreeMap::new();
-    for Directory { path, topics } in request.dirs {
+    let mut partition_counts = BTreeMap::new();
+    for LogDir { path, topics } in request.dirs {
         for topic in topics {
-            let count = if path == DIRECTORY {
-                *counts.entry(topic.name.clone()).or_insert_with(|| count_partitions(&call, &topic.name))
+            let count = if path == LOG_DIR_NAME {
+                *partition_counts
+                    .entry(topic.name.clone())
+                    .or_insert_with(|| count_partitions(&call, &topic.name))
             } else {
                 Err(LOG_DIR_NOT_FOUND)
             };
@@ -56,8 +58,10 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
 }
 
 /// Returns the number of partitions of a topic, or Kafka's error code.
-fn count_partitions(call: &Call, topic: &str) -> Result<usize, i16> {
+fn count_partitions(call: &ApiCall, topic: &str) -> Result<usize, i16> {
     let described = call.api.describe_topics(&call.context, &[topic.to_owned()]);
-    let found = described.and_then(|mut topics| topics.pop().map(|named| named.result).transpose());
-    found.map(|topic| topic.map_or(0, |topic| topic.partitions.len())).map_err(|error| error::number(&error))
+    let found = described.and_then(|mut topics| topics.pop().map(|entry| entry.result).transpose());
+    found
+        .map(|topic| topic.map_or(0, |topic| topic.partitions.len()))
+        .map_err(|error| error::kafka_code(&error))
 }

@@ -2,19 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Field, Version, Writer};
-use crate::header::{API_VERSIONS, Header};
+use crate::codec::{Field, MessageVersion, Writer};
+use crate::header::{API_VERSIONS, RequestHeader};
 
-/// The action to take on the connection after a request. `T` is the response message or, once encoded, its
-/// bytes.
+/// The action to take on the connection after a request. `BASE_MS` is the response message or, once encoded,
+/// its bytes.
 #[derive(Debug)]
-pub(crate) enum Answer<T = Vec<Bytes>> {
+pub(crate) enum ResponseAction<T = Vec<Bytes>> {
     /// Send the response.
-    Reply(T),
+    Send(T),
     /// Send the response and then close the connection.
-    Last(T),
+    SendAndClose(T),
     /// Send nothing, because the client does not expect a response (`acks=0`).
-    Silence,
+    NoResponse,
     /// Close the connection without a response, because the protocol cannot report the error. The reason is
     /// only logged.
     Close(String),
@@ -22,40 +22,40 @@ pub(crate) enum Answer<T = Vec<Bytes>> {
 
 /// A valid handler return type: a message, a `Result` whose `Err` is an early error response, or a
 /// [`ResponseAction`].
-pub(crate) trait Answering {
-    fn answer(self, header: &Header, version: Version) -> Answer;
+pub(crate) trait EncodeResponse {
+    fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction;
 }
 
-impl<T: Field> Answering for Answer<T> {
-    fn answer(self, header: &Header, version: Version) -> Answer {
-        let bytes = |message: T| {
+impl<T: Field> EncodeResponse for ResponseAction<T> {
+    fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
+        let encode = |message: T| {
             let mut writer = Writer::new(version);
-            header.correlation.write(&mut writer);
+            header.correlation_id.write(&mut writer);
             // `ApiVersions` always uses response header v0, because the client does not know yet which
             // versions the broker supports.
             if header.key != API_VERSIONS {
-                writer.tags(Vec::new());
+                writer.write_tagged_fields(Vec::new());
             }
             message.write(&mut writer);
-            writer.done()
+            writer.into_chunks()
         };
         match self {
-            Self::Reply(message) => Answer::Reply(bytes(message)),
-            Self::Last(message) => Answer::Last(bytes(message)),
-            Self::Silence => Answer::Silence,
-            Self::Close(why) => Answer::Close(why),
+            Self::Send(message) => ResponseAction::Send(encode(message)),
+            Self::SendAndClose(message) => ResponseAction::SendAndClose(encode(message)),
+            Self::NoResponse => ResponseAction::NoResponse,
+            Self::Close(reason) => ResponseAction::Close(reason),
         }
     }
 }
 
-impl<T: Field> Answering for T {
-    fn answer(self, header: &Header, version: Version) -> Answer {
-        Answer::Reply(self).answer(header, version)
+impl<T: Field> EncodeResponse for T {
+    fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
+        ResponseAction::Send(self).encode_response(header, version)
     }
 }
 
-impl<T: Field> Answering for Result<T, T> {
-    fn answer(self, header: &Header, version: Version) -> Answer {
-        self.unwrap_or_else(|refused| refused).answer(header, version)
+impl<T: Field> EncodeResponse for Result<T, T> {
+    fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
+        self.unwrap_or_else(|error_response| error_response).encode_response(header, version)
     }
 }

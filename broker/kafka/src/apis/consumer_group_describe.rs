@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::call::{Call, in_turn, once};
+use crate::call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {
@@ -62,26 +62,26 @@ messages! {
 }
 
 /// The `member_type` of a member that uses the consumer group protocol.
-const CONSUMER: i8 = 1;
+const MEMBER_TYPE_CONSUMER: i8 = 1;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let groups = once(request.group_ids).into_iter().map(async |group_id: String| {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
         let described = describe(&call, &group_id).await;
-        let refused = |error: ApiError| DescribedGroup {
+        let error_result = |error: ApiError| DescribedGroup {
             error_code: match error.code {
                 // The client then falls back to `DescribeGroups` for the classic protocol.
                 ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol => GROUP_ID_NOT_FOUND,
-                _ => error::of_groups(&error),
+                _ => error::group_error_code(&error),
             },
-            error_message: error::text(&error),
+            error_message: error::client_message(&error),
             ..Default::default()
         };
-        DescribedGroup { group_id, ..described.unwrap_or_else(refused) }
+        DescribedGroup { group_id, ..described.unwrap_or_else(error_result) }
     });
-    Response { groups: in_turn(groups).await, ..Default::default() }
+    Response { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-async fn describe(call: &Call, group: &str) -> Result<DescribedGroup, ApiError> {
+async fn describe(call: &ApiCall, group: &str) -> Result<DescribedGroup, ApiError> {
     match call.api.describe_kafka_group(&call.context, group.to_owned()).await {
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),
@@ -90,27 +90,27 @@ async fn describe(call: &Call, group: &str) -> Result<DescribedGroup, ApiError> 
             return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
         }
     }
-    let request = DescribeGroupsRequest { groups: vec![group.to_owned()], lag: false };
+    let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: false };
     let found = call.api.describe_groups(&call.context, request).await?.groups.pop();
-    let unknown = || ApiError::new(ErrorCode::UnknownGroup, "the group does not exist");
-    let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(unknown)?.result?;
+    let not_found = || ApiError::new(ErrorCode::UnknownGroup, "the group does not exist");
+    let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(not_found)?.result?;
     let ids = topic_ids(call, &summary.topics)?;
     let epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
-    let is_settled = partitions.iter().all(|one| one.next_owner.is_none());
+    let is_stable = partitions.iter().all(|entry| entry.next_owner.is_none());
     Ok(DescribedGroup {
-        group_state: if is_settled { "Stable" } else { "Reconciling" }.to_owned(),
+        group_state: if is_stable { "Stable" } else { "Reconciling" }.to_owned(),
         group_epoch: epoch,
         assignment_epoch: epoch,
         assignor_name: match summary.assignor {
             Assignor::Sticky => "uniform".to_owned(),
             other => other.name().to_owned(),
         },
-        members: members.into_iter().map(|one| member(one, &partitions, &ids)).collect(),
+        members: members.into_iter().map(|entry| describe_member(entry, &partitions, &ids)).collect(),
         ..Default::default()
     })
 }
 
-fn topic_ids(call: &Call, names: &[String]) -> Result<BTreeMap<String, Uuid>, ApiError> {
+fn topic_ids(call: &ApiCall, names: &[String]) -> Result<BTreeMap<String, Uuid>, ApiError> {
     if names.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -118,32 +118,39 @@ fn topic_ids(call: &Call, names: &[String]) -> Result<BTreeMap<String, Uuid>, Ap
     Ok(topics.filter_map(|topic| Some((topic.name, topic.result.ok()?.id?.0))).collect())
 }
 
-fn member(one: GroupMember, partitions: &[GroupPartition], ids: &BTreeMap<String, Uuid>) -> Member {
-    let now = |of: &GroupPartition| of.owner;
-    let then = |of: &GroupPartition| of.next_owner.or(of.owner);
+fn describe_member(
+    group_member: GroupMember,
+    partitions: &[GroupPartition],
+    ids: &BTreeMap<String, Uuid>,
+) -> Member {
+    let current_owner = |partition: &GroupPartition| partition.owner;
+    let target_owner = |partition: &GroupPartition| partition.next_owner.or(partition.owner);
     Member {
-        member_id: URL_SAFE_NO_PAD.encode(one.id.0.as_bytes()),
-        instance_id: one.member.instance,
-        member_epoch: i32::try_from(one.member.epoch.0).unwrap_or(i32::MAX),
-        client_id: one.member.client_id,
-        client_host: format!("/{}", one.member.host),
-        subscribed_topic_names: one.member.subscription.topics.into_iter().collect(),
-        assignment: assignment(one.id, partitions, ids, now),
-        target_assignment: assignment(one.id, partitions, ids, then),
-        member_type: CONSUMER,
+        member_id: URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()),
+        instance_id: group_member.member.instance,
+        member_epoch: i32::try_from(group_member.member.epoch.0).unwrap_or(i32::MAX),
+        client_id: group_member.member.client_id,
+        client_host: format!("/{}", group_member.member.host),
+        subscribed_topic_names: group_member.member.subscription.topics.into_iter().collect(),
+        assignment: member_assignment(group_member.id, partitions, ids, current_owner),
+        target_assignment: member_assignment(group_member.id, partitions, ids, target_owner),
+        member_type: MEMBER_TYPE_CONSUMER,
         ..Default::default()
     }
 }
 
-fn assignment(
+fn member_assignment(
     member: MemberId,
     partitions: &[GroupPartition],
     ids: &BTreeMap<String, Uuid>,
-    holder: impl Fn(&GroupPartition) -> Option<MemberId>,
+    owner_of: impl Fn(&GroupPartition) -> Option<MemberId>,
 ) -> Assignment {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for one in partitions.iter().filter(|one| holder(one) == Some(member)) {
-        topics.entry(&one.of.topic).or_default().push(one.of.partition.0.cast_signed());
+    for entry in partitions.iter().filter(|entry| owner_of(entry) == Some(member)) {
+        topics
+            .entry(&entry.topic_partition.topic)
+            .or_default()
+            .push(entry.topic_partition.partition.0.cast_signed());
     }
     let topics = topics.into_iter().filter_map(|(name, partitions)| {
         Some(TopicPartitions { topic_id: *ids.get(name)?, topic_name: name.to_owned(), partitions })

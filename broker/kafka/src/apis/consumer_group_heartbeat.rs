@@ -1,11 +1,11 @@
 //! `ConsumerGroupHeartbeat`: joins, heartbeats in or leaves a group that uses broker-side assignment
 //! (KIP-848).
 
-use api::{AssignedMemberRequest, TopicPartitions as Partitions};
+use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -42,41 +42,41 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let heartbeat = AssignedMemberRequest {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let heartbeat = ConsumerHeartbeatRequest {
         group: request.group_id,
         member: request.member_id,
         epoch: request.member_epoch,
         instance: request.instance_id,
         topics: request.subscribed_topic_names,
-        expression: request.subscribed_topic_regex,
+        regex: request.subscribed_topic_regex,
         assignor: request.server_assignor,
-        owned: request.topic_partitions.map(|all| all.into_iter().map(partitions).collect()),
+        owned: request.topic_partitions.map(|topics| topics.into_iter().map(from_kafka_partitions).collect()),
     };
-    match call.api.heartbeat_assigned(&call.context, heartbeat).await {
+    match call.api.consumer_group_heartbeat(&call.context, heartbeat).await {
         Ok(member) => Response {
             member_id: Some(member.member),
             member_epoch: member.epoch,
             heartbeat_interval_ms: i32::try_from(member.heartbeat_interval_ms).unwrap_or(i32::MAX),
-            assignment: member
-                .assignment
-                .map(|all| Assignment { topic_partitions: all.into_iter().map(told).collect() }),
+            assignment: member.assignment.map(|topics| Assignment {
+                topic_partitions: topics.into_iter().map(to_kafka_partitions).collect(),
+            }),
             ..Default::default()
         },
         Err(error) => Response {
-            error_code: error::of_groups(&error),
-            error_message: error::text(&error),
+            error_code: error::group_error_code(&error),
+            error_message: error::client_message(&error),
             ..Default::default()
         },
     }
 }
 
-fn partitions(of: TopicPartitions) -> Partitions {
-    let known = of.partitions.into_iter().filter_map(|index| u32::try_from(index).ok());
-    Partitions { topic: TopicId(of.topic_id), partitions: known.map(PartitionIndex).collect() }
+fn from_kafka_partitions(topic: TopicPartitions) -> Partitions {
+    let valid = topic.partitions.into_iter().filter_map(|index| u32::try_from(index).ok());
+    Partitions { topic: TopicId(topic.topic_id), partitions: valid.map(PartitionIndex).collect() }
 }
 
-fn told(of: Partitions) -> TopicPartitions {
-    let partitions = of.partitions.iter().map(|partition| partition.0.cast_signed()).collect();
-    TopicPartitions { topic_id: of.topic.0, partitions }
+fn to_kafka_partitions(topic: Partitions) -> TopicPartitions {
+    let partitions = topic.partitions.iter().map(|partition| partition.0.cast_signed()).collect();
+    TopicPartitions { topic_id: topic.topic.0, partitions }
 }

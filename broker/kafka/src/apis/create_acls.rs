@@ -1,12 +1,12 @@
 //! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
-use crate::acls::{Acl, disabled};
-use crate::call::{Call, in_turn};
-use crate::error::{Told, of_administration};
+use crate::acls::{KafkaAcl, security_disabled_error};
+use crate::call::{ApiCall, run_concurrently};
+use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {
     struct Request {
-        creations: Vec<Acl> = ..;
+        creations: Vec<KafkaAcl> = ..;
     }
 
     struct Response {
@@ -20,19 +20,19 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let results = in_turn(request.creations.into_iter().map(|acl| create(&call, acl))).await;
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let results = run_concurrently(request.creations.into_iter().map(|acl| create_acl(&call, acl))).await;
     let results =
         results.into_iter().map(|(error_code, error_message)| CreationResult { error_code, error_message });
     Response { results: results.collect(), ..Default::default() }
 }
 
-async fn create(call: &Call, acl: Acl) -> Told {
-    if !call.api.is_secured() {
-        return disabled();
+async fn create_acl(call: &ApiCall, acl: KafkaAcl) -> CodeAndMessage {
+    if !call.api.is_security_enabled() {
+        return security_disabled_error();
     }
-    match acl.rule() {
-        Ok(rule) => of_administration(&call.api.change_rules(&call.context, vec![rule], true).await),
-        refused => of_administration(&refused),
+    match acl.into_rule() {
+        Ok(rule) => admin_code_and_message(&call.api.alter_acls(&call.context, vec![rule], true).await),
+        invalid => admin_code_and_message(&invalid),
     }
 }

@@ -4,7 +4,7 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::call::{Call, millis};
+use crate::call::{ApiCall, duration_from_ms};
 use crate::error;
 
 messages! {
@@ -36,28 +36,30 @@ messages! {
     }
 }
 
-pub(super) async fn handle(mut call: Call, request: Request) -> Response {
-    call.context = call.within(millis(request.timeout_ms));
+pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+    call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let (error_code, error_message) = error::of_change(&grow(&call, &topic, request.validate_only).await);
+        let (error_code, error_message) =
+            error::code_and_message(&add_partitions(&call, &topic, request.validate_only).await);
         results.push(TopicResult { name: topic.name, error_code, error_message });
     }
     Response { results, ..Default::default() }
 }
 
-async fn grow(call: &Call, topic: &Topic, dry_run: bool) -> Result<(), ApiError> {
-    let named = call.api.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
-    let now = named.map(|named| named.result).transpose()?.map_or(0, |topic| topic.partitions.len());
-    let wanted = u32::try_from(topic.count).unwrap_or_default();
-    if usize::try_from(wanted).unwrap_or_default() <= now {
+async fn add_partitions(call: &ApiCall, topic: &Topic, dry_run: bool) -> Result<(), ApiError> {
+    let described = call.api.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
+    let current =
+        described.map(|described| described.result).transpose()?.map_or(0, |topic| topic.partitions.len());
+    let requested = u32::try_from(topic.count).unwrap_or_default();
+    if usize::try_from(requested).unwrap_or_default() <= current {
         let message = format!(
-            "topic {:?} already has {now} partitions; the new count {} must be greater",
+            "topic {:?} already has {current} partitions; the new count {} must be greater",
             topic.name, topic.count
         );
         return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message));
     }
     let update =
-        UpdateTopicRequest { name: topic.name.clone(), partitions: wanted, dry_run, ..Default::default() };
+        UpdateTopicRequest { name: topic.name.clone(), partitions: requested, dry_run, ..Default::default() };
     call.api.update_topic(&call.context, update).await.map(drop)
 }

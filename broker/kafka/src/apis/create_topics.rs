@@ -8,11 +8,11 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::alter_configs::Setting;
-use super::metadata::id_of;
-use crate::call::{Call, millis};
-use crate::changes::Changes;
-use crate::configs::{Config, in_their_words, shown};
+use super::alter_configs::AlterableConfig;
+use super::metadata::topic_uuid;
+use crate::call::{ApiCall, duration_from_ms};
+use crate::changes::TopicConfigChanges;
+use crate::configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 use crate::error;
 
 messages! {
@@ -27,7 +27,7 @@ messages! {
         num_partitions: i32 = ..;
         replication_factor: i16 = ..;
         assignments: Vec<Assignment> = ..;
-        configs: Vec<Setting> = ..;
+        configs: Vec<AlterableConfig> = ..;
     }
 
     struct Assignment {
@@ -60,29 +60,31 @@ messages! {
 }
 
 /// The partition count or replication factor that selects the broker's default.
-const DEFAULT: i32 = -1;
+const USE_DEFAULT: i32 = -1;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let within = millis(request.timeout_ms);
-    let call = Call { context: call.within(within), ..call };
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let timeout = duration_from_ms(request.timeout_ms);
+    let call = ApiCall { context: call.context_with_timeout(timeout), ..call };
     let mut topics = Vec::with_capacity(request.topics.len());
     // Create the topics sequentially: each one changes the same metadata, and a duplicate name must see the
     // topic created earlier.
     for topic in request.topics {
         let name = topic.name.clone();
-        topics.push(match create(&call, topic, (within, request.validate_only)).await {
+        topics.push(match create_topic(&call, topic, (timeout, request.validate_only)).await {
             Ok(created) => TopicResult {
                 name,
-                topic_id: id_of(&created.topic),
+                topic_id: topic_uuid(&created.topic),
                 num_partitions: i32::try_from(created.topic.partitions.len()).unwrap_or(i32::MAX),
                 replication_factor: i16::try_from(created.topic.replication_factor).unwrap_or(i16::MAX),
-                configs: Some(shown(&created.topic).into_iter().map(told).collect()),
+                configs: Some(
+                    describe_topic_configs(&created.topic).into_iter().map(to_topic_config).collect(),
+                ),
                 ..Default::default()
             },
             Err(error) => TopicResult {
                 name,
-                error_code: error::number(&error),
-                error_message: error::text(&error),
+                error_code: error::kafka_code(&error),
+                error_message: error::client_message(&error),
                 ..Default::default()
             },
         });
@@ -90,43 +92,48 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     Response { topics, ..Default::default() }
 }
 
-fn told(config: Config) -> TopicConfig {
-    let Config { name, value, read_only, config_source, is_sensitive, .. } = config;
+fn to_topic_config(config: ConfigEntry) -> TopicConfig {
+    let ConfigEntry { name, value, read_only, config_source, is_sensitive, .. } = config;
     TopicConfig { name, value, read_only, config_source, is_sensitive }
 }
 
-async fn create(
-    call: &Call,
+async fn create_topic(
+    call: &ApiCall,
     topic: Topic,
-    (within, dry_run): (Duration, bool),
+    (timeout, dry_run): (Duration, bool),
 ) -> Result<CreatedTopic, ApiError> {
-    let placed = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
-    let ((partitions, replicas), factor) = (placed.unzip(), topic.replication_factor.into());
-    let count = |number: i32, placed: Option<usize>, code, what| match (number, placed) {
-        (DEFAULT, None) => Ok(0),
-        (DEFAULT, Some(placed)) => Ok(u32::try_from(placed).unwrap_or(u32::MAX)),
+    let assigned = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
+    let ((partitions, replicas), factor) = (assigned.unzip(), topic.replication_factor.into());
+    let resolve_count = |number: i32, assigned: Option<usize>, code, noun| match (number, assigned) {
+        (USE_DEFAULT, None) => Ok(0),
+        (USE_DEFAULT, Some(assigned)) => Ok(u32::try_from(assigned).unwrap_or(u32::MAX)),
         (number, _) if number > 0 => Ok(number.unsigned_abs()),
-        _ => Err(ApiError::new(code, format!("invalid number of {what}: {number}"))),
+        _ => Err(ApiError::new(code, format!("invalid number of {noun}: {number}"))),
     };
-    let given = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    let Changes { set: config, labels, .. } = Changes::of(given)?;
-    let args = CreateTopicRequest {
+    let entries = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
+    let TopicConfigChanges { set: config, labels, .. } = TopicConfigChanges::from_entries(entries)?;
+    let request = CreateTopicRequest {
         name: topic.name,
-        partitions: count(topic.num_partitions, partitions, ErrorCode::InvalidPartitionCount, "partitions")?,
-        replication_factor: count(factor, replicas, ErrorCode::InvalidReplicationFactor, "replicas")?,
+        partitions: resolve_count(
+            topic.num_partitions,
+            partitions,
+            ErrorCode::InvalidPartitionCount,
+            "partitions",
+        )?,
+        replication_factor: resolve_count(factor, replicas, ErrorCode::InvalidReplicationFactor, "replicas")?,
         config,
         labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect(),
         dry_run,
-        wait: Some(within),
+        wait: Some(timeout),
         ..Default::default()
     };
-    let created = match call.api.create_topic(&call.context, args.clone()).await {
+    let created = match call.api.create_topic(&call.context, request.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
-        Err(error) if error.code == ErrorCode::NotSupported && !args.labels.is_empty() => {
-            let args = CreateTopicRequest { labels: BTreeMap::new(), ..args };
-            call.api.create_topic(&call.context, args).await
+        Err(error) if error.code == ErrorCode::NotSupported && !request.labels.is_empty() => {
+            let request = CreateTopicRequest { labels: BTreeMap::new(), ..request };
+            call.api.create_topic(&call.context, request).await
         }
         created => created,
     };
-    created.map_err(in_their_words)
+    created.map_err(translate_config_error)
 }

@@ -2,7 +2,7 @@
 
 use api::DeleteGroupRequest;
 
-use crate::call::{Call, in_turn};
+use crate::call::{ApiCall, run_concurrently};
 use crate::error;
 
 messages! {
@@ -21,12 +21,12 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let delete = async |group_id: String| {
         let request = DeleteGroupRequest { group: group_id.clone(), dry_run: false };
         let deleted = call.api.delete_group(&call.context, request).await;
-        GroupResult { group_id, error_code: error::of_result(&deleted) }
+        GroupResult { group_id, error_code: error::group_result_code(&deleted) }
     };
-    let results = in_turn(request.groups_names.into_iter().map(delete)).await;
+    let results = run_concurrently(request.groups_names.into_iter().map(delete)).await;
     Response { results, ..Default::default() }
 }

@@ -2,7 +2,7 @@
 
 use wire::ids::Offset;
 
-use crate::call::{Call, each_partition, millis, partition_of};
+use crate::call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error;
 use crate::messages::Topic;
 
@@ -30,25 +30,27 @@ messages! {
 }
 
 /// Sentinel offset that deletes all records up to the high watermark.
-const ALL: i64 = -1;
+const HIGH_WATERMARK: i64 = -1;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 
-pub(super) async fn handle(mut call: Call, request: Request) -> Response {
-    call.context = call.within(millis(request.timeout_ms));
-    let topics = each_partition(request.topics, |topic, partition| delete(&call, topic, partition)).await;
+pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+    call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
+    let topics =
+        map_partitions(request.topics, |topic, partition| delete_from_partition(&call, topic, partition))
+            .await;
     Response { topics, ..Default::default() }
 }
 
-async fn delete(call: &Call, topic: String, partition: Partition) -> PartitionResult {
+async fn delete_from_partition(call: &ApiCall, topic: String, partition: Partition) -> PartitionResult {
     let Partition { partition_index, offset } = partition;
-    let answer = |low_watermark, error_code| PartitionResult { partition_index, low_watermark, error_code };
+    let result = |low_watermark, error_code| PartitionResult { partition_index, low_watermark, error_code };
     let before = match (offset, u64::try_from(offset)) {
-        (ALL, _) => None,
+        (HIGH_WATERMARK, _) => None,
         (_, Ok(offset)) => Some(Offset(offset)),
-        _ => return answer(-1, OFFSET_OUT_OF_RANGE),
+        _ => return result(-1, OFFSET_OUT_OF_RANGE),
     };
-    match call.api.delete_records(&call.context, partition_of(topic, partition_index), before).await {
-        Ok(log_start) => answer(i64::try_from(log_start.0).unwrap_or(i64::MAX), error::NONE),
-        Err(error) => answer(-1, error::of_written(&error)),
+    match call.api.delete_records(&call.context, to_topic_partition(topic, partition_index), before).await {
+        Ok(log_start) => result(i64::try_from(log_start.0).unwrap_or(i64::MAX), error::NONE),
+        Err(error) => result(-1, error::produce_error_code(&error)),
     }
 }

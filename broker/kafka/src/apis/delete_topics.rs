@@ -5,7 +5,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::call::{Call, millis};
+use crate::call::{ApiCall, duration_from_ms};
 use crate::error::{self, UNKNOWN_TOPIC_ID};
 
 messages! {
@@ -33,32 +33,35 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let named = request.topic_names.into_iter().map(|name| Topic { name: Some(name), topic_id: Uuid::nil() });
-    let wanted: Vec<Topic> = request.topics.into_iter().chain(named).collect();
-    let context = call.within(millis(request.timeout_ms));
-    let mut responses = Vec::with_capacity(wanted.len());
-    for Topic { name, topic_id } in wanted {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let by_name =
+        request.topic_names.into_iter().map(|name| Topic { name: Some(name), topic_id: Uuid::nil() });
+    let requested: Vec<Topic> = request.topics.into_iter().chain(by_name).collect();
+    let context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
+    let mut responses = Vec::with_capacity(requested.len());
+    for Topic { name, topic_id } in requested {
         let by_id = match name {
             Some(_) => Ok(None),
-            None => call.api.name_topics(&call.context, &[TopicId(topic_id)]).map(|mut names| names.pop()),
+            None => {
+                call.api.resolve_topic_names(&call.context, &[TopicId(topic_id)]).map(|mut names| names.pop())
+            }
         };
-        let refused = |error: &ApiError| TopicResult {
+        let error_result = |error: &ApiError| TopicResult {
             topic_id,
-            error_code: error::number(error),
-            error_message: error::text(error),
+            error_code: error::kafka_code(error),
+            error_message: error::client_message(error),
             ..Default::default()
         };
         responses.push(match by_id.map(|by_id| name.or(by_id.flatten())) {
-            Err(error) => refused(&error),
+            Err(error) => error_result(&error),
             Ok(None) => TopicResult { topic_id, error_code: UNKNOWN_TOPIC_ID, ..Default::default() },
-            Ok(Some(known)) => {
-                let args = DeleteTopicRequest { name: known.clone(), dry_run: false };
-                let answer = match call.api.delete_topic(&context, args).await {
+            Ok(Some(topic_name)) => {
+                let args = DeleteTopicRequest { name: topic_name.clone(), dry_run: false };
+                let result = match call.api.delete_topic(&context, args).await {
                     Ok(deleted) => TopicResult { topic_id: deleted.id.0, ..Default::default() },
-                    Err(error) => refused(&error),
+                    Err(error) => error_result(&error),
                 };
-                TopicResult { name: Some(known), ..answer }
+                TopicResult { name: Some(topic_name), ..result }
             }
         });
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::acls::{Acl, Filter, disabled};
-use crate::call::Call;
-use crate::error::{Told, of_administration};
+use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
+use crate::call::ApiCall;
+use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {
     struct Response {
@@ -18,10 +18,10 @@ messages! {
         resource_type: i8 = ..;
         resource_name: String = ..;
         pattern_type: i8 = 1.. => 3;
-        acls: Vec<Entry> = ..;
+        acls: Vec<AclDescription> = ..;
     }
 
-    struct Entry {
+    struct AclDescription {
         principal: String = ..;
         host: String = ..;
         operation: i8 = ..;
@@ -29,22 +29,33 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, filter: Filter) -> Result<Response, Response> {
-    let refused =
-        |(error_code, error_message): Told| Response { error_code, error_message, ..Default::default() };
-    if !call.api.is_secured() {
-        return Err(refused(disabled()));
+pub(super) async fn handle(call: ApiCall, filter: KafkaAclFilter) -> Result<Response, Response> {
+    let error_response = |(error_code, error_message): CodeAndMessage| Response {
+        error_code,
+        error_message,
+        ..Default::default()
+    };
+    if !call.api.is_security_enabled() {
+        return Err(error_response(security_disabled_error()));
     }
-    let rules = filter.check().and_then(|()| call.api.list_rules(&call.context));
-    let failed = of_administration(&rules);
-    let rules = rules.map_err(|_| refused(failed))?;
-    let mut resources: BTreeMap<(i8, String, i8), Vec<Entry>> = BTreeMap::new();
-    let found = rules.iter().filter_map(|(_, rule)| Acl::of(rule)).filter(|acl| filter.finds(acl));
-    for Acl { resource_type, resource_name, pattern_type, principal, host, operation, permission_type } in
-        found
+    let rules = filter.validate().and_then(|()| call.api.list_acls(&call.context));
+    let status = admin_code_and_message(&rules);
+    let rules = rules.map_err(|_| error_response(status))?;
+    let mut resources: BTreeMap<(i8, String, i8), Vec<AclDescription>> = BTreeMap::new();
+    let matching =
+        rules.iter().filter_map(|(_, rule)| KafkaAcl::from_rule(rule)).filter(|acl| filter.matches(acl));
+    for KafkaAcl {
+        resource_type,
+        resource_name,
+        pattern_type,
+        principal,
+        host,
+        operation,
+        permission_type,
+    } in matching
     {
         let acls = resources.entry((resource_type, resource_name, pattern_type)).or_default();
-        acls.push(Entry { principal, host, operation, permission_type });
+        acls.push(AclDescription { principal, host, operation, permission_type });
     }
     let resources = resources.into_iter().map(|((resource_type, resource_name, pattern_type), acls)| {
         Resource { resource_type, resource_name, pattern_type, acls }

@@ -2,8 +2,8 @@
 
 use api::BrokerState;
 
-use crate::brokers::{Node, cluster_id, controller, nodes};
-use crate::call::Call;
+use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -34,31 +34,32 @@ messages! {
 }
 
 /// The endpoint type for brokers. The other type is for KRaft controllers, which Altair does not have.
-const BROKERS: i8 = 1;
+const ENDPOINT_TYPE_BROKER: i8 = 1;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    let refused = |error_code, error_message| Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+    let error_response = |error_code, error_message| Response {
         error_code,
         error_message,
         endpoint_type: request.endpoint_type,
         ..Default::default()
     };
-    if request.endpoint_type != BROKERS {
-        let why = "controller endpoints are not supported: connect with bootstrap.servers";
-        return Err(refused(MISMATCHED_ENDPOINT_TYPE, Some(why.to_owned())));
+    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
+        let message = "controller endpoints are not supported: connect with bootstrap.servers";
+        return Err(error_response(MISMATCHED_ENDPOINT_TYPE, Some(message.to_owned())));
     }
-    let map = call.api.metadata(&call.context, &[]);
-    let map = map.map_err(|error| refused(error::number(&error), error::text(&error)))?;
+    let cluster = call.api.metadata(&call.context, &[]);
+    let cluster =
+        cluster.map_err(|error| error_response(error::kafka_code(&error), error::client_message(&error)))?;
     let listener = call.session.listener;
-    let brokers = map.brokers.iter().filter_map(|broker| {
-        let Node { node_id, host, port, rack } = Node::of(broker, listener)?;
+    let brokers = cluster.brokers.iter().filter_map(|broker| {
+        let BrokerEndpoint { node_id, host, port, rack } = BrokerEndpoint::from_broker(broker, listener)?;
         let is_fenced = broker.state == BrokerState::Fenced;
         Some(Broker { broker_id: node_id, host, port, rack, is_fenced })
     });
     Ok(Response {
-        cluster_id: cluster_id(&map),
-        controller_id: controller(&map, &nodes(&map, listener)),
+        cluster_id: cluster_id(&cluster),
+        controller_id: controller_id(&cluster, &broker_endpoints(&cluster, listener)),
         brokers: brokers.filter(|broker| request.include_fenced_brokers || !broker.is_fenced).collect(),
         ..Default::default()
     })

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use api::{KnownSetting, TopicDescription};
+use api::{BrokerSetting, TopicDescription};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::call::Call;
-use crate::configs::{Config, DEFAULT, Kind, OF_BROKER, config, shown};
+use crate::call::ApiCall;
+use crate::configs::{
+    ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
+};
 use crate::{error, of_brokers};
 
 messages! {
@@ -34,32 +36,35 @@ messages! {
         error_message: Option<String> = ..;
         resource_type: i8 = ..;
         resource_name: String = ..;
-        configs: Vec<Config> = ..;
+        configs: Vec<ConfigEntry> = ..;
     }
 }
 
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
     let mut seen = BTreeSet::new();
     for resource in request.resources {
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }
-        let Resource { resource_type, resource_name, configuration_keys: wanted } = resource;
-        let found = match resource_type {
-            TOPIC => of_topic(&call, &resource_name),
-            BROKER => of_broker(&call, &resource_name).await,
-            other => Err(no_settings(other)),
+        let Resource { resource_type, resource_name, configuration_keys: requested_keys } = resource;
+        let result = match resource_type {
+            TOPIC => describe_topic(&call, &resource_name),
+            BROKER => describe_broker(&call, &resource_name).await,
+            other => Err(unsupported_resource_error(other)),
         };
-        let (error_code, error_message) =
-            if resource_type == BROKER { error::of_administration(&found) } else { error::of_change(&found) };
-        let mut configs = found.unwrap_or_default();
+        let (error_code, error_message) = if resource_type == BROKER {
+            error::admin_code_and_message(&result)
+        } else {
+            error::code_and_message(&result)
+        };
+        let mut configs = result.unwrap_or_default();
         // An empty list selects all settings, like a null one.
-        let wanted = wanted.unwrap_or_default();
-        configs.retain(|config| wanted.is_empty() || wanted.contains(&config.name));
+        let requested_keys = requested_keys.unwrap_or_default();
+        configs.retain(|config| requested_keys.is_empty() || requested_keys.contains(&config.name));
         for config in &mut configs {
             if !request.include_synonyms {
                 config.synonyms.clear();
@@ -74,35 +79,42 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
 }
 
 /// Returns the error for a resource type that has no configs.
-pub(super) fn no_settings(kind: i8) -> ApiError {
-    let message = format!("configs are not supported for resource type {kind}");
+pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
+    let message = format!("configs are not supported for resource type {resource_type}");
     ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2) or BROKER (4)")
 }
 
-fn of_topic(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
-    let named = call.api.describe_topics(&call.context, &[name.to_owned()])?.pop();
-    let topic = named.map_or_else(|| Ok(TopicDescription::default()), |named| named.result)?;
-    Ok(shown(&topic))
+fn describe_topic(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
+    let described = call.api.describe_topics(&call.context, &[name.to_owned()])?.pop();
+    let topic = described.map_or_else(|| Ok(TopicDescription::default()), |described| described.result)?;
+    Ok(describe_topic_configs(&topic))
 }
 
 /// Returns a broker's settings under their native names. The settings that Kafka tools expect are also listed
 /// under their Kafka names.
-async fn of_broker(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
-    let unknown = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
+async fn describe_broker(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
+    let not_found = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
     if name.is_empty() {
         // An empty name requests the cluster-wide dynamic defaults, and there are none.
         return Ok(Vec::new());
     }
-    let broker = BrokerId(name.parse().map_err(|_| unknown())?);
+    let broker = BrokerId(name.parse().map_err(|_| not_found())?);
     let settings = call.api.describe_broker_settings(&call.context, broker).await?;
-    let source = |setting: &KnownSetting| if setting.origin == "default" { DEFAULT } else { OF_BROKER };
-    let theirs = of_brokers::named(&settings).into_iter().map(|(name, kind, found)| {
-        let about = format!("value of the broker setting {}", found.key);
-        config((name, kind), found.value.clone(), (source(&found), true), &about)
+    let source =
+        |setting: &BrokerSetting| if setting.origin == "default" { SOURCE_DEFAULT } else { SOURCE_BROKER };
+    let kafka_configs =
+        of_brokers::kafka_broker_configs(&settings).into_iter().map(|(name, config_type, native)| {
+            let documentation = format!("value of the broker setting {}", native.key);
+            config_entry((name, config_type), native.value.clone(), (source(&native), true), &documentation)
+        });
+    let native_configs = settings.iter().map(|setting| {
+        let documentation = format!("set by {}", setting.origin);
+        config_entry(
+            (&setting.key, ConfigType::String),
+            setting.value.clone(),
+            (source(setting), true),
+            &documentation,
+        )
     });
-    let own = settings.iter().map(|setting| {
-        let about = format!("set by {}", setting.origin);
-        config((&setting.key, Kind::String), setting.value.clone(), (source(setting), true), &about)
-    });
-    Ok(own.chain(theirs).collect())
+    Ok(native_configs.chain(kafka_configs).collect())
 }

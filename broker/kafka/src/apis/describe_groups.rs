@@ -5,7 +5,7 @@ use bytes::Bytes;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::call::{Call, in_turn, once};
+use crate::call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {
@@ -42,52 +42,53 @@ messages! {
 
 /// First version that reports an unknown group as `GROUP_ID_NOT_FOUND`. Earlier versions report it with the
 /// state `Dead`.
-const MAY_MISS: i16 = 6;
+const NOT_FOUND_MIN_VERSION: i16 = 6;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let groups = once(request.groups).into_iter().map(|group| describe(&call, group));
-    Response { groups: in_turn(groups).await, ..Default::default() }
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let groups = deduplicate(request.groups).into_iter().map(|group| describe(&call, group));
+    Response { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-async fn describe(call: &Call, group_id: String) -> DescribedGroup {
-    let found = call.api.describe_kafka_group(&call.context, group_id.clone()).await;
-    let KafkaGroupDescription { phase, group } = match found {
-        Ok(found) => found,
+async fn describe(call: &ApiCall, group_id: String) -> DescribedGroup {
+    let description = call.api.describe_kafka_group(&call.context, group_id.clone()).await;
+    let KafkaGroupDescription { phase, group } = match description {
+        Ok(description) => description,
         Err(error) => {
-            let is_none = matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol);
-            let error_code = match is_none {
-                true if call.version >= MAY_MISS => GROUP_ID_NOT_FOUND,
+            let is_unknown = matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol);
+            let error_code = match is_unknown {
+                true if call.version >= NOT_FOUND_MIN_VERSION => GROUP_ID_NOT_FOUND,
                 true => error::NONE,
-                false => error::of_groups(&error),
+                false => error::group_error_code(&error),
             };
-            let group_state = if is_none { "Dead".to_owned() } else { String::new() };
-            let error_message = error::text(&error).filter(|_| error_code != error::NONE);
+            let group_state = if is_unknown { "Dead".to_owned() } else { String::new() };
+            let error_message = error::client_message(&error).filter(|_| error_code != error::NONE);
             return DescribedGroup { error_code, error_message, group_id, group_state, ..Default::default() };
         }
     };
     // The selected protocol and the members' metadata and assignments are valid only when the group is
     // stable.
-    let has_met = phase == ClassicPhase::Stable;
-    let members = group.members.iter().map(|(id, one)| member(*id, one, has_met.then_some(&group)));
+    let is_stable = phase == ClassicPhase::Stable;
+    let members =
+        group.members.iter().map(|(id, group_member)| member(*id, group_member, is_stable.then_some(&group)));
     DescribedGroup {
         group_state: phase.name().to_owned(),
         members: members.collect(),
-        protocol_data: if has_met { group.protocol.clone() } else { String::new() },
+        protocol_data: if is_stable { group.protocol.clone() } else { String::new() },
         protocol_type: group.protocol_type,
         group_id,
         ..Default::default()
     }
 }
 
-fn member(id: MemberId, member: &ClassicMember, met: Option<&ClassicGroup>) -> DescribedGroupMember {
-    let said = met.map(|group| member.metadata(&group.protocol)).unwrap_or_default();
-    let does = met.map(|_| member.assignment.as_slice()).unwrap_or_default();
+fn member(id: MemberId, member: &ClassicMember, stable_group: Option<&ClassicGroup>) -> DescribedGroupMember {
+    let metadata = stable_group.map(|group| member.metadata(&group.protocol)).unwrap_or_default();
+    let assignment = stable_group.map(|_| member.assignment.as_slice()).unwrap_or_default();
     DescribedGroupMember {
         member_id: id.to_string(),
         group_instance_id: member.instance.clone(),
         client_id: member.client_id.clone(),
         client_host: format!("/{}", member.host),
-        member_metadata: Bytes::copy_from_slice(said),
-        member_assignment: Bytes::copy_from_slice(does),
+        member_metadata: Bytes::copy_from_slice(metadata),
+        member_assignment: Bytes::copy_from_slice(assignment),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
-use crate::call::{Call, each_once};
+use crate::call::{ApiCall, unique_partitions};
 use crate::error;
 use crate::messages::Topic;
 
@@ -16,10 +16,10 @@ messages! {
     struct Response {
         throttle_time_ms: i32 = ..;
         error_code: i16 = 3..;
-        results: Vec<Directory> = ..;
+        results: Vec<LogDirResult> = ..;
     }
 
-    struct Directory {
+    struct LogDirResult {
         error_code: i16 = ..;
         log_dir: String = ..;
         topics: Vec<Topic<Partition>> = ..;
@@ -36,21 +36,24 @@ messages! {
 }
 
 /// The name reported for the broker's only log directory. The real path is not disclosed to clients.
-pub(super) const DIRECTORY: &str = "data";
+pub(super) const LOG_DIR_NAME: &str = "data";
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    let here = DescribePartitionsRequest { local_only: true, ..Default::default() };
-    let refused = |error| Response { error_code: error::number(&error), ..Default::default() };
-    let replicas = call.api.describe_partitions(&call.context, here).await.map_err(refused)?;
-    let wanted = request.topics.map(each_once);
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+    let local_request = DescribePartitionsRequest { local_only: true, ..Default::default() };
+    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let replicas =
+        call.api.describe_partitions(&call.context, local_request).await.map_err(error_response)?;
+    let requested = request.topics.map(unique_partitions);
     let mut topics: BTreeMap<String, Vec<Partition>> = BTreeMap::new();
     for replica in replicas {
-        let partition_index = i32::try_from(replica.of.partition.0).unwrap_or(i32::MAX);
-        let is_wanted = wanted.as_ref().is_none_or(|wanted| {
-            wanted.get(&replica.of.topic).is_some_and(|partitions| partitions.contains(&partition_index))
+        let partition_index = i32::try_from(replica.topic_partition.partition.0).unwrap_or(i32::MAX);
+        let is_requested = requested.as_ref().is_none_or(|requested| {
+            requested
+                .get(&replica.topic_partition.topic)
+                .is_some_and(|partitions| partitions.contains(&partition_index))
         });
-        if is_wanted {
-            topics.entry(replica.of.topic).or_default().push(Partition {
+        if is_requested {
+            topics.entry(replica.topic_partition.topic).or_default().push(Partition {
                 partition_index,
                 partition_size: i64::try_from(replica.size_bytes).unwrap_or(i64::MAX),
                 ..Default::default()
@@ -58,6 +61,6 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
         }
     }
     let topics = topics.into_iter().map(|(name, partitions)| Topic { name, partitions }).collect();
-    let result = Directory { log_dir: DIRECTORY.to_owned(), topics, ..Default::default() };
+    let result = LogDirResult { log_dir: LOG_DIR_NAME.to_owned(), topics, ..Default::default() };
     Ok(Response { results: vec![result], ..Default::default() })
 }

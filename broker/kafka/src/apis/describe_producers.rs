@@ -2,7 +2,7 @@
 
 use api::ProducerDescription;
 
-use crate::call::{Call, each_once, partition_of};
+use crate::call::{ApiCall, to_topic_partition, unique_partitions};
 use crate::error;
 use crate::messages::Topic;
 
@@ -33,34 +33,35 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     // Deduplicate the partitions, because the result for one partition can be large.
-    let topics = each_once(request.topics).into_iter().map(|(name, partitions)| Topic {
-        partitions: partitions.iter().map(|index| of_partition(&call, &name, *index)).collect(),
+    let topics = unique_partitions(request.topics).into_iter().map(|(name, partitions)| Topic {
+        partitions: partitions.iter().map(|index| describe_partition(&call, &name, *index)).collect(),
         name,
     });
     Response { topics: topics.collect(), ..Default::default() }
 }
 
-fn of_partition(call: &Call, topic: &str, partition_index: i32) -> Partition {
-    let mut answer = Partition { partition_index, ..Default::default() };
-    match call.api.describe_producers(&call.context, &partition_of(topic, partition_index)) {
-        Ok(producers) => answer.active_producers = producers.into_iter().map(producer).collect(),
+fn describe_partition(call: &ApiCall, topic: &str, partition_index: i32) -> Partition {
+    let mut result = Partition { partition_index, ..Default::default() };
+    match call.api.describe_producers(&call.context, &to_topic_partition(topic, partition_index)) {
+        Ok(producers) => result.active_producers = producers.into_iter().map(to_producer_state).collect(),
         Err(error) => {
-            (answer.error_code, answer.error_message) = (error::of_read(&error), error::text(&error));
+            (result.error_code, result.error_message) =
+                (error::fetch_error_code(&error), error::client_message(&error));
         }
     }
-    answer
+    result
 }
 
-fn producer(known: ProducerDescription) -> ProducerState {
+fn to_producer_state(producer: ProducerDescription) -> ProducerState {
     ProducerState {
-        producer_id: i64::try_from(known.id.0).unwrap_or(i64::MAX),
-        producer_epoch: i32::from(known.epoch),
-        last_sequence: known.last_sequence.and_then(|sequence| i32::try_from(sequence).ok()).unwrap_or(-1),
-        last_timestamp: known.last_ms,
+        producer_id: i64::try_from(producer.id.0).unwrap_or(i64::MAX),
+        producer_epoch: i32::from(producer.epoch),
+        last_sequence: producer.last_sequence.and_then(|sequence| i32::try_from(sequence).ok()).unwrap_or(-1),
+        last_timestamp: producer.last_ms,
         coordinator_epoch: -1,
-        current_txn_start_offset: known
+        current_txn_start_offset: producer
             .transaction
             .and_then(|offset| i64::try_from(offset).ok())
             .unwrap_or(-1),

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::call::{Call, once};
+use crate::call::{ApiCall, deduplicate};
 use crate::error::NONE;
-use crate::transactional::{number, state_name};
+use crate::transactional::{state_name, txn_error_code};
 
 messages! {
     struct Request {
@@ -16,10 +16,10 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        transaction_states: Vec<State> = ..;
+        transaction_states: Vec<TransactionResult> = ..;
     }
 
-    struct State {
+    struct TransactionResult {
         error_code: i16 = ..;
         transactional_id: String = ..;
         transaction_state: String = ..;
@@ -38,39 +38,39 @@ messages! {
 
 const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     // Each id is authorized separately, so that one denial does not fail the others.
     let describe = |id: String| {
         let found = call.api.describe_transactions(&call.context, std::slice::from_ref(&id));
         let error_code = match found.map(|mut found| found.pop()) {
-            Ok(Some(transaction)) => return described(transaction),
+            Ok(Some(transaction)) => return to_result(transaction),
             Ok(None) => TRANSACTIONAL_ID_NOT_FOUND,
-            Err(error) => number(&error, true),
+            Err(error) => txn_error_code(&error, true),
         };
-        State { error_code, transactional_id: id, ..Default::default() }
+        TransactionResult { error_code, transactional_id: id, ..Default::default() }
     };
-    let transaction_states = once(request.transactional_ids).into_iter().map(describe).collect();
+    let transaction_states = deduplicate(request.transactional_ids).into_iter().map(describe).collect();
     Response { transaction_states, ..Default::default() }
 }
 
-fn described(one: TransactionDescription) -> State {
-    let state = state_name(&one).to_owned();
-    let began_ms = match &one.state.state {
+fn to_result(transaction: TransactionDescription) -> TransactionResult {
+    let state = state_name(&transaction).to_owned();
+    let start_time_ms = match &transaction.state.state {
         TransactionState::Open { began_ms, .. } => *began_ms,
         _ => -1,
     };
     let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-    for of in one.partitions {
-        topics.entry(of.topic).or_default().push(of.partition.0.cast_signed());
+    for partition in transaction.partitions {
+        topics.entry(partition.topic).or_default().push(partition.partition.0.cast_signed());
     }
-    State {
+    TransactionResult {
         error_code: NONE,
-        transactional_id: one.id,
+        transactional_id: transaction.id,
         transaction_state: state,
-        transaction_timeout_ms: i32::try_from(one.state.timeout_ms).unwrap_or(i32::MAX),
-        transaction_start_time_ms: began_ms,
-        producer_id: i64::try_from(one.state.producer.id.0).unwrap_or(i64::MAX),
-        producer_epoch: i16::try_from(one.state.producer.epoch).unwrap_or(i16::MAX),
+        transaction_timeout_ms: i32::try_from(transaction.state.timeout_ms).unwrap_or(i32::MAX),
+        transaction_start_time_ms: start_time_ms,
+        producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),
+        producer_epoch: i16::try_from(transaction.state.producer.epoch).unwrap_or(i16::MAX),
         topics: topics.into_iter().map(|(topic, partitions)| Topic { topic, partitions }).collect(),
     }
 }

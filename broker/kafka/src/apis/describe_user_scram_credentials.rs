@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use wire::scram::Hash;
 
-use crate::call::{Call, once};
-use crate::error::{NONE, of_administration};
+use crate::call::{ApiCall, deduplicate};
+use crate::error::{NONE, admin_code_and_message};
 
 messages! {
     struct Request {
-        users: Option<Vec<Named>> = ..;
+        users: Option<Vec<UserName>> = ..;
     }
 
-    struct Named {
+    struct UserName {
         name: String = ..;
     }
 
@@ -27,10 +27,10 @@ messages! {
         user: String = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
-        credential_infos: Vec<Credential> = ..;
+        credential_infos: Vec<CredentialInfo> = ..;
     }
 
-    struct Credential {
+    struct CredentialInfo {
         mechanism: i8 = ..;
         iterations: i32 = ..;
     }
@@ -39,23 +39,27 @@ messages! {
 pub(super) const MECHANISMS: [(i8, Hash); 2] = [(1, Hash::Sha256), (2, Hash::Sha512)];
 pub(super) const RESOURCE_NOT_FOUND: i16 = 91;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let users = call.api.list_users(&call.context);
-    let (error_code, error_message) = of_administration(&users);
+    let (error_code, error_message) = admin_code_and_message(&users);
     let users = users.unwrap_or_default().into_iter().filter(|user| user.has_password);
-    let mut known: BTreeMap<String, Vec<Credential>> = users
+    let mut credentials_by_user: BTreeMap<String, Vec<CredentialInfo>> = users
         .map(|user| {
-            let credentials = user.passwords.iter().filter_map(|(hash, iterations)| {
-                let (mechanism, _) = MECHANISMS.iter().find(|(_, known)| known == hash)?;
+            let credentials = user.scram_credentials.iter().filter_map(|(hash, iterations)| {
+                let (mechanism, _) = MECHANISMS.iter().find(|(_, candidate)| candidate == hash)?;
                 let iterations = i32::try_from(*iterations).unwrap_or(i32::MAX);
-                Some(Credential { mechanism: *mechanism, iterations })
+                Some(CredentialInfo { mechanism: *mechanism, iterations })
             });
             (user.name, credentials.collect())
         })
         .collect();
-    let named: Vec<String> = request.users.into_iter().flatten().map(|user| user.name).collect();
-    let wanted = if named.is_empty() { known.keys().cloned().collect() } else { once(named) };
-    let answer = |user: String| match known.remove(&user) {
+    let requested: Vec<String> = request.users.into_iter().flatten().map(|user| user.name).collect();
+    let user_names = if requested.is_empty() {
+        credentials_by_user.keys().cloned().collect()
+    } else {
+        deduplicate(requested)
+    };
+    let describe_user = |user: String| match credentials_by_user.remove(&user) {
         Some(credential_infos) => UserResult { user, credential_infos, ..Default::default() },
         None => UserResult {
             error_code: RESOURCE_NOT_FOUND,
@@ -64,6 +68,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
             ..Default::default()
         },
     };
-    let results = if error_code == NONE { wanted.into_iter().map(answer).collect() } else { Vec::new() };
+    let results =
+        if error_code == NONE { user_names.into_iter().map(describe_user).collect() } else { Vec::new() };
     Response { error_code, error_message, results, ..Default::default() }
 }

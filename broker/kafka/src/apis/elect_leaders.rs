@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::{NamedTopic, TransferLeaderRequest};
+use api::{DescribeTopicResult, TransferLeaderRequest};
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::call::{Call, millis};
+use crate::call::{ApiCall, duration_from_ms};
 use crate::error::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::{PartitionResult, Topic};
 
@@ -23,35 +23,37 @@ messages! {
     }
 }
 
-const PREFERRED: i8 = 0;
+const PREFERRED_ELECTION: i8 = 0;
 const ELECTION_NOT_NEEDED: i16 = 84;
 
-pub(super) async fn handle(mut call: Call, request: Request) -> Result<Response, Response> {
-    call.context = call.within(millis(request.timeout_ms));
+pub(super) async fn handle(mut call: ApiCall, request: Request) -> Result<Response, Response> {
+    call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let names: Vec<String> =
         request.topic_partitions.iter().flatten().map(|topic| topic.name.clone()).collect();
-    let is_all = request.topic_partitions.is_none();
-    let refused = |error| Response { error_code: error::of_cluster(&error), ..Default::default() };
-    let topics = match names.is_empty() && !is_all {
+    let all_topics = request.topic_partitions.is_none();
+    let error_response =
+        |error| Response { error_code: error::cluster_error_code(&error), ..Default::default() };
+    let topics = match names.is_empty() && !all_topics {
         true => Vec::new(),
-        false => call.api.describe_topics(&call.context, &names).map_err(refused)?,
+        false => call.api.describe_topics(&call.context, &names).map_err(error_response)?,
     };
-    let wanted = request.topic_partitions.unwrap_or_else(|| topics.iter().map(all_of).collect());
-    let by_name: BTreeMap<&str, &NamedTopic> = topics.iter().map(|topic| (&*topic.name, topic)).collect();
-    let mut results = Vec::with_capacity(wanted.len());
-    for topic in wanted {
-        let known = by_name.get(&*topic.name).copied();
+    let requested = request.topic_partitions.unwrap_or_else(|| topics.iter().map(all_partitions).collect());
+    let by_name: BTreeMap<&str, &DescribeTopicResult> =
+        topics.iter().map(|topic| (&*topic.name, topic)).collect();
+    let mut results = Vec::with_capacity(requested.len());
+    for topic in requested {
+        let description = by_name.get(&*topic.name).copied();
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition_index in topic.partitions {
-            let (error_code, error_message) = if request.election_type == PREFERRED {
-                elect(&call, (&topic.name, known), partition_index).await
+            let (error_code, error_message) = if request.election_type == PREFERRED_ELECTION {
+                elect_preferred_leader(&call, (&topic.name, description), partition_index).await
             } else {
-                let why = "unclean leader election is not supported: only a replica that has every acknowledged \
+                let message = "unclean leader election is not supported: only a replica that has every acknowledged \
                      record can become leader";
-                (INVALID_REQUEST, Some(why.to_owned()))
+                (INVALID_REQUEST, Some(message.to_owned()))
             };
             // When the request covers all topics, omit the partitions that needed no election.
-            if !is_all || error_code != ELECTION_NOT_NEEDED {
+            if !all_topics || error_code != ELECTION_NOT_NEEDED {
                 partitions.push(PartitionResult { partition_index, error_code, error_message });
             }
         }
@@ -60,30 +62,32 @@ pub(super) async fn handle(mut call: Call, request: Request) -> Result<Response,
     Ok(Response { replica_election_results: results, ..Default::default() })
 }
 
-fn all_of(topic: &NamedTopic) -> Topic<i32> {
+fn all_partitions(topic: &DescribeTopicResult) -> Topic<i32> {
     let partitions = topic.result.iter().flat_map(|topic| &topic.partitions);
     let partitions = partitions.filter_map(|partition| i32::try_from(partition.index.0).ok()).collect();
     Topic { name: topic.name.clone(), partitions }
 }
 
 /// Transfers one partition's leadership to its preferred leader. Returns the error code and message.
-async fn elect(
-    call: &Call,
-    (topic, known): (&str, Option<&NamedTopic>),
+async fn elect_preferred_leader(
+    call: &ApiCall,
+    (topic, description): (&str, Option<&DescribeTopicResult>),
     partition: i32,
 ) -> (i16, Option<String>) {
     let index = u32::try_from(partition).map(PartitionIndex).ok();
-    let described =
-        known.and_then(|known| known.result.as_ref().ok()).into_iter().flat_map(|topic| &topic.partitions);
-    let Some(now) = described.into_iter().find(|one| Some(one.index) == index) else {
+    let partitions = description
+        .and_then(|description| description.result.as_ref().ok())
+        .into_iter()
+        .flat_map(|topic| &topic.partitions);
+    let Some(current) = partitions.into_iter().find(|candidate| Some(candidate.index) == index) else {
         return (UNKNOWN_TOPIC_OR_PARTITION, None);
     };
-    if now.leader.is_some() && now.leader == now.preferred_leader {
+    if current.leader.is_some() && current.leader == current.preferred_leader {
         return (ELECTION_NOT_NEEDED, Some("the preferred leader is already the leader".to_owned()));
     }
-    let of = TopicPartition { topic: topic.to_owned(), partition: now.index };
-    match call.api.transfer_leader(&call.context, TransferLeaderRequest { of, to: None }).await {
+    let topic_partition = TopicPartition { topic: topic.to_owned(), partition: current.index };
+    match call.api.transfer_leader(&call.context, TransferLeaderRequest { topic_partition, to: None }).await {
         Ok(_) => (NONE, None),
-        Err(error) => (error::number(&error), error::text(&error)),
+        Err(error) => (error::kafka_code(&error), error::client_message(&error)),
     }
 }

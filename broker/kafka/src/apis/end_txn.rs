@@ -2,8 +2,8 @@
 
 use api::TransactionOutcome;
 
-use crate::call::Call;
-use crate::transactional::{identity, number, numbers_of};
+use crate::call::ApiCall;
+use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
 messages! {
     struct Request {
@@ -22,20 +22,24 @@ messages! {
 }
 
 /// First version that supports the `PRODUCER_FENCED` error code.
-const KNOWS_FENCED: i16 = 2;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 /// First version that bumps the producer epoch after every transaction (KIP-890).
-const RENEWS: i16 = 5;
+const EPOCH_BUMP_MIN_VERSION: i16 = 5;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     let outcome = if request.committed { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
-    match call.api.end_transaction(&call.context, by, (outcome, call.version >= RENEWS)).await {
-        Ok(next) => {
-            let (producer_id, producer_epoch) = numbers_of(next);
+    match call
+        .api
+        .end_transaction(&call.context, producer, (outcome, call.version >= EPOCH_BUMP_MIN_VERSION))
+        .await
+    {
+        Ok(next_identity) => {
+            let (producer_id, producer_epoch) = to_kafka_id_and_epoch(next_identity);
             Response { producer_id, producer_epoch, ..Default::default() }
         }
         Err(error) => {
-            let error_code = number(&error, call.version >= KNOWS_FENCED);
+            let error_code = txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION);
             Response { error_code, ..Default::default() }
         }
     }

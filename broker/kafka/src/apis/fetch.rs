@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use api::{FetchItem, FetchRequest, Fetched, Isolation};
+use api::{FetchItem, FetchRequest, FetchResult, Isolation};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
-use crate::brokers::{Leader, Leaders, Node};
-use crate::call::{ANSWER_WITHIN, Call, millis};
+use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
+use crate::call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, duration_from_ms};
 use crate::codec::Records;
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
@@ -50,7 +50,7 @@ messages! {
         responses: Vec<Topic<PartitionData>> = ..;
     }
     tags {
-        0 node_endpoints: Vec<Node> = 16..;
+        0 node_endpoints: Vec<BrokerEndpoint> = 16..;
     }
 
     struct PartitionData {
@@ -64,7 +64,7 @@ messages! {
         records: Records = ..;
     }
     tags {
-        1 current_leader: Leader = 12..;
+        1 current_leader: LeaderIdAndEpoch = 12..;
     }
 
     struct AbortedTransaction {
@@ -79,90 +79,96 @@ const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
 /// First version whose clients receive `OFFSET_NOT_AVAILABLE` from a replica that has not caught up. Older
 /// clients get `LEADER_NOT_AVAILABLE`.
-const KNOWS_LAGGING: i16 = 10;
+const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 10;
 /// First version that identifies topics by id.
-const BY_ID: i16 = 13;
+const TOPIC_ID_MIN_VERSION: i16 = 13;
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
     if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
         // This broker never creates fetch sessions, so the session id must come from another broker.
         return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
     }
-    let refused = |error| Response { error_code: error::number(&error), ..Default::default() };
-    let names = names(&call, &request).map_err(refused)?;
-    let (mut responses, mut items, mut places) = (Vec::new(), Vec::new(), Vec::new());
-    for (at, (topic, name)) in request.topics.into_iter().zip(names).enumerate() {
+    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let names = resolve_topic_names(&call, &request).map_err(error_response)?;
+    let (mut responses, mut items, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+    for (topic_pos, (topic, name)) in request.topics.into_iter().zip(names).enumerate() {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for (place, partition) in topic.partitions.into_iter().enumerate() {
+        for (partition_pos, partition) in topic.partitions.into_iter().enumerate() {
             let (error_code, item) = match &name {
                 None => (UNKNOWN_TOPIC_ID, None),
-                Some(name) => wanted(&call, name, &partition),
+                Some(name) => to_fetch_item(&call, name, &partition),
             };
-            partitions.push(empty(partition.partition, error_code));
+            partitions.push(empty_partition_data(partition.partition, error_code));
             if let Some(item) = item {
-                places.push((at, place));
+                positions.push((topic_pos, partition_pos));
                 items.push(item);
             }
         }
         responses.push(Topic { topic: topic.topic, topic_id: topic.topic_id, partitions });
     }
     // If any partition has already failed, respond without waiting for `min_bytes`.
-    let is_refused =
+    let has_error =
         responses.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != NONE);
-    let wait =
-        if is_refused || request.min_bytes <= 0 { Duration::ZERO } else { millis(request.max_wait_ms) };
-    let read = FetchRequest {
+    let wait = if has_error || request.min_bytes <= 0 {
+        Duration::ZERO
+    } else {
+        duration_from_ms(request.max_wait_ms)
+    };
+    let fetch_request = FetchRequest {
         items,
-        min_bytes: bytes(request.min_bytes),
-        max_bytes: bytes(request.max_bytes).min(call.settings.message_max),
+        min_bytes: to_byte_count(request.min_bytes),
+        max_bytes: to_byte_count(request.max_bytes).min(call.settings.max_message_bytes),
         wait,
-        isolation: if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stored },
+        isolation: if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stable },
         filter: None,
     };
-    let fetched = if read.items.is_empty() {
+    let fetched = if fetch_request.items.is_empty() {
         tokio::select! {
-            () = tokio::time::sleep(wait.min(ANSWER_WITHIN)) => {}
+            () = tokio::time::sleep(wait.min(DEFAULT_REQUEST_TIMEOUT)) => {}
             () = call.api.stopping() => {}
         }
         Vec::new()
     } else {
-        call.api.fetch(&call.within(wait + ANSWER_WITHIN), read).await.map_err(refused)?
+        call.api
+            .fetch(&call.context_with_timeout(wait + DEFAULT_REQUEST_TIMEOUT), fetch_request)
+            .await
+            .map_err(error_response)?
     };
-    let mut leaders = Leaders::default();
-    for ((topic, partition), item) in places.into_iter().zip(fetched) {
-        leaders.note(&item.topic, item.result.as_ref().err());
+    let mut leaders = LeaderRedirects::default();
+    for ((topic, partition), item) in positions.into_iter().zip(fetched) {
+        leaders.record(&item.topic, item.result.as_ref().err());
         let topic = responses.get_mut(topic);
         if let Some(data) = topic.and_then(|topic| topic.partitions.get_mut(partition)) {
-            fill(&call, data, &item.topic, item.result);
+            fill_partition_data(&call, data, &item.topic, item.result);
         }
     }
-    Ok(Response { responses, node_endpoints: leaders.nodes(&call), ..Default::default() })
+    Ok(Response { responses, node_endpoints: leaders.endpoints(&call), ..Default::default() })
 }
 
 /// Resolves the name of each requested topic. An unknown topic id yields `None`.
-fn names(call: &Call, request: &Request) -> Result<Vec<Option<String>>, ApiError> {
-    if call.version < BY_ID {
+fn resolve_topic_names(call: &ApiCall, request: &Request) -> Result<Vec<Option<String>>, ApiError> {
+    if call.version < TOPIC_ID_MIN_VERSION {
         return Ok(request.topics.iter().map(|topic| Some(topic.topic.clone())).collect());
     }
     let ids: Vec<TopicId> = request.topics.iter().map(|topic| TopicId(topic.topic_id)).collect();
-    call.api.name_topics(&call.context, &ids)
+    call.api.resolve_topic_names(&call.context, &ids)
 }
 
 /// Builds the fetch item for a partition, or returns an error code if its index or offset is negative.
-fn wanted(call: &Call, topic: &str, partition: &Partition) -> (i16, Option<FetchItem>) {
+fn to_fetch_item(call: &ApiCall, topic: &str, partition: &Partition) -> (i16, Option<FetchItem>) {
     let Ok(index) = u32::try_from(partition.partition) else { return (UNKNOWN_TOPIC_OR_PARTITION, None) };
     let Ok(offset) = u64::try_from(partition.fetch_offset) else { return (OFFSET_OUT_OF_RANGE, None) };
     let item = FetchItem {
         topic: topic.to_owned(),
         partition: PartitionIndex(index),
         offset: Offset(offset),
-        max_bytes: bytes(partition.partition_max_bytes),
+        max_bytes: to_byte_count(partition.partition_max_bytes),
         leader_epoch: epochs::from_client(&call.api, topic, partition.current_leader_epoch),
     };
     (NONE, Some(item))
 }
 
-fn empty(partition_index: i32, error_code: i16) -> PartitionData {
+fn empty_partition_data(partition_index: i32, error_code: i16) -> PartitionData {
     PartitionData {
         partition_index,
         error_code,
@@ -172,15 +178,20 @@ fn empty(partition_index: i32, error_code: i16) -> PartitionData {
     }
 }
 
-fn fill(call: &Call, data: &mut PartitionData, topic: &str, result: Result<Fetched, ApiError>) {
+fn fill_partition_data(
+    call: &ApiCall,
+    data: &mut PartitionData,
+    topic: &str,
+    result: Result<FetchResult, ApiError>,
+) {
     let offset = |offset: Offset| i64::try_from(offset.0).unwrap_or(i64::MAX);
     match result {
         Ok(fetched) => {
             data.high_watermark = offset(fetched.end);
             data.last_stable_offset = offset(fetched.high_watermark);
-            let aborted = fetched.aborted.iter().map(|one| AbortedTransaction {
-                producer_id: i64::try_from(one.producer.0).unwrap_or(i64::MAX),
-                first_offset: i64::try_from(one.first).unwrap_or(i64::MAX),
+            let aborted = fetched.aborted.iter().map(|transaction| AbortedTransaction {
+                producer_id: i64::try_from(transaction.producer.0).unwrap_or(i64::MAX),
+                first_offset: i64::try_from(transaction.first).unwrap_or(i64::MAX),
             });
             data.aborted_transactions = Some(aborted.collect());
             data.log_start_offset = offset(fetched.log_start);
@@ -188,15 +199,17 @@ fn fill(call: &Call, data: &mut PartitionData, topic: &str, result: Result<Fetch
         }
         Err(error) => {
             data.error_code = match error.code {
-                ErrorCode::NotReady if call.version >= KNOWS_LAGGING => error::number(&error),
+                ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
+                    error::kafka_code(&error)
+                }
                 ErrorCode::NotReady => LEADER_NOT_AVAILABLE,
-                _ => error::of_read(&error),
+                _ => error::fetch_error_code(&error),
             };
-            data.current_leader = Leader::named_by(&error, call, topic);
+            data.current_leader = LeaderIdAndEpoch::from_error(&error, call, topic);
         }
     }
 }
 
-fn bytes(number: i32) -> usize {
-    usize::try_from(number).unwrap_or_default()
+fn to_byte_count(value: i32) -> usize {
+    usize::try_from(value).unwrap_or_default()
 }

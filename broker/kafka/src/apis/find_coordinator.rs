@@ -2,8 +2,8 @@
 
 use wire::error_code::ErrorCode;
 
-use crate::brokers::Node;
-use crate::call::Call;
+use crate::brokers::BrokerEndpoint;
+use crate::call::ApiCall;
 use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
 use crate::transactional::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 
@@ -35,12 +35,12 @@ messages! {
 }
 
 /// The key is a group id.
-const GROUP: i8 = 0;
+const KEY_TYPE_GROUP: i8 = 0;
 /// The key is a transactional id.
-const TRANSACTION: i8 = 1;
+const KEY_TYPE_TRANSACTION: i8 = 1;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let find = |key: String| find(&call, request.key_type, key);
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let find = |key: String| find_coordinator(&call, request.key_type, key);
     if call.version >= 4 {
         let coordinators = request.coordinator_keys.into_iter().map(find).collect();
         return Response { coordinators, ..Default::default() };
@@ -49,10 +49,10 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     Response { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-fn find(call: &Call, key_type: i8, key: String) -> Coordinator {
-    let found = match key_type {
-        GROUP => call.api.find_coordinator(&call.context, &key),
-        TRANSACTION => call.api.find_transaction_coordinator(&call.context, &key),
+fn find_coordinator(call: &ApiCall, key_type: i8, key: String) -> Coordinator {
+    let coordinator = match key_type {
+        KEY_TYPE_GROUP => call.api.find_coordinator(&call.context, &key),
+        KEY_TYPE_TRANSACTION => call.api.find_transaction_coordinator(&call.context, &key),
         _ => {
             let error_message = Some("unsupported key type: must be group (0) or transaction (1)".to_owned());
             return Coordinator {
@@ -65,23 +65,23 @@ fn find(call: &Call, key_type: i8, key: String) -> Coordinator {
             };
         }
     };
-    let (error_code, message) = match found {
-        Ok(broker) => match Node::of(&broker, call.session.listener) {
-            Some(Node { node_id, host, port, .. }) => {
+    let (error_code, message) = match coordinator {
+        Ok(broker) => match BrokerEndpoint::from_broker(&broker, call.session.listener) {
+            Some(BrokerEndpoint { node_id, host, port, .. }) => {
                 return Coordinator { key, node_id, host, port, error_code: NONE, error_message: None };
             }
             None => {
-                let why = "the coordinator has no Kafka listener with the same name as this one";
-                (COORDINATOR_NOT_AVAILABLE, why.to_owned())
+                let message = "the coordinator has no Kafka listener with the same name as this one";
+                (COORDINATOR_NOT_AVAILABLE, message.to_owned())
             }
         },
         Err(error)
-            if key_type == TRANSACTION
+            if key_type == KEY_TYPE_TRANSACTION
                 && matches!(error.code, ErrorCode::Denied | ErrorCode::LoginRequired) =>
         {
             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED, format!("{error:#}"))
         }
-        Err(error) => (error::of_coordinators(&error), format!("{error:#}")),
+        Err(error) => (error::coordinator_error_code(&error), format!("{error:#}")),
     };
     let error_message = Some(message);
     Coordinator { key, node_id: -1, port: -1, error_code, error_message, ..Default::default() }

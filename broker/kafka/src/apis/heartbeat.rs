@@ -2,7 +2,7 @@
 
 use api::ClassicMemberIdentity;
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -19,12 +19,12 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let member = ClassicMemberIdentity {
         id: request.member_id,
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let heard = call.api.heartbeat_classic(&call.context, request.group_id, member).await;
-    Response { error_code: error::of_result(&heard), ..Default::default() }
+    let result = call.api.heartbeat_classic(&call.context, request.group_id, member).await;
+    Response { error_code: error::group_result_code(&result), ..Default::default() }
 }

@@ -1,10 +1,10 @@
 //! `InitProducerId`: allocates a producer id and epoch for an idempotent or transactional producer.
 
-use api::{BeginProducerRequest, TIMEOUT_MAX_MS};
+use api::{InitTransactionalProducerRequest, TIMEOUT_MAX_MS};
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
-use crate::transactional::{identity, number, numbers_of};
+use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
 messages! {
     struct Request {
@@ -25,26 +25,30 @@ messages! {
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
 /// First version that supports the `PRODUCER_FENCED` error code.
-const KNOWS_FENCED: i16 = 4;
+const PRODUCER_FENCED_MIN_VERSION: i16 = 4;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let refused = |error_code| Response { error_code, producer_epoch: -1, ..Default::default() };
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let error_response = |error_code| Response { error_code, producer_epoch: -1, ..Default::default() };
     if let Some(id) = request.transactional_id {
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
         if !(1..=TIMEOUT_MAX_MS).contains(&timeout_ms) {
-            return refused(INVALID_TRANSACTION_TIMEOUT);
+            return error_response(INVALID_TRANSACTION_TIMEOUT);
         }
-        let known = (request.producer_id >= 0).then(|| identity(request.producer_id, request.producer_epoch));
+        let current_identity = (request.producer_id >= 0)
+            .then(|| producer_identity(request.producer_id, request.producer_epoch));
         return match call
             .api
-            .begin_producer(&call.context, BeginProducerRequest { id, known, timeout_ms })
+            .init_transactional_producer(
+                &call.context,
+                InitTransactionalProducerRequest { id, current_producer: current_identity, timeout_ms },
+            )
             .await
         {
-            Ok(by) => {
-                let (producer_id, producer_epoch) = numbers_of(by);
+            Ok(producer) => {
+                let (producer_id, producer_epoch) = to_kafka_id_and_epoch(producer);
                 Response { producer_id, producer_epoch, ..Default::default() }
             }
-            Err(error) => refused(number(&error, call.version >= KNOWS_FENCED)),
+            Err(error) => error_response(txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION)),
         };
     }
     // An idempotent producer that requests an epoch bump gets a new id instead, which also separates it from
@@ -52,7 +56,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     match call.api.init_producer(&call.context).await {
         Ok(id) => Response { producer_id: i64::try_from(id.0).unwrap_or(i64::MAX), ..Default::default() },
         // Every client retries after this code. Most other codes are fatal for the producer.
-        Err(error) if error.retriable() => refused(COORDINATOR_LOAD_IN_PROGRESS),
-        Err(error) => refused(error::number(&error)),
+        Err(error) if error.retriable() => error_response(COORDINATOR_LOAD_IN_PROGRESS),
+        Err(error) => error_response(error::kafka_code(&error)),
     }
 }

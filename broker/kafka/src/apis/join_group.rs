@@ -3,7 +3,7 @@
 use api::{ClassicProtocol, JoinClassicReply, JoinClassicRequest, JoinedMember};
 use bytes::Bytes;
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error::{self, MEMBER_ID_REQUIRED};
 
 messages! {
@@ -44,11 +44,11 @@ messages! {
 
 /// First version that supports `MEMBER_ID_REQUIRED`, which assigns a member id before the client joins
 /// (KIP-394).
-const ID_FIRST: i16 = 4;
+const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
 /// First version in which the group leader can be instructed to skip the assignment (KIP-814).
-const SKIP: i16 = 9;
+const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let member_id = request.member_id.clone();
     let protocol =
         |offered: Protocol| ClassicProtocol { name: offered.name, metadata: offered.metadata.to_vec() };
@@ -56,14 +56,14 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         group: request.group_id,
         member: request.member_id,
         instance: request.group_instance_id,
-        takes_id_first: call.version >= ID_FIRST,
-        takes_skip: call.version >= SKIP,
+        requires_member_id: call.version >= MEMBER_ID_REQUIRED_MIN_VERSION,
+        supports_skip_assignment: call.version >= SKIP_ASSIGNMENT_MIN_VERSION,
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         protocol_type: request.protocol_type,
         protocols: request.protocols.into_iter().map(protocol).collect(),
     };
-    let refused = |error_code, member_id| Response {
+    let error_response = |error_code, member_id| Response {
         error_code,
         member_id,
         protocol_name: Some(String::new()),
@@ -71,8 +71,8 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     };
     let joined = match call.api.join_classic(&call.context, join).await {
         Ok(JoinClassicReply::Joined(joined)) => joined,
-        Ok(JoinClassicReply::IdRequired(id)) => return refused(MEMBER_ID_REQUIRED, id.to_string()),
-        Err(error) => return refused(error::of_groups(&error), member_id),
+        Ok(JoinClassicReply::IdRequired(id)) => return error_response(MEMBER_ID_REQUIRED, id.to_string()),
+        Err(error) => return error_response(error::group_error_code(&error), member_id),
     };
     let member = |member: JoinedMember| Member {
         member_id: member.id.to_string(),

@@ -2,7 +2,7 @@
 
 use api::{LeaveClassicRequest, LeavingMember};
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -32,10 +32,10 @@ messages! {
 }
 
 /// First version in which one request can remove several members.
-const SEVERAL: i16 = 3;
+const BATCH_MIN_VERSION: i16 = 3;
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    let named = if call.version >= SEVERAL {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+    let identities = if call.version >= BATCH_MIN_VERSION {
         request.members
     } else {
         vec![MemberIdentity { member_id: request.member_id, ..Default::default() }]
@@ -44,16 +44,17 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
         id: member.member_id.clone(),
         instance: member.group_instance_id.clone(),
     };
-    let members = named.iter().map(leaving).collect();
+    let members = identities.iter().map(leaving).collect();
     let leave = LeaveClassicRequest { group: request.group_id, members };
-    let refused = |error| Response { error_code: error::of_groups(&error), ..Default::default() };
-    let left = call.api.leave_classic(&call.context, leave).await.map_err(refused)?;
-    let mut members = named.into_iter().zip(&left).map(|(member, result)| MemberResponse {
+    let error_response =
+        |error| Response { error_code: error::group_error_code(&error), ..Default::default() };
+    let results = call.api.leave_classic(&call.context, leave).await.map_err(error_response)?;
+    let mut members = identities.into_iter().zip(&results).map(|(member, result)| MemberResponse {
         member_id: member.member_id,
         group_instance_id: member.group_instance_id,
-        error_code: error::of_result(result),
+        error_code: error::group_result_code(result),
     });
-    if call.version >= SEVERAL {
+    if call.version >= BATCH_MIN_VERSION {
         return Ok(Response { members: members.collect(), ..Default::default() });
     }
     Ok(Response { error_code: members.next().map_or(0, |member| member.error_code), ..Default::default() })

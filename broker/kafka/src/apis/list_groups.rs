@@ -1,9 +1,9 @@
 //! `ListGroups`: lists all groups. Only the coordinator returns a non-empty list.
 
-use api::KafkaGroup;
+use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -26,30 +26,31 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let groups = match call.api.list_kafka_groups(&call.context) {
         Ok(groups) => groups,
         // Clients query every broker and merge the responses.
         Err(error) if error.code == ErrorCode::NotCoordinator => Vec::new(),
         Err(error) => {
-            return Response { error_code: error::of_coordinators(&error), ..Default::default() };
+            return Response { error_code: error::coordinator_error_code(&error), ..Default::default() };
         }
     };
-    let is_wanted = |filter: &[String], what: &str| {
-        filter.is_empty() || filter.iter().any(|wanted| wanted.eq_ignore_ascii_case(what))
+    let matches_filter = |filter: &[String], value: &str| {
+        filter.is_empty() || filter.iter().any(|expected| expected.eq_ignore_ascii_case(value))
     };
-    let wanted = groups.into_iter().filter(|group| {
-        is_wanted(&request.states_filter, group.state) && is_wanted(&request.types_filter, kind(group))
+    let matching = groups.into_iter().filter(|group| {
+        matches_filter(&request.states_filter, group.state)
+            && matches_filter(&request.types_filter, group_type_name(group))
     });
-    let listed = wanted.map(|group| ListedGroup {
+    let listed = matching.map(|group| ListedGroup {
         group_state: group.state.to_owned(),
-        group_type: kind(&group).to_owned(),
+        group_type: group_type_name(&group).to_owned(),
         protocol_type: group.protocol_type,
         group_id: group.id.0,
     });
     Response { groups: listed.collect(), ..Default::default() }
 }
 
-fn kind(group: &KafkaGroup) -> &'static str {
-    if group.is_assigned { "consumer" } else { "classic" }
+fn group_type_name(group: &KafkaGroupListing) -> &'static str {
+    if group.uses_consumer_protocol { "consumer" } else { "classic" }
 }

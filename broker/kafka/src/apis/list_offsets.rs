@@ -4,7 +4,7 @@ use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
-use crate::call::{Call, each_partition, millis, partition_of};
+use crate::call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error::{self, INVALID_REQUEST};
 use crate::messages::Topic;
 
@@ -45,65 +45,82 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The last offset in tiered storage, which never exists.
 const LATEST_TIERED: i64 = -5;
 
-pub(super) async fn handle(mut call: Call, request: Request) -> Response {
-    call.context = call.within(millis(request.timeout_ms));
-    let isolation = if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stored };
-    let answer = |topic, partition| answer(&call, topic, partition, isolation);
-    let topics = each_partition(request.topics, answer).await;
+pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+    call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
+    let isolation = if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stable };
+    let handle_partition = |topic, partition| list_partition_offset(&call, topic, partition, isolation);
+    let topics = map_partitions(request.topics, handle_partition).await;
     Response { topics, ..Default::default() }
 }
 
-async fn answer(call: &Call, topic: String, partition: Partition, isolation: Isolation) -> PartitionResponse {
+async fn list_partition_offset(
+    call: &ApiCall,
+    topic: String,
+    partition: Partition,
+    isolation: Isolation,
+) -> PartitionResponse {
     let Partition { partition_index, timestamp, .. } = partition;
-    let mut answer = PartitionResponse { partition_index, ..Default::default() };
-    let of = partition_of(topic, partition_index);
+    let mut response = PartitionResponse { partition_index, ..Default::default() };
+    let topic_partition = to_topic_partition(topic, partition_index);
     let (latest, at_time) = match isolation {
         Isolation::Uncommitted => (OffsetSpec::End, OffsetSpec::UncommittedTimestamp(timestamp)),
-        Isolation::Committed | Isolation::Stored => (OffsetSpec::Latest, OffsetSpec::Timestamp(timestamp)),
+        Isolation::Committed | Isolation::Stable => (OffsetSpec::Latest, OffsetSpec::Timestamp(timestamp)),
     };
     let found = match timestamp {
-        LATEST => find(call, of, latest).await,
-        EARLIEST | EARLIEST_LOCAL => find(call, of, OffsetSpec::Earliest).await,
-        MAX_TIMESTAMP => newest(call, of, isolation).await,
+        LATEST => find_offset(call, topic_partition, latest).await,
+        EARLIEST | EARLIEST_LOCAL => find_offset(call, topic_partition, OffsetSpec::Earliest).await,
+        MAX_TIMESTAMP => find_max_timestamp(call, topic_partition, isolation).await,
         LATEST_TIERED => Ok(None),
-        time if time >= 0 => find(call, of, at_time).await,
-        _ => return PartitionResponse { error_code: INVALID_REQUEST, ..answer },
+        time if time >= 0 => find_offset(call, topic_partition, at_time).await,
+        _ => return PartitionResponse { error_code: INVALID_REQUEST, ..response },
     };
     match found {
-        Ok(Some(Found { offset, time_ms, epoch })) => {
-            answer.offset = i64::try_from(offset.0).unwrap_or(i64::MAX);
-            answer.timestamp = time_ms.unwrap_or(-1);
-            answer.leader_epoch = epoch.map_or(-1, |epoch| i32::try_from(epoch.0).unwrap_or(i32::MAX));
+        Ok(Some(OffsetAndTimestamp { offset, timestamp_ms, epoch })) => {
+            response.offset = i64::try_from(offset.0).unwrap_or(i64::MAX);
+            response.timestamp = timestamp_ms.unwrap_or(-1);
+            response.leader_epoch = epoch.map_or(-1, |epoch| i32::try_from(epoch.0).unwrap_or(i32::MAX));
         }
         Ok(None) => {}
-        Err(error) => answer.error_code = error::of_read(&error),
+        Err(error) => response.error_code = error::fetch_error_code(&error),
     }
-    answer
+    response
 }
 
-struct Found {
+struct OffsetAndTimestamp {
     offset: Offset,
-    time_ms: Option<i64>,
+    timestamp_ms: Option<i64>,
     epoch: Option<LeaderEpoch>,
 }
 
-async fn find(call: &Call, of: TopicPartition, at: OffsetSpec) -> Result<Option<Found>, ApiError> {
-    let query = OffsetQuery { topic: of.topic, partition: of.partition, at };
+async fn find_offset(
+    call: &ApiCall,
+    topic_partition: TopicPartition,
+    spec: OffsetSpec,
+) -> Result<Option<OffsetAndTimestamp>, ApiError> {
+    let query = OffsetQuery { topic: topic_partition.topic, partition: topic_partition.partition, spec };
     let request = ListOffsetsRequest { queries: vec![query], linearizable: true };
     let Some(item) = call.api.list_offsets(&call.context, request).await?.pop() else { return Ok(None) };
     let found = item.result?;
     // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
     // that as not found.
-    let is_none = matches!(at, OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_))
+    let no_match = matches!(spec, OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_))
         && found.timestamp_ms.is_none();
-    Ok((!is_none).then_some(Found {
+    Ok((!no_match).then_some(OffsetAndTimestamp {
         offset: found.offset,
-        time_ms: found.timestamp_ms,
+        timestamp_ms: found.timestamp_ms,
         epoch: Some(found.leader_epoch),
     }))
 }
 
-async fn newest(call: &Call, of: TopicPartition, isolation: Isolation) -> Result<Option<Found>, ApiError> {
-    let found = call.api.newest_record(&call.context, of, isolation).await?;
-    Ok(found.map(|(offset, time_ms)| Found { offset, time_ms: Some(time_ms), epoch: None }))
+async fn find_max_timestamp(
+    call: &ApiCall,
+    topic_partition: TopicPartition,
+    isolation: Isolation,
+) -> Result<Option<OffsetAndTimestamp>, ApiError> {
+    let found = call.api.newest_record(&call.context, topic_partition, isolation).await?;
+    Ok(found.map(|(offset, timestamp_ms)| OffsetAndTimestamp {
+        offset,
+        timestamp_ms: Some(timestamp_ms),
+        epoch: None,
+    }))
 }

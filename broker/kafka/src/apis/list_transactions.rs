@@ -2,8 +2,8 @@
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::call::Call;
-use crate::transactional::{STATES, number, state_name};
+use crate::call::ApiCall;
+use crate::transactional::{STATE_NAMES, state_name, txn_error_code};
 
 messages! {
     struct Request {
@@ -16,46 +16,51 @@ messages! {
         throttle_time_ms: i32 = ..;
         error_code: i16 = ..;
         unknown_state_filters: Vec<String> = ..;
-        transaction_states: Vec<State> = ..;
+        transaction_states: Vec<TransactionListing> = ..;
     }
 
-    struct State {
+    struct TransactionListing {
         transactional_id: String = ..;
         producer_id: i64 = ..;
         transaction_state: String = ..;
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     // Clients query every broker and concatenate the responses.
     let listed = call.api.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator { call.api.describe_transactions(&call.context, &[]) } else { Ok(Vec::new()) }
     });
-    let found = match listed {
-        Ok(found) => found,
-        Err(error) => return Response { error_code: number(&error, true), ..Default::default() },
+    let transactions = match listed {
+        Ok(transactions) => transactions,
+        Err(error) => return Response { error_code: txn_error_code(&error, true), ..Default::default() },
     };
     let now_ms = call.api.now_ms();
-    let is_wanted = |one: &TransactionDescription| {
-        let state = state_name(one);
-        let id = i64::try_from(one.state.producer.id.0).unwrap_or(i64::MAX);
-        let open_ms = match &one.state.state {
+    let matches_filters = |transaction: &TransactionDescription| {
+        let state = state_name(transaction);
+        let id = i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX);
+        let open_ms = match &transaction.state.state {
             TransactionState::Open { began_ms, .. } => now_ms.saturating_sub(*began_ms),
             _ => 0,
         };
-        (request.state_filters.is_empty() || request.state_filters.iter().any(|wanted| wanted == state))
+        (request.state_filters.is_empty() || request.state_filters.iter().any(|filter| filter == state))
             && (request.producer_id_filters.is_empty() || request.producer_id_filters.contains(&id))
             && open_ms >= request.duration_filter
     };
-    let state = |one: TransactionDescription| State {
-        producer_id: i64::try_from(one.state.producer.id.0).unwrap_or(i64::MAX),
-        transaction_state: state_name(&one).to_owned(),
-        transactional_id: one.id,
+    let to_listing = |transaction: TransactionDescription| TransactionListing {
+        producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),
+        transaction_state: state_name(&transaction).to_owned(),
+        transactional_id: transaction.id,
     };
-    let is_known = |wanted: &String| STATES.contains(&wanted.as_str());
+    let is_valid_state = |filter: &String| STATE_NAMES.contains(&filter.as_str());
     Response {
-        transaction_states: found.into_iter().filter(is_wanted).map(state).collect(),
-        unknown_state_filters: request.state_filters.iter().filter(|name| !is_known(name)).cloned().collect(),
+        transaction_states: transactions.into_iter().filter(matches_filters).map(to_listing).collect(),
+        unknown_state_filters: request
+            .state_filters
+            .iter()
+            .filter(|name| !is_valid_state(name))
+            .cloned()
+            .collect(),
         ..Default::default()
     }
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use api::{ClusterMap, CreateTopicRequest, NamedTopic, PartitionDescription, TopicDescription};
+use api::{ClusterMetadata, CreateTopicRequest, DescribeTopicResult, PartitionDescription, TopicDescription};
 use uuid::Uuid;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
-use crate::brokers::{Node, cluster_id, controller, node_id, nodes};
-use crate::call::{Call, in_turn};
+use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
+use crate::call::{ApiCall, run_concurrently};
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 
@@ -28,7 +28,7 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = 3..;
-        brokers: Vec<Node> = ..;
+        brokers: Vec<BrokerEndpoint> = ..;
         cluster_id: Option<String> = 2..;
         controller_id: i32 = 1.. => -1;
         topics: Vec<Topic> = ..;
@@ -58,22 +58,22 @@ messages! {
 
 /// How long to wait for an auto-created topic to elect leaders. It is short because the client retries
 /// anyway.
-const CREATED_WITHIN: Duration = Duration::from_secs(5);
+const AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    let wanted = match request.topics {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+    let requested = match request.topics {
         // In version 0, an empty list means all topics.
         Some(topics) if topics.is_empty() && call.version == 0 => None,
-        wanted => wanted,
+        requested => requested,
     };
-    let is_none_wanted = wanted.as_ref().is_some_and(Vec::is_empty);
+    let no_topics_requested = requested.as_ref().is_some_and(Vec::is_empty);
     let by_id = |topic: &RequestTopic| topic.name.is_none().then_some(TopicId(topic.topic_id));
-    let ids: Vec<TopicId> = wanted.iter().flatten().filter_map(by_id).collect();
-    let refused = |error| Response { error_code: error::number(&error), ..Default::default() };
-    let named = call.api.name_topics(&call.context, &ids).map_err(refused)?;
+    let ids: Vec<TopicId> = requested.iter().flatten().filter_map(by_id).collect();
+    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let resolved_names = call.api.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
     let mut unknown = Vec::new();
     let mut names = Vec::new();
-    for (id, name) in ids.iter().zip(named) {
+    for (id, name) in ids.iter().zip(resolved_names) {
         match name {
             Some(name) => names.push(name),
             None => {
@@ -81,23 +81,23 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
             }
         }
     }
-    names.extend(wanted.into_iter().flatten().filter_map(|topic| topic.name));
+    names.extend(requested.into_iter().flatten().filter_map(|topic| topic.name));
     names.sort_unstable();
     names.dedup();
-    let mut map = call.api.metadata(&call.context, &names).map_err(refused)?;
-    if is_none_wanted || (names.is_empty() && !unknown.is_empty()) {
-        map.topics.clear();
+    let mut cluster = call.api.metadata(&call.context, &names).map_err(error_response)?;
+    if no_topics_requested || (names.is_empty() && !unknown.is_empty()) {
+        cluster.topics.clear();
     }
     let may_create = call.settings.auto_create && request.allow_auto_topic_creation;
-    if may_create && create_missing(&call, &map).await {
-        map = call.api.metadata(&call.context, &names).unwrap_or(map);
+    if may_create && create_missing_topics(&call, &cluster).await {
+        cluster = call.api.metadata(&call.context, &names).unwrap_or(cluster);
     }
-    let nodes = nodes(&map, call.session.listener);
-    let topics = map.topics.iter().map(|topic| described(&call, topic, &nodes, may_create));
+    let nodes = broker_endpoints(&cluster, call.session.listener);
+    let topics = cluster.topics.iter().map(|topic| topic_metadata(&call, topic, &nodes, may_create));
     let topics = topics.chain(unknown).collect();
     Ok(Response {
-        cluster_id: Some(cluster_id(&map)),
-        controller_id: controller(&map, &nodes),
+        cluster_id: Some(cluster_id(&cluster)),
+        controller_id: controller_id(&cluster, &nodes),
         topics,
         brokers: nodes,
         ..Default::default()
@@ -105,15 +105,15 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
 }
 
 /// Creates the requested topics that do not exist. Returns true if at least one of them exists afterwards.
-async fn create_missing(call: &Call, map: &ClusterMap) -> bool {
-    let is_missing = |topic: &&NamedTopic| {
+async fn create_missing_topics(call: &ApiCall, cluster: &ClusterMetadata) -> bool {
+    let is_missing = |topic: &&DescribeTopicResult| {
         let is_unknown = matches!(&topic.result, Err(error) if error.code == ErrorCode::UnknownTopic);
         is_unknown && !topic_name::is_own(&topic.name)
     };
-    let create = |topic: &NamedTopic| {
+    let create = |topic: &DescribeTopicResult| {
         let name = topic.name.clone();
         let args =
-            CreateTopicRequest { name: name.clone(), wait: Some(CREATED_WITHIN), ..Default::default() };
+            CreateTopicRequest { name: name.clone(), wait: Some(AUTO_CREATE_TIMEOUT), ..Default::default() };
         let created = call.api.create_topic(&call.context, args);
         async move {
             match created.await {
@@ -127,23 +127,28 @@ async fn create_missing(call: &Call, map: &ClusterMap) -> bool {
             }
         }
     };
-    in_turn(map.topics.iter().filter(is_missing).map(create)).await.contains(&true)
+    run_concurrently(cluster.topics.iter().filter(is_missing).map(create)).await.contains(&true)
 }
 
-fn described(call: &Call, named: &NamedTopic, nodes: &[Node], may_create: bool) -> Topic {
-    let name = Some(named.name.clone());
-    let told = |epoch| epochs::to_client(&call.api, &named.name, epoch);
-    match &named.result {
+fn topic_metadata(
+    call: &ApiCall,
+    named_topic: &DescribeTopicResult,
+    nodes: &[BrokerEndpoint],
+    may_create: bool,
+) -> Topic {
+    let name = Some(named_topic.name.clone());
+    let client_epoch = |epoch| epochs::to_client(&call.api, &named_topic.name, epoch);
+    match &named_topic.result {
         Ok(topic) => Topic {
             name,
-            topic_id: id_of(topic),
+            topic_id: topic_uuid(topic),
             is_internal: topic_name::is_own(&topic.name),
             partitions: topic
                 .partitions
                 .iter()
                 .map(|partition| Partition {
-                    leader_epoch: told(partition.leader_epoch),
-                    ..of_partition(partition, nodes)
+                    leader_epoch: client_epoch(partition.leader_epoch),
+                    ..partition_metadata(partition, nodes)
                 })
                 .collect(),
             ..Default::default()
@@ -151,23 +156,23 @@ fn described(call: &Call, named: &NamedTopic, nodes: &[Node], may_create: bool) 
         Err(error) => {
             // If the topic cannot be auto-created because its name is invalid, report that, so that the
             // client stops waiting for it.
-            let wrong = topic_name::validate(&named.name).err();
-            let wrong = wrong.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
-            let error_code = error::number(wrong.as_ref().unwrap_or(error));
+            let name_error = topic_name::validate(&named_topic.name).err();
+            let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
+            let error_code = error::kafka_code(name_error.as_ref().unwrap_or(error));
             Topic { error_code, name, ..Default::default() }
         }
     }
 }
 
 /// Returns the topic's id, which is stable until the topic is deleted, or the nil UUID if it has none.
-pub(super) fn id_of(topic: &TopicDescription) -> Uuid {
+pub(super) fn topic_uuid(topic: &TopicDescription) -> Uuid {
     topic.id.map_or(Uuid::nil(), |id| id.0)
 }
 
-fn of_partition(partition: &PartitionDescription, nodes: &[Node]) -> Partition {
-    let is_there = |id: &i32| nodes.iter().any(|node| node.node_id == *id);
+fn partition_metadata(partition: &PartitionDescription, nodes: &[BrokerEndpoint]) -> Partition {
+    let is_online = |id: &i32| nodes.iter().any(|node| node.node_id == *id);
     let ids = |brokers: &[BrokerId]| brokers.iter().copied().map(node_id).collect::<Vec<i32>>();
-    let leader = partition.leader.map(node_id).filter(is_there);
+    let leader = partition.leader.map(node_id).filter(is_online);
     let mut replicas = ids(&partition.replicas);
     // Kafka tools treat the first replica as the preferred leader.
     replicas.sort_by_key(|id| Some(*id) != partition.preferred_leader.map(node_id));
@@ -176,7 +181,7 @@ fn of_partition(partition: &PartitionDescription, nodes: &[Node]) -> Partition {
         partition_index: i32::try_from(partition.index.0).unwrap_or(i32::MAX),
         leader_id: leader.unwrap_or(-1),
         isr_nodes: ids(&partition.isr),
-        offline_replicas: replicas.iter().copied().filter(|id| !is_there(id)).collect(),
+        offline_replicas: replicas.iter().copied().filter(|id| !is_online(id)).collect(),
         replica_nodes: replicas,
         ..Default::default()
     }

@@ -54,12 +54,12 @@ mod txn_offset_commit;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 
-use crate::call::Call;
-use crate::codec::{Field, Malformed, Reader, Version};
+use crate::call::ApiCall;
+use crate::codec::{DecodeError, Field, MessageVersion, Reader};
 
-use crate::header::{API_VERSIONS, Header, Known, Refused, SASL_AUTHENTICATE};
-pub(crate) use answer::Answer;
-use answer::Answering;
+use crate::header::{API_VERSIONS, RequestError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
+use answer::EncodeResponse;
+pub(crate) use answer::ResponseAction;
 
 /// API key of `Produce`, the only API whose requests are pipelined on a connection.
 pub(crate) const PRODUCE: i16 = 0;
@@ -70,27 +70,27 @@ const NEVER: i16 = i16::MAX;
 
 /// A supported API, its version range and its handler.
 #[derive(Debug)]
-pub(crate) struct Api {
-    known: Known,
+pub(crate) struct ApiEntry {
+    supported: SupportedApi,
     /// First flexible version, which uses varint lengths and tagged fields.
-    flexible: i16,
-    begin: fn(Call, Header, Reader) -> Result<Work, Malformed>,
+    first_flexible_version: i16,
+    dispatch: fn(ApiCall, RequestHeader, Reader) -> Result<ResponseFuture, DecodeError>,
     #[cfg(any(test, feature = "fuzzing"))]
-    again: fn(Reader) -> Result<(), Malformed>,
+    check_round_trip: fn(Reader) -> Result<(), DecodeError>,
 }
 
 /// A future that handles a request and resolves to its encoded response.
-pub(crate) type Work = BoxFuture<'static, Answer>;
+pub(crate) type ResponseFuture = BoxFuture<'static, ResponseAction>;
 
 macro_rules! table {
     ($($name:literal $key:literal, $oldest:literal..=$newest:literal, flexible $flexible:expr => $handler:path;)+) => {
         /// All supported APIs, ordered by API key.
-        pub(crate) static TABLE: &[Api] = &[$(Api {
-            known: Known { name: $name, key: $key, oldest: $oldest, newest: $newest },
-            flexible: $flexible,
-            begin: |call, header, reader| run(call, header, reader, $handler),
+        pub(crate) static TABLE: &[ApiEntry] = &[$(ApiEntry {
+            supported: SupportedApi { name: $name, key: $key, min_version: $oldest, max_version: $newest },
+            first_flexible_version: $flexible,
+            dispatch: |call, header, reader| decode_and_handle(call, header, reader, $handler),
             #[cfg(any(test, feature = "fuzzing"))]
-            again: |reader| again(reader, $handler),
+            check_round_trip: |reader| check_round_trip(reader, $handler),
         }),+];
     };
 }
@@ -124,14 +124,14 @@ table! {
     "CreateAcls" 30, 1..=3, flexible 2 => create_acls::handle;
     "DeleteAcls" 31, 1..=3, flexible 2 => delete_acls::handle;
     "DescribeConfigs" 32, 1..=4, flexible 4 => describe_configs::handle;
-    "AlterConfigs" 33, 0..=2, flexible 2 => alter_configs::replace;
+    "AlterConfigs" 33, 0..=2, flexible 2 => alter_configs::handle_replace;
     "AlterReplicaLogDirs" 34, 1..=2, flexible 2 => alter_replica_log_dirs::handle;
     "DescribeLogDirs" 35, 1..=4, flexible 2 => describe_log_dirs::handle;
     "SaslAuthenticate" 36, 0..=2, flexible 2 => sasl_authenticate::handle;
     "CreatePartitions" 37, 0..=3, flexible 2 => create_partitions::handle;
     "DeleteGroups" 42, 0..=2, flexible 2 => delete_groups::handle;
     "ElectLeaders" 43, 0..=2, flexible 2 => elect_leaders::handle;
-    "IncrementalAlterConfigs" 44, 0..=1, flexible 1 => alter_configs::change;
+    "IncrementalAlterConfigs" 44, 0..=1, flexible 1 => alter_configs::handle_incremental;
     "AlterPartitionReassignments" 45, 0..=1, flexible 0 => alter_partition_reassignments::handle;
     "ListPartitionReassignments" 46, 0..=0, flexible 0 => list_partition_reassignments::handle;
     "OffsetDelete" 47, 0..=0, flexible NEVER => offset_delete::handle;
@@ -147,100 +147,107 @@ table! {
     "ConsumerGroupDescribe" 69, 0..=1, flexible 0 => consumer_group_describe::handle;
 }
 
-impl Header {
+impl RequestHeader {
     /// Parses a request header.
     ///
     /// # Errors
     /// [`RequestError`] if the header is malformed, or the API or its version is not supported.
-    pub(crate) fn read(bytes: &Bytes) -> Result<Self, Refused> {
-        Self::read_of(bytes, |key| find(key).map(|api| (api.known, api.flexible)))
+    pub(crate) fn read(bytes: &Bytes) -> Result<Self, RequestError> {
+        Self::read_with(bytes, |key| find_api(key).map(|api| (api.supported, api.first_flexible_version)))
     }
 }
 
-fn find(key: i16) -> Option<&'static Api> {
-    TABLE.iter().find(|api| api.known.key == key)
+fn find_api(key: i16) -> Option<&'static ApiEntry> {
+    TABLE.iter().find(|api| api.supported.key == key)
 }
 
 /// Returns the APIs and versions advertised to clients.
-pub(crate) fn known() -> impl Iterator<Item = &'static Known> {
-    TABLE.iter().map(|api| &api.known)
+pub(crate) fn supported_apis() -> impl Iterator<Item = &'static SupportedApi> {
+    TABLE.iter().map(|api| &api.supported)
 }
 
 /// Returns true if the API is allowed before the client has authenticated.
-pub(crate) fn is_before_login(key: i16) -> bool {
+pub(crate) fn is_allowed_unauthenticated(key: i16) -> bool {
     matches!(key, SASL_HANDSHAKE | API_VERSIONS | SASL_AUTHENTICATE)
 }
 
 /// Returns true if the response is sent even if the session ended while the request was in flight: a producer
 /// must get its acknowledgement, and a user who changes their own password must get the result.
-pub(crate) fn is_answered_after_login_ends(key: i16) -> bool {
-    is_before_login(key) || matches!(key, PRODUCE | ALTER_USER_SCRAM_CREDENTIALS)
+pub(crate) fn responds_after_session_ends(key: i16) -> bool {
+    is_allowed_unauthenticated(key) || matches!(key, PRODUCE | ALTER_USER_SCRAM_CREDENTIALS)
 }
 
 /// Decodes a request and returns the future that handles it. The future does nothing until it is polled.
 ///
 /// # Errors
 /// [`RequestError`] if the request cannot be decoded. Nothing has been executed in that case.
-pub(crate) fn begin(call: Call, header: Header, bytes: &Bytes) -> Result<Work, Refused> {
-    if header.is_token() {
-        return Ok(sasl_authenticate::without_header(call, bytes.clone()).boxed());
+pub(crate) fn dispatch_request(
+    call: ApiCall,
+    header: RequestHeader,
+    bytes: &Bytes,
+) -> Result<ResponseFuture, RequestError> {
+    if header.is_raw_sasl_token() {
+        return Ok(sasl_authenticate::handle_raw_token(call, bytes.clone()).boxed());
     }
-    let api = find(header.key).ok_or(Refused::Unknown(header.key))?;
-    if !api.known.has(header.version) {
+    let api = find_api(header.key).ok_or(RequestError::UnknownApiKey(header.key))?;
+    if !api.supported.supports(header.version) {
         return Ok(ready(
-            api_versions::unsupported(&api.known).answer(&header, Version { number: 0, is_flexible: false }),
+            api_versions::unsupported_version_response(&api.supported)
+                .encode_response(&header, MessageVersion { number: 0, is_flexible: false }),
         )
         .boxed());
     }
-    let version = Version { number: header.version, is_flexible: header.version >= api.flexible };
+    let version =
+        MessageVersion { number: header.version, is_flexible: header.version >= api.first_flexible_version };
     let reader = Reader::new(bytes.slice(header.length..), version);
-    Ok((api.begin)(call, header, reader)?)
+    Ok((api.dispatch)(call, header, reader)?)
 }
 
-fn run<Q, A, F>(
-    call: Call,
-    header: Header,
+fn decode_and_handle<Q, A, F>(
+    call: ApiCall,
+    header: RequestHeader,
     mut reader: Reader,
-    handler: impl FnOnce(Call, Q) -> F + Send + 'static,
-) -> Result<Work, Malformed>
+    handler: impl FnOnce(ApiCall, Q) -> F + Send + 'static,
+) -> Result<ResponseFuture, DecodeError>
 where
     Q: Field + Send + 'static,
-    A: Answering,
+    A: EncodeResponse,
     F: Future<Output = A> + Send,
 {
-    let (request, version) = (Q::read(&mut reader)?, reader.kind());
-    Ok(async move { handler(call, request).await.answer(&header, version) }.boxed())
+    let (request, version) = (Q::read(&mut reader)?, reader.message_version());
+    Ok(async move { handler(call, request).await.encode_response(&header, version) }.boxed())
 }
 
 /// Decodes a request, re-encodes it, and asserts that decoding the result yields the same request.
 #[cfg(any(test, feature = "fuzzing"))]
-fn again<Q: Field + PartialEq + std::fmt::Debug, F>(
+fn check_round_trip<Q: Field + PartialEq + std::fmt::Debug, F>(
     mut reader: Reader,
-    _: impl FnOnce(Call, Q) -> F,
-) -> Result<(), Malformed> {
-    let (request, version) = (Q::read(&mut reader)?, reader.kind());
+    _: impl FnOnce(ApiCall, Q) -> F,
+) -> Result<(), DecodeError> {
+    let (request, version) = (Q::read(&mut reader)?, reader.message_version());
     let mut writer = crate::codec::Writer::new(version);
     request.write(&mut writer);
-    let written = Bytes::from(writer.done().concat());
-    let found = Q::read(&mut Reader::new(written, version));
+    let encoded = Bytes::from(writer.into_chunks().concat());
+    let decoded = Q::read(&mut Reader::new(encoded, version));
     // NaN is not equal to itself.
     assert!(
-        found.as_ref() == Ok(&request) || format!("{request:?}").contains("NaN"),
-        "{request:?} round-tripped to {found:?}"
+        decoded.as_ref() == Ok(&request) || format!("{request:?}").contains("NaN"),
+        "{request:?} round-tripped to {decoded:?}"
     );
     Ok(())
 }
 
 /// Decodes `frame` as a request and checks that it round-trips, without executing it.
 #[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn replay(frame: &Bytes) {
-    let Ok(header) = Header::read(frame) else { return };
-    let Some(api) = find(header.key).filter(|api| api.known.has(header.version)) else {
+pub(crate) fn fuzz_request(frame: &Bytes) {
+    let Ok(header) = RequestHeader::read(frame) else { return };
+    let Some(api) = find_api(header.key).filter(|api| api.supported.supports(header.version)) else {
         return;
     };
-    let version = Version { number: header.version, is_flexible: header.version >= api.flexible };
+    let version =
+        MessageVersion { number: header.version, is_flexible: header.version >= api.first_flexible_version };
     // A decode error is a valid outcome for arbitrary input.
-    let _ = (api.again)(Reader::new(frame.slice(header.length..), version));
+    let _ = (api.check_round_trip)(Reader::new(frame.slice(header.length..), version));
 }
 
 #[cfg(test)]

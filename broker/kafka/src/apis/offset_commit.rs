@@ -6,7 +6,7 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error::{self, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 
@@ -29,57 +29,61 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = 3..;
-        topics: Vec<Topic<PartitionCode>> = ..;
+        topics: Vec<Topic<PartitionErrorCode>> = ..;
     }
 
-    struct PartitionCode {
+    struct PartitionErrorCode {
         partition_index: i32 = ..;
         error_code: i16 = ..;
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let offsets = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().filter_map(|partition| commit(&topic.name, partition)));
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let offsets = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().filter_map(|partition| to_partition_commit(&topic.name, partition))
+    });
     let (generation, id) = (request.generation_id_or_member_epoch, request.member_id);
     let is_member = generation >= 0 || !id.is_empty() || request.group_instance_id.is_some();
-    let by = ClassicMemberIdentity { id, instance: request.group_instance_id, generation };
+    let member = ClassicMemberIdentity { id, instance: request.group_instance_id, generation };
     let commit = KafkaCommitRequest {
         group: request.group_id,
-        by: is_member.then_some(by),
+        identity: is_member.then_some(member),
         offsets: offsets.collect(),
     };
-    let committed = call.api.commit_as_kafka(&call.context, commit).await;
-    let mut refused = BTreeMap::new();
-    let all = committed.as_ref().err().map(error::of_commits);
-    for one in committed.unwrap_or_default() {
+    let committed = call.api.commit_kafka_offsets(&call.context, commit).await;
+    let mut rejected = BTreeMap::new();
+    let group_error = committed.as_ref().err().map(error::commit_error_code);
+    for failure in committed.unwrap_or_default() {
         // A partition-level denial concerns the topic, not the group.
-        let is_denied = one.error.code == ErrorCode::Denied;
-        let number = if is_denied { error::number(&one.error) } else { error::of_commits(&one.error) };
-        refused.insert((one.of.topic, one.of.partition.0), number);
+        let is_denied = failure.error.code == ErrorCode::Denied;
+        let code = if is_denied {
+            error::kafka_code(&failure.error)
+        } else {
+            error::commit_error_code(&failure.error)
+        };
+        rejected.insert((failure.topic_partition.topic, failure.topic_partition.partition.0), code);
     }
-    let answer = |topic: &str, partition_index: i32| {
-        let error_code = match (all, u32::try_from(partition_index)) {
+    let partition_result = |topic: &str, partition_index: i32| {
+        let error_code = match (group_error, u32::try_from(partition_index)) {
             (Some(error), _) => error,
-            (None, Ok(index)) => refused.get(&(topic.to_owned(), index)).copied().unwrap_or(0),
+            (None, Ok(index)) => rejected.get(&(topic.to_owned(), index)).copied().unwrap_or(0),
             (None, Err(_)) => UNKNOWN_TOPIC_OR_PARTITION,
         };
-        PartitionCode { partition_index, error_code }
+        PartitionErrorCode { partition_index, error_code }
     };
     let topics = request.topics.into_iter().map(|Topic { name, partitions }| {
-        let partitions = partitions.iter().map(|partition| answer(&name, partition.partition_index));
+        let partitions =
+            partitions.iter().map(|partition| partition_result(&name, partition.partition_index));
         Topic { partitions: partitions.collect(), name }
     });
     Response { topics: topics.collect(), ..Default::default() }
 }
 
 /// Converts one partition's commit. Returns `None` if the partition index is negative.
-pub(super) fn commit(topic: &str, partition: &Partition) -> Option<PartitionCommit> {
+pub(super) fn to_partition_commit(topic: &str, partition: &Partition) -> Option<PartitionCommit> {
     let index = PartitionIndex(u32::try_from(partition.partition_index).ok()?);
     Some(PartitionCommit {
-        of: TopicPartition { topic: topic.to_owned(), partition: index },
+        topic_partition: TopicPartition { topic: topic.to_owned(), partition: index },
         // Clamp a negative offset to 0.
         offset: Offset(u64::try_from(partition.committed_offset).unwrap_or(0)),
         leader_epoch: u32::try_from(partition.committed_leader_epoch).ok().map(LeaderEpoch),

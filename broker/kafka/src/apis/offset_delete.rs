@@ -3,8 +3,8 @@
 use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
 
-use super::offset_commit::PartitionCode;
-use crate::call::{Call, partition_of};
+use super::offset_commit::PartitionErrorCode;
+use crate::call::{ApiCall, to_topic_partition};
 use crate::error::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 
@@ -17,29 +17,35 @@ messages! {
     struct Response {
         error_code: i16 = ..;
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<PartitionCode>> = ..;
+        topics: Vec<Topic<PartitionErrorCode>> = ..;
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    let mut answer = Response::default();
-    for Topic { name, partitions: wanted } in request.topics {
-        let mut partitions = Vec::with_capacity(wanted.len());
-        for partition_index in wanted {
-            let of = partition_of(&name, partition_index);
-            let delete = DeleteOffsetsRequest { group: request.group_id.clone(), partitions: vec![of] };
+pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+    let mut response = Response::default();
+    for Topic { name, partitions: requested } in request.topics {
+        let mut partitions = Vec::with_capacity(requested.len());
+        for partition_index in requested {
+            let partition = to_topic_partition(&name, partition_index);
+            let delete =
+                DeleteOffsetsRequest { group: request.group_id.clone(), partitions: vec![partition] };
             let error_code = match call.api.delete_offsets(&call.context, delete).await {
                 Ok(()) => NONE,
                 Err(error) => match error.code {
                     ErrorCode::GroupNotEmpty => GROUP_SUBSCRIBED_TO_TOPIC,
                     ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
                     // Any other error applies to the whole group.
-                    _ => return Err(Response { error_code: error::of_groups(&error), ..Default::default() }),
+                    _ => {
+                        return Err(Response {
+                            error_code: error::group_error_code(&error),
+                            ..Default::default()
+                        });
+                    }
                 },
             };
-            partitions.push(PartitionCode { partition_index, error_code });
+            partitions.push(PartitionErrorCode { partition_index, error_code });
         }
-        answer.topics.push(Topic { name, partitions });
+        response.topics.push(Topic { name, partitions });
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::call::{Call, in_turn, once};
+use crate::call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, NONE};
 use crate::messages::Topic;
 
@@ -49,120 +49,137 @@ messages! {
 }
 
 /// First version in which one request can query several groups.
-const SEVERAL: i16 = 8;
+const BATCH_MIN_VERSION: i16 = 8;
 /// Maximum number of partitions per internal offset query.
-const AT_ONCE: usize = 10_000;
+const MAX_PARTITIONS_PER_QUERY: usize = 10_000;
 /// First version with a group-level error code. Earlier versions repeat the error for each partition.
-const GROUP_ERROR: i16 = 2;
+const GROUP_ERROR_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    if call.version >= SEVERAL {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    if call.version >= BATCH_MIN_VERSION {
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone()));
-        let groups = in_turn(groups.map(|group| fetch(&call, group, request.require_stable))).await;
+        let groups =
+            run_concurrently(groups.map(|group| fetch_group(&call, group, request.require_stable))).await;
         return Response { groups, ..Default::default() };
     }
-    let asked = request.topics.clone().unwrap_or_default();
+    let requested = request.topics.clone().unwrap_or_default();
     let group = Group { group_id: request.group_id, topics: request.topics, ..Default::default() };
-    let GroupResponse { mut topics, error_code, .. } = fetch(&call, group, request.require_stable).await;
-    if error_code != NONE && call.version < GROUP_ERROR {
-        let refused = |index| Partition { error_code, ..partition(index, None) };
-        topics = asked.into_iter().map(|topic| topic.map(refused)).collect();
+    let GroupResponse { mut topics, error_code, .. } =
+        fetch_group(&call, group, request.require_stable).await;
+    if error_code != NONE && call.version < GROUP_ERROR_MIN_VERSION {
+        let error_result = |index| Partition { error_code, ..partition_result(index, None) };
+        topics = requested.into_iter().map(|topic| topic.map(error_result)).collect();
     }
     Response { error_code, topics, ..Default::default() }
 }
 
-async fn fetch(call: &Call, group: Group, stable: bool) -> GroupResponse {
-    let found = match &group.topics {
+async fn fetch_group(call: &ApiCall, group: Group, require_stable: bool) -> GroupResponse {
+    let offsets = match &group.topics {
         Some(topics) if topics.iter().all(|topic| topic.partitions.is_empty()) => Ok(Vec::new()),
-        named => ask(call, &group.group_id, named.as_deref().unwrap_or_default(), stable).await,
+        requested => {
+            query_offsets(call, &group.group_id, requested.as_deref().unwrap_or_default(), require_stable)
+                .await
+        }
     };
-    let mut answer = GroupResponse { group_id: group.group_id, ..Default::default() };
-    let found = match found {
-        Ok(found) => found,
+    let mut response = GroupResponse { group_id: group.group_id, ..Default::default() };
+    let offsets = match offsets {
+        Ok(offsets) => offsets,
         Err(error) if error.code == ErrorCode::UnknownGroup => Vec::new(),
         Err(error) => {
-            answer.error_code = error::of_groups(&error);
-            return answer;
+            response.error_code = error::group_error_code(&error);
+            return response;
         }
     };
     let mut by_topic: BTreeMap<String, BTreeMap<i32, CommittedOffset>> = BTreeMap::new();
-    for one in found {
-        let index = one.of.partition.0.cast_signed();
-        by_topic.entry(one.of.topic.clone()).or_default().insert(index, one);
+    for offset in offsets {
+        let index = offset.topic_partition.partition.0.cast_signed();
+        by_topic.entry(offset.topic_partition.topic.clone()).or_default().insert(index, offset);
     }
-    let wanted = group.topics.unwrap_or_else(|| {
-        let known = by_topic.iter();
-        known
-            .map(|(name, of)| Topic { name: name.clone(), partitions: of.keys().copied().collect() })
+    let requested = group.topics.unwrap_or_else(|| {
+        let committed_topics = by_topic.iter();
+        committed_topics
+            .map(|(name, partitions)| Topic {
+                name: name.clone(),
+                partitions: partitions.keys().copied().collect(),
+            })
             .collect()
     });
     let committed = |topic: Topic<i32>| {
-        let mut known = by_topic.remove(&topic.name).unwrap_or_default();
-        topic.map(|index| partition(index, known.remove(&index)))
+        let mut topic_offsets = by_topic.remove(&topic.name).unwrap_or_default();
+        topic.map(|index| partition_result(index, topic_offsets.remove(&index)))
     };
-    answer.topics = wanted.into_iter().map(committed).collect();
-    answer
+    response.topics = requested.into_iter().map(committed).collect();
+    response
 }
 
 /// Fetches the group's committed offsets for `topics`, or for all topics if `topics` is empty.
-async fn ask(
-    call: &Call,
+async fn query_offsets(
+    call: &ApiCall,
     group: &str,
     topics: &[Topic<i32>],
-    stable: bool,
+    require_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ApiError> {
-    let ask = |partitions: Vec<TopicPartition>| {
+    let query = |partitions: Vec<TopicPartition>| {
         let (group, linearizable, begins_later) = (group.to_owned(), true, true);
-        let request = FetchOffsetsRequest { group, partitions, linearizable, begins_later, stable };
+        let request = FetchOffsetsRequest {
+            group,
+            partitions,
+            linearizable,
+            fill_new_partitions: begins_later,
+            require_stable,
+        };
         call.api.fetch_offsets(&call.context, request)
     };
     if topics.is_empty() {
-        return ask(Vec::new()).await;
+        return query(Vec::new()).await;
     }
-    let (mut found, mut is_denied) = (Vec::new(), false);
-    let all: Vec<TopicPartition> = once(topics.iter().flat_map(partitions).collect());
-    for some in all.chunks(AT_ONCE) {
-        match ask(some.to_vec()).await {
-            Ok(some) => found.extend(some),
+    let (mut offsets, mut is_denied) = (Vec::new(), false);
+    let requested: Vec<TopicPartition> = deduplicate(topics.iter().flat_map(topic_partitions).collect());
+    for batch in requested.chunks(MAX_PARTITIONS_PER_QUERY) {
+        match query(batch.to_vec()).await {
+            Ok(batch) => offsets.extend(batch),
             Err(error) if error.code == ErrorCode::Denied => is_denied = true,
             Err(error) => return Err(error),
         }
     }
     if !is_denied {
-        return Ok(found);
+        return Ok(offsets);
     }
     // If the group itself is denied, this query fails. Otherwise only some topics are denied, so query each
     // topic separately.
-    ask(Vec::new()).await?;
-    found.clear();
+    query(Vec::new()).await?;
+    offsets.clear();
     for topic in topics {
-        match ask(partitions(topic).collect()).await {
-            Ok(some) => found.extend(some),
+        match query(topic_partitions(topic).collect()).await {
+            Ok(batch) => offsets.extend(batch),
             Err(error) if error.code == ErrorCode::Denied => {
-                found.extend(partitions(topic).map(|of| CommittedOffset { of, result: Err(error.clone()) }));
+                offsets.extend(topic_partitions(topic).map(|partition| CommittedOffset {
+                    topic_partition: partition,
+                    result: Err(error.clone()),
+                }));
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(found)
+    Ok(offsets)
 }
 
-fn partitions(topic: &Topic<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
-    let known = topic.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
-    known.map(|index| TopicPartition { topic: topic.name.clone(), partition: PartitionIndex(index) })
+fn topic_partitions(topic: &Topic<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
+    let valid = topic.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
+    valid.map(|index| TopicPartition { topic: topic.name.clone(), partition: PartitionIndex(index) })
 }
 
 /// Builds the result for one partition. If there is no committed offset or the partition does not exist, the
 /// offset is -1 and the client applies `auto.offset.reset`.
-fn partition(partition_index: i32, found: Option<CommittedOffset>) -> Partition {
-    let none = Partition {
+fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> Partition {
+    let no_offset = Partition {
         partition_index,
         committed_offset: -1,
         metadata: Some(String::new()),
         ..Default::default()
     };
-    match found.map(|found| found.result) {
+    match offset.map(|offset| offset.result) {
         Some(Ok(Some(committed))) => Partition {
             committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
             committed_leader_epoch: committed
@@ -170,11 +187,11 @@ fn partition(partition_index: i32, found: Option<CommittedOffset>) -> Partition 
                 .and_then(|epoch| i32::try_from(epoch.0).ok())
                 .unwrap_or(-1),
             metadata: Some(committed.metadata),
-            ..none
+            ..no_offset
         },
         Some(Err(error)) if matches!(error.code, ErrorCode::Denied | ErrorCode::OffsetUndecided) => {
-            Partition { error_code: error::number(&error), ..none }
+            Partition { error_code: error::kafka_code(&error), ..no_offset }
         }
-        _ => none,
+        _ => no_offset,
     }
 }

@@ -3,7 +3,7 @@
 
 use api::EpochQuery;
 
-use crate::call::{Call, each_partition, partition_of};
+use crate::call::{ApiCall, map_partitions, to_topic_partition};
 use crate::messages::Topic;
 use crate::{epochs, error};
 
@@ -32,26 +32,31 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let topics = each_partition(request.topics, |topic, partition| end(&call, topic, partition)).await;
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let topics =
+        map_partitions(request.topics, |topic, partition| epoch_end_offset(&call, topic, partition)).await;
     Response { topics, ..Default::default() }
 }
 
-async fn end(call: &Call, topic: String, asked: Partition) -> EpochEndOffset {
-    let of = partition_of(topic, asked.partition);
+async fn epoch_end_offset(call: &ApiCall, topic: String, requested: Partition) -> EpochEndOffset {
+    let partition = to_topic_partition(topic, requested.partition);
     let query = EpochQuery {
-        epoch: epochs::of_record(&call.api, &of.topic, asked.leader_epoch),
-        known: epochs::from_client(&call.api, &of.topic, asked.current_leader_epoch),
-        topic: of.topic,
-        partition: of.partition,
+        epoch: epochs::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch),
+        current_leader_epoch: epochs::from_client(
+            &call.api,
+            &partition.topic,
+            requested.current_leader_epoch,
+        ),
+        topic: partition.topic,
+        partition: partition.partition,
     };
-    let mut answer = EpochEndOffset { partition: asked.partition, ..Default::default() };
+    let mut result = EpochEndOffset { partition: requested.partition, ..Default::default() };
     match call.api.epoch_end(&call.context, query).await {
         Ok((epoch, end)) => {
-            answer.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
-            answer.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);
+            result.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
+            result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);
         }
-        Err(error) => answer.error_code = error::of_read(&error),
+        Err(error) => result.error_code = error::fetch_error_code(&error),
     }
-    answer
+    result
 }

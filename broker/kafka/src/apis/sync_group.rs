@@ -3,7 +3,7 @@
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
 
-use crate::call::Call;
+use crate::call::ApiCall;
 use crate::error;
 
 messages! {
@@ -31,8 +31,9 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let assignments = request.assignments.into_iter().map(|one| (one.member_id, one.assignment.to_vec()));
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let assignments =
+        request.assignments.into_iter().map(|entry| (entry.member_id, entry.assignment.to_vec()));
     let sync = SyncClassicRequest {
         group: request.group_id,
         member: ClassicMemberIdentity {
@@ -51,6 +52,6 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
             assignment: Bytes::from(synced.assignment),
             ..Default::default()
         },
-        Err(error) => Response { error_code: error::of_groups(&error), ..Default::default() },
+        Err(error) => Response { error_code: error::group_error_code(&error), ..Default::default() },
     }
 }

@@ -4,17 +4,17 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::{Api, TABLE, replay};
-use crate::header::{Header, Refused};
+use super::{ApiEntry, TABLE, fuzz_request};
+use crate::header::{RequestError, RequestHeader};
 
 /// Builds a request frame for `api` with a valid header and the given body.
-fn frame(api: &Api, version: i16, body: &[u8]) -> Bytes {
+fn frame(api: &ApiEntry, version: i16, body: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
-    frame.put_i16(api.known.key);
+    frame.put_i16(api.supported.key);
     frame.put_i16(version);
     frame.put_i32(7);
     frame.put_i16(-1);
-    if version >= api.flexible {
+    if version >= api.first_flexible_version {
         frame.put_u8(0);
     }
     frame.put_slice(body);
@@ -22,37 +22,38 @@ fn frame(api: &Api, version: i16, body: &[u8]) -> Bytes {
 }
 
 #[test]
-fn apis_stand_once_and_by_their_keys() {
-    assert!(TABLE.windows(2).all(|pair| pair[0].known.key < pair[1].known.key));
-    assert!(TABLE.iter().all(|api| api.known.oldest <= api.known.newest));
+fn table_has_unique_sorted_keys_and_valid_ranges() {
+    assert!(TABLE.windows(2).all(|pair| pair[0].supported.key < pair[1].supported.key));
+    assert!(TABLE.iter().all(|api| api.supported.min_version <= api.supported.max_version));
 }
 
 #[test]
-fn what_is_not_in_the_table_is_refused() {
+fn unsupported_keys_and_versions_are_rejected() {
     let produce = &TABLE[0];
-    assert!(Header::read(&frame(produce, produce.known.newest, &[])).is_ok());
-    let newer = Header::read(&frame(produce, produce.known.newest + 1, &[]));
-    assert!(matches!(newer, Err(Refused::Version { name: "Produce", .. })), "{newer:?}");
-    let unknown = Header::read(&Bytes::from_static(&[0x7f, 0, 0, 0, 0, 0, 0, 1]));
-    assert!(matches!(unknown, Err(Refused::Unknown(0x7f00))), "{unknown:?}");
-    assert!(matches!(Header::read(&Bytes::from_static(&[0, 0, 0])), Err(Refused::Malformed(_))));
+    assert!(RequestHeader::read(&frame(produce, produce.supported.max_version, &[])).is_ok());
+    let newer = RequestHeader::read(&frame(produce, produce.supported.max_version + 1, &[]));
+    assert!(matches!(newer, Err(RequestError::UnsupportedVersion { name: "Produce", .. })), "{newer:?}");
+    let unknown = RequestHeader::read(&Bytes::from_static(&[0x7f, 0, 0, 0, 0, 0, 0, 1]));
+    assert!(matches!(unknown, Err(RequestError::UnknownApiKey(0x7f00))), "{unknown:?}");
+    assert!(matches!(RequestHeader::read(&Bytes::from_static(&[0, 0, 0])), Err(RequestError::Malformed(_))));
 }
 
 /// The manual page that documents the supported APIs.
-const PAGE: &str = include_str!("../../../../docs/kafka.md");
+const KAFKA_DOCS: &str = include_str!("../../../../docs/kafka.md");
 
 #[test]
-fn the_manual_names_what_the_table_has() {
-    let (_, rows) = PAGE.split_once("| API | versions | |\n|---|---|---|\n").unwrap();
+fn documented_apis_match_the_table() {
+    let (_, rows) = KAFKA_DOCS.split_once("| API | versions | |\n|---|---|---|\n").unwrap();
     let rows = rows.lines().take_while(|line| line.starts_with('|'));
-    let told: Vec<String> = rows.map(|row| row.split('|').take(3).collect::<Vec<_>>().join("|")).collect();
-    let versions = |api: &Api| match api.known.oldest == api.known.newest {
-        true => api.known.newest.to_string(),
-        false => format!("{}–{}", api.known.oldest, api.known.newest),
+    let documented: Vec<String> =
+        rows.map(|row| row.split('|').take(3).collect::<Vec<_>>().join("|")).collect();
+    let versions = |api: &ApiEntry| match api.supported.min_version == api.supported.max_version {
+        true => api.supported.max_version.to_string(),
+        false => format!("{}–{}", api.supported.min_version, api.supported.max_version),
     };
-    let has: Vec<String> =
-        TABLE.iter().map(|api| format!("| {} | {} ", api.known.name, versions(api))).collect();
-    assert_eq!(told, has);
+    let supported: Vec<String> =
+        TABLE.iter().map(|api| format!("| {} | {} ", api.supported.name, versions(api))).collect();
+    assert_eq!(documented, supported);
 }
 
 proptest! {
@@ -60,13 +61,13 @@ proptest! {
 
     /// Any request that decodes must round-trip. All other input must be rejected without a panic.
     #[test]
-    fn any_bytes_are_a_request_or_refused(
+    fn arbitrary_bytes_round_trip_or_are_rejected(
         api in select(TABLE.iter().collect::<Vec<_>>()),
-        newer in 0_i16..20,
+        version_offset in 0_i16..20,
         // Favor small bytes, which are plausible lengths, so that decoding gets deep into the message.
         body in proptest::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..200),
     ) {
-        let version = api.known.oldest + newer % (api.known.newest - api.known.oldest + 1);
-        replay(&frame(api, version, &body));
+        let version = api.supported.min_version + version_offset % (api.supported.max_version - api.supported.min_version + 1);
+        fuzz_request(&frame(api, version, &body));
     }
 }

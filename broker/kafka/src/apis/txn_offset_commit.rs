@@ -6,11 +6,11 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::offset_commit::{Partition, commit};
-use crate::call::{Call, partition_of};
+use super::offset_commit::{Partition, to_partition_commit};
+use crate::call::{ApiCall, to_topic_partition};
 use crate::error::NONE;
 use crate::messages::Topic;
-use crate::transactional::{identity, number_of_offsets};
+use crate::transactional::{producer_identity, txn_commit_error_code};
 
 messages! {
     struct Request {
@@ -21,10 +21,10 @@ messages! {
         generation_id: i32 = 3.. => -1;
         member_id: String = 3..;
         group_instance_id: Option<String> = 3..;
-        topics: Vec<Topic<Offset>> = ..;
+        topics: Vec<Topic<PartitionOffset>> = ..;
     }
 
-    struct Offset {
+    struct PartitionOffset {
         partition_index: i32 = ..;
         committed_offset: i64 = ..;
         committed_leader_epoch: i32 = 2.. => -1;
@@ -33,10 +33,10 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<PartitionCode>> = ..;
+        topics: Vec<Topic<PartitionErrorCode>> = ..;
     }
 
-    struct PartitionCode {
+    struct PartitionErrorCode {
         partition_index: i32 = ..;
         error_code: i16 = ..;
     }
@@ -44,53 +44,52 @@ messages! {
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// First version in which this request can start a transaction implicitly (KIP-890).
-const BEGINS: i16 = 5;
+const IMPLICIT_TXN_MIN_VERSION: i16 = 5;
 
-pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let offset = |offset: &Offset| Partition {
+pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+    let offset = |offset: &PartitionOffset| Partition {
         partition_index: offset.partition_index,
         committed_offset: offset.committed_offset,
         committed_leader_epoch: offset.committed_leader_epoch,
         committed_metadata: offset.committed_metadata.clone(),
     };
-    let offsets = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().filter_map(|one| commit(&topic.name, &offset(one))));
+    let offsets = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().filter_map(|entry| to_partition_commit(&topic.name, &offset(entry)))
+    });
     let (generation, id) = (request.generation_id, request.member_id);
     // Older versions do not identify the member, so the owner of the transactional id is trusted.
     let is_member = generation >= 0 || !id.is_empty() || request.group_instance_id.is_some();
-    let by = ClassicMemberIdentity { id, instance: request.group_instance_id, generation };
+    let member = ClassicMemberIdentity { id, instance: request.group_instance_id, generation };
     let commit = KafkaCommitRequest {
         group: request.group_id,
-        by: is_member.then_some(by),
+        identity: is_member.then_some(member),
         offsets: offsets.collect(),
     };
-    let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
+    let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     let committed = async {
         // Checked first, so that a later denial of the whole request concerns the group.
-        call.api.authorize_transactional_id(&call.context, Some(&by.0))?;
-        if call.version >= BEGINS {
-            call.api.join_transaction(&call.context, by.clone(), Vec::new()).await?;
+        call.api.authorize_transactional_id(&call.context, Some(&producer.0))?;
+        if call.version >= IMPLICIT_TXN_MIN_VERSION {
+            call.api.add_partitions_to_transaction(&call.context, producer.clone(), Vec::new()).await?;
         }
-        call.api.commit_in_transaction(&call.context, by, commit).await
+        call.api.commit_in_transaction(&call.context, producer, commit).await
     };
-    let (all, refused) = match committed.await {
-        Ok(refused) => (NONE, refused),
-        Err(error) => (number_of_offsets(&error), Vec::new()),
+    let (default_code, rejected) = match committed.await {
+        Ok(rejected) => (NONE, rejected),
+        Err(error) => (txn_commit_error_code(&error), Vec::new()),
     };
     let partition_error = |error: &ApiError| match error.code {
         ErrorCode::Denied | ErrorCode::LoginRequired => TOPIC_AUTHORIZATION_FAILED,
-        _ => number_of_offsets(error),
+        _ => txn_commit_error_code(error),
     };
-    let refused: BTreeMap<_, _> =
-        refused.into_iter().map(|one| (one.of, partition_error(&one.error))).collect();
+    let rejected: BTreeMap<_, _> =
+        rejected.into_iter().map(|entry| (entry.topic_partition, partition_error(&entry.error))).collect();
     let topics = request.topics.into_iter().map(|Topic { name, partitions }| {
-        let answer = |Offset { partition_index, .. }| {
-            let refused = refused.get(&partition_of(name.clone(), partition_index)).copied();
-            PartitionCode { partition_index, error_code: refused.unwrap_or(all) }
+        let partition_result = |PartitionOffset { partition_index, .. }| {
+            let rejected = rejected.get(&to_topic_partition(name.clone(), partition_index)).copied();
+            PartitionErrorCode { partition_index, error_code: rejected.unwrap_or(default_code) }
         };
-        Topic { partitions: partitions.into_iter().map(answer).collect(), name }
+        Topic { partitions: partitions.into_iter().map(partition_result).collect(), name }
     });
     Response { topics: topics.collect(), ..Default::default() }
 }

@@ -3,28 +3,28 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{Malformed, Reader, Writer};
+use super::{DecodeError, Reader, Writer};
 
 /// Maximum number of array elements to preallocate before they are decoded.
-const AT_ONCE: usize = 1_000;
+const MAX_PREALLOCATED_ELEMENTS: usize = 1_000;
 
 /// A primitive value or structure that has a Kafka wire encoding.
 pub(crate) trait Field: Sized {
-    fn read(reader: &mut Reader) -> Result<Self, Malformed>;
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer);
 }
 
 /// A field type that has an encoding for null.
 pub(crate) trait Nullable: Sized {
-    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, Malformed>;
+    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError>;
     fn write_or_null(field: Option<&Self>, writer: &mut Writer);
 }
 
 macro_rules! numbers {
     ($($number:ty),+) => { $(
         impl Field for $number {
-            fn read(reader: &mut Reader) -> Result<Self, Malformed> {
-                Ok(Self::from_be_bytes(reader.array()?))
+            fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+                Ok(Self::from_be_bytes(reader.read_array()?))
             }
 
             fn write(&self, writer: &mut Writer) {
@@ -37,7 +37,7 @@ macro_rules! numbers {
 numbers!(i8, i16, i32, i64, f64);
 
 impl Field for bool {
-    fn read(reader: &mut Reader) -> Result<Self, Malformed> {
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(i8::read(reader)? != 0)
     }
 
@@ -47,8 +47,8 @@ impl Field for bool {
 }
 
 impl Field for Uuid {
-    fn read(reader: &mut Reader) -> Result<Self, Malformed> {
-        Ok(Self::from_bytes(reader.array()?))
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self::from_bytes(reader.read_array()?))
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -57,20 +57,20 @@ impl Field for Uuid {
 }
 
 impl Nullable for String {
-    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, Malformed> {
-        let Some(length) = reader.length(2)? else { return Ok(None) };
+    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        let Some(length) = reader.read_length(2)? else { return Ok(None) };
         let bytes = reader.take(length)?;
-        std::str::from_utf8(&bytes).map(|text| Some(text.to_owned())).map_err(|_| Malformed::Text)
+        std::str::from_utf8(&bytes).map(|text| Some(text.to_owned())).map_err(|_| DecodeError::InvalidUtf8)
     }
 
     fn write_or_null(field: Option<&Self>, writer: &mut Writer) {
         let mut text = field.map(String::as_str);
-        if let Some(long) = text
+        if let Some(value) = text
             && !writer.is_flexible()
-            && long.len() > i16::MAX.unsigned_abs().into()
+            && value.len() > i16::MAX.unsigned_abs().into()
         {
             // Only an error message can exceed the `i16` length limit, so truncation is safe.
-            text = Some(&long[..long.floor_char_boundary(i16::MAX.unsigned_abs().into())]);
+            text = Some(&value[..value.floor_char_boundary(i16::MAX.unsigned_abs().into())]);
         }
         writer.length(text.map(str::len), 2);
         writer.put(text.unwrap_or_default().as_bytes());
@@ -78,22 +78,22 @@ impl Nullable for String {
 }
 
 impl Nullable for Bytes {
-    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, Malformed> {
-        let length = reader.length(4)?;
+    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        let length = reader.read_length(4)?;
         length.map(|length| reader.take(length)).transpose()
     }
 
     fn write_or_null(field: Option<&Self>, writer: &mut Writer) {
         writer.length(field.map(Self::len), 4);
-        field.into_iter().for_each(|bytes| writer.share(bytes));
+        field.into_iter().for_each(|bytes| writer.put_shared(bytes));
     }
 }
 
 impl<T: Field> Nullable for Vec<T> {
-    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, Malformed> {
-        let Some(count) = reader.length(4)? else { return Ok(None) };
-        reader.expect_elements(count)?;
-        let mut list = Self::with_capacity(count.min(AT_ONCE));
+    fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        let Some(count) = reader.read_length(4)? else { return Ok(None) };
+        reader.reserve_elements(count)?;
+        let mut list = Self::with_capacity(count.min(MAX_PREALLOCATED_ELEMENTS));
         for _ in 0..count {
             list.push(T::read(reader)?);
         }
@@ -109,8 +109,8 @@ impl<T: Field> Nullable for Vec<T> {
 macro_rules! never_null {
     ($($field:ty $(, $element:ident)?;)+) => { $(
         impl$(<$element: Field>)? Field for $field {
-            fn read(reader: &mut Reader) -> Result<Self, Malformed> {
-                Self::read_or_null(reader)?.ok_or(Malformed::Null)
+            fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+                Self::read_or_null(reader)?.ok_or(DecodeError::UnexpectedNull)
             }
 
             fn write(&self, writer: &mut Writer) {
@@ -127,7 +127,7 @@ never_null! {
 }
 
 impl<T: Nullable> Field for Option<T> {
-    fn read(reader: &mut Reader) -> Result<Self, Malformed> {
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         T::read_or_null(reader)
     }
 
@@ -141,13 +141,13 @@ impl<T: Nullable> Field for Option<T> {
 pub(crate) struct Records(pub(crate) Vec<Bytes>);
 
 impl Field for Records {
-    fn read(reader: &mut Reader) -> Result<Self, Malformed> {
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self(Bytes::read_or_null(reader)?.into_iter().collect()))
     }
 
     fn write(&self, writer: &mut Writer) {
         // Encode no batches as empty bytes rather than null, because some clients do not accept null here.
-        writer.length(Some(super::writer::length_of(&self.0)), 4);
-        self.0.iter().for_each(|batch| writer.share(batch));
+        writer.length(Some(super::writer::total_len(&self.0)), 4);
+        self.0.iter().for_each(|batch| writer.put_shared(batch));
     }
 }

@@ -26,15 +26,15 @@ macro_rules! messages {
         }
 
         impl$(<$of: crate::codec::Field>)? crate::codec::Field for $name$(<$of>)? {
-            fn read(reader: &mut crate::codec::Reader) -> Result<Self, crate::codec::Malformed> {
+            fn read(reader: &mut crate::codec::Reader) -> Result<Self, crate::codec::DecodeError> {
                 #[allow(unused_mut, reason = "some structures have no fields")]
                 let mut read = Self::default();
                 $(if std::ops::RangeBounds::contains(&($versions), &reader.version()) {
                     read.$field = crate::codec::Field::read(reader)?;
                 })*
-                for _ in 0..reader.tags()? {
+                for _ in 0..reader.read_tag_count()? {
                     #[allow(unused_mut, unused_variables, reason = "most structures have no tagged fields")]
-                    let (tag, mut field) = reader.tagged()?;
+                    let (tag, mut field) = reader.read_tagged_field()?;
                     $(match tag {
                         $($tag => read.$tagged = crate::codec::Field::read(&mut field)?,)+
                         _ => {}
@@ -50,23 +50,23 @@ macro_rules! messages {
                 #[allow(unused_mut, reason = "most structures have no tagged fields")]
                 let mut tagged = Vec::new();
                 $(
-                    let unsaid = Self::default();
+                    let defaults = Self::default();
                     $(if std::ops::RangeBounds::contains(&($tagged_versions), &writer.version())
-                        && self.$tagged != unsaid.$tagged
+                        && self.$tagged != defaults.$tagged
                     {
-                        let mut field = writer.field();
+                        let mut field = writer.tagged_field_writer();
                         crate::codec::Field::write(&self.$tagged, &mut field);
                         tagged.push(($tag, field));
                     })+
                 )?
-                writer.tags(tagged);
+                writer.write_tagged_fields(tagged);
             }
         }
 
         impl$(<$of: crate::codec::Field>)? crate::codec::Nullable for $name$(<$of>)? {
-            fn read_or_null(reader: &mut crate::codec::Reader) -> Result<Option<Self>, crate::codec::Malformed> {
-                let is_there = <i8 as crate::codec::Field>::read(reader)? >= 0;
-                is_there.then(|| crate::codec::Field::read(reader)).transpose()
+            fn read_or_null(reader: &mut crate::codec::Reader) -> Result<Option<Self>, crate::codec::DecodeError> {
+                let is_present = <i8 as crate::codec::Field>::read(reader)? >= 0;
+                is_present.then(|| crate::codec::Field::read(reader)).transpose()
             }
 
             fn write_or_null(field: Option<&Self>, writer: &mut crate::codec::Writer) {

@@ -14,13 +14,13 @@ mod reader;
 mod writer;
 
 pub(crate) use field::{Field, Nullable, Records};
-pub(crate) use pieces::Pieces;
-pub(crate) use reader::{Malformed, Reader};
-pub(crate) use writer::{Writer, length_of};
+pub(crate) use pieces::ChunkedBuf;
+pub(crate) use reader::{DecodeError, Reader};
+pub(crate) use writer::{Writer, total_len};
 
 /// The version of the message being decoded or encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Version {
+pub(crate) struct MessageVersion {
     pub(crate) number: i16,
     /// True if lengths are varints and structures end with tagged fields (KIP-482).
     pub(crate) is_flexible: bool,

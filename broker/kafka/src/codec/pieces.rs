@@ -7,42 +7,42 @@ use bytes::{Buf, Bytes};
 
 /// A `Buf` over a sequence of `Bytes` chunks.
 #[derive(Debug)]
-pub(crate) struct Pieces {
-    pieces: VecDeque<Bytes>,
-    left: usize,
+pub(crate) struct ChunkedBuf {
+    chunks: VecDeque<Bytes>,
+    remaining: usize,
 }
 
-impl Pieces {
-    pub(crate) fn new(pieces: impl IntoIterator<Item = Bytes>) -> Self {
-        let pieces: VecDeque<Bytes> = pieces.into_iter().filter(|piece| !piece.is_empty()).collect();
-        let left = pieces.iter().map(Bytes::len).sum();
-        Self { pieces, left }
+impl ChunkedBuf {
+    pub(crate) fn new(chunks: impl IntoIterator<Item = Bytes>) -> Self {
+        let chunks: VecDeque<Bytes> = chunks.into_iter().filter(|chunk| !chunk.is_empty()).collect();
+        let remaining = chunks.iter().map(Bytes::len).sum();
+        Self { chunks, remaining }
     }
 }
 
-impl Buf for Pieces {
+impl Buf for ChunkedBuf {
     fn remaining(&self) -> usize {
-        self.left
+        self.remaining
     }
 
     fn chunk(&self) -> &[u8] {
-        self.pieces.front().map(Bytes::as_ref).unwrap_or_default()
+        self.chunks.front().map(Bytes::as_ref).unwrap_or_default()
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let filled = slices.iter_mut().zip(&self.pieces);
-        filled.map(|(slice, piece)| *slice = IoSlice::new(piece)).count()
+        let filled = slices.iter_mut().zip(&self.chunks);
+        filled.map(|(slice, chunk)| *slice = IoSlice::new(chunk)).count()
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.left, "cannot advance past the end of the buffer");
-        self.left -= count;
-        while let Some(first) = self.pieces.front_mut() {
+        assert!(count <= self.remaining, "cannot advance past the end of the buffer");
+        self.remaining -= count;
+        while let Some(first) = self.chunks.front_mut() {
             if first.len() > count {
                 return first.advance(count);
             }
             count -= first.len();
-            self.pieces.pop_front();
+            self.chunks.pop_front();
         }
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::verify::{Place, RecordName};
+use super::verify::{RecordId, RecordPosition};
 
 /// An acknowledged record, with the times at which it was sent and acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ack {
-    pub(super) name: RecordName,
-    pub(super) place: Place,
+    pub(super) id: RecordId,
+    pub(super) position: RecordPosition,
     pub(super) sent: Instant,
     pub(super) acked: Instant,
 }
@@ -22,7 +22,7 @@ pub(super) struct Ack {
 pub(super) fn longest_gap(acks: &[Ack], from: Instant) -> Duration {
     let mut times: BTreeMap<u32, Vec<Instant>> = BTreeMap::new();
     for ack in acks {
-        times.entry(ack.place.partition).or_default().push(ack.acked);
+        times.entry(ack.position.partition).or_default().push(ack.acked);
     }
     let mut longest = Duration::ZERO;
     for instants in times.values_mut() {
@@ -45,8 +45,9 @@ pub(super) fn percentiles(acks: &[Ack], from: Instant, until: Instant) -> (f64, 
     let mut latencies: Vec<Duration> =
         sent.map(|ack| ack.acked.saturating_duration_since(ack.sent)).collect();
     latencies.sort_unstable();
-    let at = |percent: usize| latencies.get(latencies.len() * percent / 100).copied().unwrap_or_default();
-    let ms = |percent| round(at(percent).as_secs_f64() * 1e3);
+    let latency_at =
+        |percent: usize| latencies.get(latencies.len() * percent / 100).copied().unwrap_or_default();
+    let ms = |percent| round(latency_at(percent).as_secs_f64() * 1e3);
     (ms(50), ms(99))
 }
 
@@ -61,15 +62,15 @@ mod tests {
 
     fn ack(partition: u32, number: u64, start: Instant, sent_ms: u64, acked_ms: u64) -> Ack {
         Ack {
-            name: RecordName { writer: 0, number },
-            place: Place { partition, offset: number },
+            id: RecordId { writer: 0, sequence: number },
+            position: RecordPosition { partition, offset: number },
             sent: start + Duration::from_millis(sent_ms),
             acked: start + Duration::from_millis(acked_ms),
         }
     }
 
     #[test]
-    fn the_longest_gap_is_found_on_the_partition_that_had_it() {
+    fn longest_gap_is_measured_per_partition() {
         let start = Instant::now();
         let acks = [
             ack(0, 0, start, 0, 10),
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_count_only_their_window() {
+    fn percentiles_ignore_records_sent_outside_the_window() {
         let start = Instant::now();
         let mut acks: Vec<Ack> = (0..100).map(|n| ack(0, n, start, n, n + 2)).collect();
         acks.push(ack(0, 100, start, 200, 5_000));

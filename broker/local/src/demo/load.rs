@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::acks::Ack;
-use super::verify::{Place, RecordName};
+use super::verify::{RecordId, RecordPosition};
 
 /// The topic that the demo writes to.
 pub(super) const TOPIC: &str = "demo";
@@ -19,7 +19,7 @@ const WRITERS: u32 = 4;
 
 /// Controls and counters shared between the demo and its writers.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct LoadControl {
     /// Target rate of all writers combined, in records per second. 0 means unthrottled.
     pub(super) rate: AtomicU32,
     /// Set to make the writers stop.
@@ -30,60 +30,60 @@ pub(super) struct Pace {
 
 /// Spawns the writers. After `stop` is set, each writer waits for its in-flight records and returns its acks.
 /// A writer fails if the producer rejects a record, which does not happen in a healthy run.
-pub(super) fn write(
+pub(super) fn spawn_writers(
     producer: &Producer,
     (partitions, record_bytes): (u32, usize),
-    pace: &Arc<Pace>,
+    control: &Arc<LoadControl>,
 ) -> JoinSet<Result<Vec<Ack>>> {
-    let filler = "x".repeat(record_bytes.saturating_sub(RecordName::LEN));
-    let writer = |writer| write_as(writer, producer.clone(), (partitions, filler.clone()), pace.clone());
+    let filler = "x".repeat(record_bytes.saturating_sub(RecordId::LEN));
+    let writer = |writer| run_writer(writer, producer.clone(), (partitions, filler.clone()), control.clone());
     (0..WRITERS).map(writer).collect()
 }
 
-async fn write_as(
+async fn run_writer(
     writer: u32,
     producer: Producer,
     (partitions, filler): (u32, String),
-    pace: Arc<Pace>,
+    control: Arc<LoadControl>,
 ) -> Result<Vec<Ack>> {
-    let mut next = Instant::now();
+    let mut next_send_at = Instant::now();
     // Acks are collected in completion order, so that a stalled partition does not delay the measurements of
     // the others. The producer limits the number of records in flight.
-    let (mut open, mut acks) = (JoinSet::new(), Vec::new());
+    let (mut in_flight, mut acks) = (JoinSet::new(), Vec::new());
     for number in 0_u64.. {
-        if pace.stop.load(Ordering::Relaxed) {
+        if control.stop.load(Ordering::Relaxed) {
             break;
         }
-        match pace.rate.load(Ordering::Relaxed) {
-            0 => next = Instant::now(),
+        match control.rate.load(Ordering::Relaxed) {
+            0 => next_send_at = Instant::now(),
             rate => {
-                next += Duration::from_secs(1) * WRITERS / rate;
-                tokio::time::sleep_until(next).await;
+                next_send_at += Duration::from_secs(1) * WRITERS / rate;
+                tokio::time::sleep_until(next_send_at).await;
             }
         }
-        let name = RecordName { writer, number };
+        let id = RecordId { writer, sequence: number };
         let partition = u32::try_from(number % u64::from(partitions)).unwrap_or(0);
-        let value = Bytes::from(format!("{}{filler}", name.encode()));
+        let value = Bytes::from(format!("{}{filler}", id.encode()));
         let record = ProducerRecord::new(TOPIC, value).partition(partition);
         let sent = Instant::now();
         let delivery = producer.send(record).await.context("the producer rejected a record")?;
-        pace.sent.fetch_add(1, Ordering::Relaxed);
-        let pace = pace.clone();
-        open.spawn(async move {
+        control.sent.fetch_add(1, Ordering::Relaxed);
+        let control = control.clone();
+        in_flight.spawn(async move {
             let receipt = delivery
                 .await
                 // The record was not acknowledged, so no guarantee applies. The final read shows whether it
                 // was written.
                 .inspect_err(|error| tracing::warn!(%error, "record was not acknowledged"));
-            let place = Place { partition, offset: receipt.ok()?.offset? };
-            pace.acked.fetch_add(1, Ordering::Relaxed);
-            Some(Ack { name, place, sent, acked: Instant::now() })
+            let position = RecordPosition { partition, offset: receipt.ok()?.offset? };
+            control.acked.fetch_add(1, Ordering::Relaxed);
+            Some(Ack { id, position, sent, acked: Instant::now() })
         });
-        while let Some(ended) = open.try_join_next() {
-            acks.extend(ended?);
+        while let Some(joined) = in_flight.try_join_next() {
+            acks.extend(joined?);
         }
     }
-    acks.extend(open.join_all().await.into_iter().flatten());
+    acks.extend(in_flight.join_all().await.into_iter().flatten());
     Ok(acks)
 }
 
@@ -96,34 +96,34 @@ async fn write_as(
 pub(super) async fn read_all(
     client: &Client,
     partitions: u32,
-    patience: Duration,
-) -> Result<Vec<(RecordName, Place)>> {
+    idle_timeout: Duration,
+) -> Result<Vec<(RecordId, RecordPosition)>> {
     let partitions: Vec<TopicPartition> = (0..partitions)
         .map(|number| TopicPartition { topic: TOPIC.to_owned(), partition: number.into() })
         .collect();
     let mut consumer = client.consumer(client::ConsumerConfig::default())?;
     consumer.assign_topic(TOPIC).await?;
-    let ends = consumer.end_offsets(&partitions).await.context("fetching the end offsets")?;
-    let total: u64 = ends.values().sum();
+    let end_offsets = consumer.end_offsets(&partitions).await.context("fetching the end offsets")?;
+    let total: u64 = end_offsets.values().sum();
     let mut read = Vec::new();
-    let mut last_news = Instant::now();
+    let mut last_progress = Instant::now();
     while (read.len() as u64) < total {
         let records = consumer.poll(Duration::from_millis(500)).await.context("reading back")?;
         if !records.is_empty() {
-            last_news = Instant::now();
+            last_progress = Instant::now();
         }
         anyhow::ensure!(
-            last_news.elapsed() < patience,
+            last_progress.elapsed() < idle_timeout,
             "timed out after reading {} of {total} records",
             read.len()
         );
         for record in records {
-            let name = record
+            let id = record
                 .value
                 .as_deref()
-                .and_then(RecordName::decode)
+                .and_then(RecordId::decode)
                 .context("read a record that the demo did not write")?;
-            read.push((name, Place { partition: record.partition, offset: record.offset }));
+            read.push((id, RecordPosition { partition: record.partition, offset: record.offset }));
         }
     }
     Ok(read)

@@ -14,20 +14,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, own_machine};
+use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use client::{Client, ClientConfig, ProducerConfig};
 use tokio::time::Instant;
 
-use crate::print::{note, say};
-use load::{Pace, TOPIC};
-use report::Report;
+use crate::print::{print_stderr, print_stdout};
+use load::{LoadControl, TOPIC};
+use report::DemoReport;
 
 /// Timeout for the brokers to become ready and for the topic's leaders to be elected.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The final read fails if it receives no records for this long.
-const READ_PATIENCE: Duration = Duration::from_secs(15);
+const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time that each broker gets to shut down gracefully at the end of the demo.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// The producer's delivery timeout, which must cover the failover.
@@ -86,106 +86,109 @@ pub struct DemoArgs {
 /// Fails if the brokers do not start or the run cannot complete. A violated guarantee is reported through the
 /// exit code, not as an error.
 pub fn run(args: DemoArgs) -> Result<ExitCode> {
-    crate::in_runtime(show(args))
+    crate::block_on(run_and_report(args))
 }
 
-async fn show(args: DemoArgs) -> Result<ExitCode> {
+async fn run_and_report(args: DemoArgs) -> Result<ExitCode> {
     let dir = args
         .dir
         .clone()
         .unwrap_or_else(|| std::env::temp_dir().join(format!("altair-demo-{}", std::process::id())));
-    let made_here = args.dir.is_none();
+    let is_temp_dir = args.dir.is_none();
     let outcome = tokio::select! {
-        outcome = play(&args, &dir) => outcome,
+        outcome = run_scenario(&args, &dir) => outcome,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; the brokers were stopped")),
     };
-    if made_here && !args.keep && outcome.is_ok() {
+    if is_temp_dir && !args.keep && outcome.is_ok() {
         std::fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
     } else {
-        note(&format!("data and logs are kept in {}", dir.display()));
+        print_stderr(&format!("data and logs are kept in {}", dir.display()));
     }
     let report = outcome?;
     match args.output {
-        Output::Text => say(&format!("\n{}", report.text())),
-        Output::Json => say(&serde_json::to_string(&report)?),
+        Output::Text => print_stdout(&format!("\n{}", report.to_text())),
+        Output::Json => print_stdout(&serde_json::to_string(&report)?),
     }
-    Ok(if report.clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn play(args: &DemoArgs, dir: &std::path::Path) -> Result<Report> {
+async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoReport> {
     let mut cluster = LocalCluster::prepare(ClusterSpec {
         brokers: args.brokers,
         dir: dir.to_owned(),
         binary: std::env::current_exe().context("locating the current executable")?,
         ports: PortChoice::Free,
         kafka: true,
-        settings: BTreeMap::from([own_machine()]),
-        own: BTreeMap::new(),
+        settings: BTreeMap::from([allow_local_webhooks()]),
+        overrides: BTreeMap::new(),
     })?;
     let started = Instant::now();
-    cluster.start_all(START_DEADLINE).await?;
-    note(&format!("{} brokers ready in {} ms", args.brokers, started.elapsed().as_millis()));
+    cluster.start_all(START_TIMEOUT).await?;
+    print_stderr(&format!("{} brokers ready in {} ms", args.brokers, started.elapsed().as_millis()));
     let client = Client::connect(ClientConfig::new(cluster.bootstrap())).await?;
     let created = Instant::now();
-    crate::topics::create(&client, TOPIC, args.partitions, args.rf, START_DEADLINE).await?;
-    note(&format!(
+    crate::topics::create(&client, TOPIC, args.partitions, args.rf, START_TIMEOUT).await?;
+    print_stderr(&format!(
         "topic {TOPIC}: {} partitions, rf {}, ready in {} ms",
         args.partitions,
         args.rf,
         created.elapsed().as_millis()
     ));
-    let report = under_load(args, &mut cluster, &client).await?;
+    let report = run_workload(args, &mut cluster, &client).await?;
     cluster.stop_all(STOP_GRACE).await;
     Ok(report)
 }
 
 /// Runs the unthrottled and the rate-limited load phase, kills a leader during the second, and verifies the
 /// records.
-async fn under_load(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client) -> Result<Report> {
+async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client) -> Result<DemoReport> {
     let config = ProducerConfig { delivery_timeout_ms: DELIVERY_TIMEOUT_MS, ..ProducerConfig::default() };
     let producer = client.producer(config)?;
-    let pace = Arc::new(Pace::default());
+    let control = Arc::new(LoadControl::default());
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let seconds = Duration::from_secs(u64::from(args.seconds));
 
-    let writers = load::write(&producer, (args.partitions, usize::try_from(args.record_bytes)?), &pace);
-    let burst_from = Instant::now();
+    let writers =
+        load::spawn_writers(&producer, (args.partitions, usize::try_from(args.record_bytes)?), &control);
+    let burst_start = Instant::now();
     tokio::time::sleep(seconds / 4).await;
-    let (burst_acked, burst_time) = (count(&pace.acked), burst_from.elapsed());
-    pace.rate.store(args.rate, Ordering::Relaxed);
+    let (burst_acked, burst_time) = (count(&control.acked), burst_start.elapsed());
+    control.rate.store(args.rate, Ordering::Relaxed);
     let mib_s =
         burst_acked as f64 * f64::from(args.record_bytes) / f64::from(1 << 20) / burst_time.as_secs_f64();
-    note(&format!(
+    print_stderr(&format!(
         "maximum throughput: {burst_acked} records acked, {mib_s:.1} MiB/s; continuing at {} records/s",
         args.rate
     ));
 
     // Let the burst's backlog drain so that it does not inflate the latency of the rate-limited phase.
-    let settle = Instant::now() + START_DEADLINE;
-    while count(&pace.acked) + u64::from(args.rate) / 10 < count(&pace.sent) && Instant::now() < settle {
+    let drain_deadline = Instant::now() + START_TIMEOUT;
+    while count(&control.acked) + u64::from(args.rate) / 10 < count(&control.sent)
+        && Instant::now() < drain_deadline
+    {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let paced_from = Instant::now();
+    let steady_start = Instant::now();
     tokio::time::sleep(seconds * 4 / 10).await;
     let victim = crate::topics::busiest_leader(client, TOPIC).await?;
     let killed_at = Instant::now();
     cluster.kill(victim).await?;
-    note(&format!("broker {victim} killed with SIGKILL"));
+    print_stderr(&format!("broker {victim} killed with SIGKILL"));
     tokio::time::sleep(seconds * 3 / 10).await;
     cluster.start(victim)?;
-    note(&format!("broker {victim} restarted"));
+    print_stderr(&format!("broker {victim} restarted"));
     tokio::time::sleep(seconds * 3 / 10).await;
-    pace.stop.store(true, Ordering::Relaxed);
+    control.stop.store(true, Ordering::Relaxed);
     let acks = writers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
-    cluster.wait_ready(victim, START_DEADLINE).await?;
-    note(&format!("{} records sent, {} acked; reading back", count(&pace.sent), acks.len()));
+    cluster.wait_ready(victim, START_TIMEOUT).await?;
+    print_stderr(&format!("{} records sent, {} acked; reading back", count(&control.sent), acks.len()));
 
-    let read = load::read_all(client, args.partitions, READ_PATIENCE).await?;
-    let receipts: Vec<_> = acks.iter().map(|ack| (ack.name, ack.place)).collect();
-    let (ack_p50_ms, ack_p99_ms) = acks::percentiles(&acks, paced_from, killed_at);
-    Ok(Report {
+    let read = load::read_all(client, args.partitions, READ_IDLE_TIMEOUT).await?;
+    let receipts: Vec<_> = acks.iter().map(|ack| (ack.id, ack.position)).collect();
+    let (ack_p50_ms, ack_p99_ms) = acks::percentiles(&acks, steady_start, killed_at);
+    Ok(DemoReport {
         brokers: args.brokers,
-        records: count(&pace.sent),
+        records: count(&control.sent),
         acked: u64::try_from(acks.len())?,
         read: u64::try_from(read.len())?,
         verdict: verify::verify(&receipts, &read),

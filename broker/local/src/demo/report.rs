@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
-use super::verify::Verdict;
+use super::verify::Violations;
 
 /// The result of a demo run. Its JSON form is a single line, and its keys are a stable interface.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Report {
+pub(super) struct DemoReport {
     /// Number of brokers started.
     pub(super) brokers: u32,
     /// Number of records submitted to the producer.
@@ -30,15 +30,15 @@ pub(super) struct Report {
     pub(super) killed_broker: u32,
 }
 
-impl Report {
+impl DemoReport {
     /// Returns true if at least one record was acknowledged and none was lost, duplicated or reordered.
-    pub(super) fn clean(&self) -> bool {
-        self.verdict == Verdict::default() && self.acked > 0
+    pub(super) fn passed(&self) -> bool {
+        self.verdict == Violations::default() && self.acked > 0
     }
 
     /// Formats the report as human-readable text.
-    pub(super) fn text(&self) -> String {
-        let verdict = if self.clean() {
+    pub(super) fn to_text(&self) -> String {
+        let verdict = if self.passed() {
             "nothing lost, nothing duplicated, nothing reordered"
         } else if self.acked == 0 {
             "NO RECORD WAS ACKED"
@@ -46,7 +46,7 @@ impl Report {
             "A DELIVERY GUARANTEE WAS VIOLATED"
         };
         let Self { brokers, records, acked, read, killed_broker, .. } = self;
-        let Verdict { lost, duplicated, reordered } = self.verdict;
+        let Violations { lost, duplicated, reordered } = self.verdict;
         let Self { unavailable_ms, produce_mib_s, ack_p50_ms, ack_p99_ms, .. } = self;
         format!(
             "  brokers            {brokers}
@@ -70,13 +70,13 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        Report {
+    fn report() -> DemoReport {
+        DemoReport {
             brokers: 3,
             records: 10,
             acked: 10,
             read: 10,
-            verdict: Verdict::default(),
+            verdict: Violations::default(),
             unavailable_ms: 900,
             produce_mib_s: 12.5,
             ack_p50_ms: 1.5,
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_line_has_the_promised_keys_in_their_order() {
+    fn json_report_has_stable_keys_and_order() {
         let json = serde_json::to_string(&report()).unwrap();
         assert_eq!(
             json,
@@ -96,15 +96,15 @@ mod tests {
     }
 
     #[test]
-    fn one_lost_record_is_a_broken_promise() {
-        assert!(report().clean());
-        let broken = Report { verdict: Verdict { lost: 1, ..Verdict::default() }, ..report() };
-        assert!(!broken.clean());
-        assert!(broken.text().contains("A DELIVERY GUARANTEE WAS VIOLATED"));
+    fn report_fails_if_one_record_is_lost() {
+        assert!(report().passed());
+        let broken = DemoReport { verdict: Violations { lost: 1, ..Violations::default() }, ..report() };
+        assert!(!broken.passed());
+        assert!(broken.to_text().contains("A DELIVERY GUARANTEE WAS VIOLATED"));
     }
 
     #[test]
-    fn a_run_without_an_ack_proves_nothing() {
-        assert!(!Report { acked: 0, ..report() }.clean());
+    fn report_fails_if_no_record_was_acked() {
+        assert!(!DemoReport { acked: 0, ..report() }.passed());
     }
 }

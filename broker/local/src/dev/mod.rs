@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, own_machine};
+use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -24,17 +24,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::print::{note, say};
-use noted::Note;
-use secured::Secured;
-pub use secured::{MakeCertificates, write_secret};
-use session::{Next, Session};
-use socket::Request;
+use crate::print::{print_stderr, print_stdout};
+use noted::DiscoveryFile;
+use secured::DevSecurity;
+pub use secured::{CreateCertificatesFn, write_secret};
+use session::{DevSession, LoopControl};
+use socket::CommandRequest;
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
-const QUEUE: usize = 16;
+const COMMAND_QUEUE_CAPACITY: usize = 16;
 /// Interval between checks for brokers that exited unexpectedly.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Run a local development cluster with an interactive prompt.
 ///
@@ -70,23 +70,31 @@ pub struct DevArgs {
 ///
 /// # Errors
 /// Fails if the brokers do not start, or if no cluster is running for a one-shot command.
-pub fn run(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -> Result<ExitCode> {
-    crate::in_runtime(play(args, file, certify))
+pub fn run(
+    args: DevArgs,
+    discovery_path: Option<PathBuf>,
+    create_certs: CreateCertificatesFn,
+) -> Result<ExitCode> {
+    crate::block_on(run_async(args, discovery_path, create_certs))
 }
 
-async fn play(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -> Result<ExitCode> {
+async fn run_async(
+    args: DevArgs,
+    discovery_path: Option<PathBuf>,
+    create_certs: CreateCertificatesFn,
+) -> Result<ExitCode> {
     if !args.words.is_empty() {
-        return one_shot(&args, file.as_deref()).await;
+        return run_one_shot(&args, discovery_path.as_deref()).await;
     }
     std::fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let dir = args.dir.canonicalize().with_context(|| format!("resolving {}", args.dir.display()))?;
     let listener = socket::bind(&dir).await?;
-    let mut settings = settings(&args.settings)?;
+    let mut settings = parse_settings(&args.settings)?;
     let has_kafka = settings.contains_key("kafka.addr");
-    let secured = args.tls.then(|| Secured::prepare(&dir, &mut settings, certify)).transpose()?;
-    let mut own = BTreeMap::new();
-    if let Some(secured) = &secured {
-        own = (1..=args.brokers).map(|id| (id, secured.broker())).collect();
+    let security = args.tls.then(|| DevSecurity::prepare(&dir, &mut settings, create_certs)).transpose()?;
+    let mut overrides = BTreeMap::new();
+    if let Some(security) = &security {
+        overrides = (1..=args.brokers).map(|id| (id, security.broker_spec())).collect();
     }
     let cluster = LocalCluster::prepare(ClusterSpec {
         brokers: args.brokers,
@@ -95,51 +103,53 @@ async fn play(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -
         ports: if args.free_ports { PortChoice::Free } else { PortChoice::Standard },
         kafka: !has_kafka,
         settings,
-        own,
+        overrides,
     })?;
-    if cluster.ports_moved() {
-        note("some of the default ports (7400.., 8080.., 7500..) are in use; using free ports instead");
+    if cluster.uses_fallback_ports() {
+        print_stderr(
+            "some of the default ports (7400.., 8080.., 7500..) are in use; using free ports instead",
+        );
     }
     let started = Instant::now();
     let kafka = if has_kafka { None } else { Some(cluster.addresses(1)?.kafka) };
     let console = format!("{}://{}", if args.tls { "https" } else { "http" }, cluster.addresses(1)?.http);
-    let session = Session::start(cluster, secured.as_ref()).await?;
-    let _note = Note::leave(file.as_deref(), &dir, &session.bootstrap());
-    say(&greeting(&args, &session, (console, kafka), started));
-    secured.iter().for_each(|secured| say(&secured.greeting(&session.bootstrap())));
-    let (sender, requests) = mpsc::channel(QUEUE);
-    let mut doors = JoinSet::new();
-    doors.spawn(socket::serve(listener, sender.clone()));
+    let session = DevSession::start(cluster, security.as_ref()).await?;
+    let _discovery = DiscoveryFile::create(discovery_path.as_deref(), &dir, &session.bootstrap());
+    print_stdout(&startup_banner(&args, &session, (console, kafka), started));
+    security.iter().for_each(|security| print_stdout(&security.example_command(&session.bootstrap())));
+    let (sender, requests) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(socket::serve(listener, sender.clone()));
     let terminate = signal(SignalKind::terminate())?;
     read_stdin(sender)?;
-    converse(session, requests, terminate).await;
-    doors.abort_all();
+    command_loop(session, requests, terminate).await;
+    tasks.abort_all();
     let _ = std::fs::remove_file(socket::path(&dir));
     Ok(ExitCode::SUCCESS)
 }
 
-async fn one_shot(args: &DevArgs, file: Option<&Path>) -> Result<ExitCode> {
+async fn run_one_shot(args: &DevArgs, discovery_path: Option<&Path>) -> Result<ExitCode> {
     let line = args.words.join(" ");
-    if let Err(what) = words::parse(&line) {
-        note(&format!("error: {what}"));
+    if let Err(error) = words::parse(&line) {
+        print_stderr(&format!("error: {error}"));
         return Ok(ExitCode::from(2));
     }
-    let elsewhere = file.and_then(noted::console);
-    Ok(match socket::ask(&args.dir, &line, elsewhere.as_deref()).await? {
+    let running_dir = discovery_path.and_then(noted::running_cluster_dir);
+    Ok(match socket::send_command(&args.dir, &line, running_dir.as_deref()).await? {
         Ok(text) => {
-            say(&text);
+            print_stdout(&text);
             ExitCode::SUCCESS
         }
         Err(text) => {
-            note(&format!("error: {text}"));
+            print_stderr(&format!("error: {text}"));
             ExitCode::FAILURE
         }
     })
 }
 
-fn settings(given: &[String]) -> Result<BTreeMap<String, String>> {
-    let mut settings = BTreeMap::from([own_machine()]);
-    for setting in given {
+fn parse_settings(args: &[String]) -> Result<BTreeMap<String, String>> {
+    let mut settings = BTreeMap::from([allow_local_webhooks()]);
+    for setting in args {
         let (key, value) = setting
             .split_once('=')
             .filter(|(key, _)| key.contains('.'))
@@ -149,9 +159,9 @@ fn settings(given: &[String]) -> Result<BTreeMap<String, String>> {
     Ok(settings)
 }
 
-fn greeting(
+fn startup_banner(
     args: &DevArgs,
-    session: &Session,
+    session: &DevSession,
     (console, kafka): (String, Option<SocketAddr>),
     started: Instant,
 ) -> String {
@@ -179,7 +189,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Reads commands from standard input on a dedicated thread. End of input does not stop the cluster, so a
 /// script can run `altair dev` in the background.
-fn read_stdin(requests: mpsc::Sender<Request>) -> Result<()> {
+fn read_stdin(requests: mpsc::Sender<CommandRequest>) -> Result<()> {
     let interactive = std::io::stdin().is_terminal();
     std::thread::Builder::new().name("console".to_owned()).spawn(move || {
         let mut input = std::io::stdin().lock();
@@ -193,17 +203,17 @@ fn read_stdin(requests: mpsc::Sender<Request>) -> Result<()> {
             if line.trim().is_empty() {
                 continue;
             }
-            let (sender, answer) = oneshot::channel();
-            if requests.blocking_send(Request { line, answer: sender }).is_err() {
+            let (sender, response) = oneshot::channel();
+            if requests.blocking_send(CommandRequest { line, reply: sender }).is_err() {
                 return;
             }
-            match answer.blocking_recv() {
-                Ok(Ok(text)) => say(&text),
-                Ok(Err(text)) => note(&format!("error: {text}")),
+            match response.blocking_recv() {
+                Ok(Ok(text)) => print_stdout(&text),
+                Ok(Err(text)) => print_stderr(&format!("error: {text}")),
                 Err(_) => return,
             }
             if interactive {
-                say("");
+                print_stdout("");
             }
         }
     })?;
@@ -211,31 +221,35 @@ fn read_stdin(requests: mpsc::Sender<Request>) -> Result<()> {
 }
 
 /// Executes commands until `quit` is received or SIGINT or SIGTERM arrives.
-async fn converse(mut session: Session, mut requests: mpsc::Receiver<Request>, mut terminate: Signal) {
-    let mut ended = BTreeSet::new();
+async fn command_loop(
+    mut session: DevSession,
+    mut requests: mpsc::Receiver<CommandRequest>,
+    mut terminate: Signal,
+) {
+    let mut reported_exits = BTreeSet::new();
     loop {
         tokio::select! {
             request = requests.recv() => {
                 let Some(request) = request else { break };
                 let outcome = match words::parse(&request.line) {
-                    Ok(word) => session.obey(word).await.map_err(|error| format!("{error:#}")),
-                    Err(what) => Err(what),
+                    Ok(command) => session.execute(command).await.map_err(|error| format!("{error:#}")),
+                    Err(error) => Err(error),
                 };
-                let next = outcome.as_ref().map_or(Next::GoOn, |(_, next)| *next);
-                let _ = request.answer.send(outcome.map(|(text, _)| text));
-                if next == Next::Stop {
+                let next = outcome.as_ref().map_or(LoopControl::Continue, |(_, next)| *next);
+                let _ = request.reply.send(outcome.map(|(text, _)| text));
+                if next == LoopControl::Stop {
                     break;
                 }
             }
             _ = tokio::signal::ctrl_c() => break,
             _ = terminate.recv() => break,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(EXIT_CHECK_INTERVAL) => {}
         }
-        for news in session.surprises(&mut ended) {
-            note(&news);
+        for message in session.report_new_exits(&mut reported_exits) {
+            print_stderr(&message);
         }
     }
-    note("stopping the brokers");
+    print_stderr("stopping the brokers");
     session.stop().await;
 }
 
@@ -244,13 +258,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_need_a_section_a_key_and_a_value() {
-        let good = settings(&["storage.segment_bytes=1MiB".to_owned()]).unwrap();
-        assert_eq!(good.get("storage.segment_bytes").map(String::as_str), Some("1MiB"));
-        assert!(good.contains_key("push.allow"), "local webhook endpoints are allowed by default");
-        let own = settings(&["push.allow=[]".to_owned()]).unwrap();
-        assert_eq!(own.get("push.allow").map(String::as_str), Some("[]"));
-        assert!(settings(&["segment_bytes=1".to_owned()]).is_err());
-        assert!(settings(&["storage.segment_bytes".to_owned()]).is_err());
+    fn set_flag_requires_section_key_and_value() {
+        let parsed = parse_settings(&["storage.segment_bytes=1MiB".to_owned()]).unwrap();
+        assert_eq!(parsed.get("storage.segment_bytes").map(String::as_str), Some("1MiB"));
+        assert!(parsed.contains_key("push.allow"), "local webhook endpoints are allowed by default");
+        let overridden = parse_settings(&["push.allow=[]".to_owned()]).unwrap();
+        assert_eq!(overridden.get("push.allow").map(String::as_str), Some("[]"));
+        assert!(parse_settings(&["segment_bytes=1".to_owned()]).is_err());
+        assert!(parse_settings(&["storage.segment_bytes".to_owned()]).is_err());
     }
 }

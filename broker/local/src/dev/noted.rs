@@ -9,21 +9,21 @@ use super::socket;
 
 /// Owns the discovery file of a running `altair dev` and removes it on drop.
 #[derive(Debug)]
-pub(super) struct Note(Option<PathBuf>);
+pub(super) struct DiscoveryFile(Option<PathBuf>);
 
-impl Note {
+impl DiscoveryFile {
     /// Writes the discovery file to `file`, unless it belongs to another `altair dev` that is still running.
     /// Errors are ignored because the file is optional.
-    pub(super) fn leave(file: Option<&Path>, dir: &Path, brokers: &str) -> Self {
-        let Some(file) = file.filter(|file| console(file).is_none()) else { return Self(None) };
+    pub(super) fn create(file: Option<&Path>, dir: &Path, brokers: &str) -> Self {
+        let Some(file) = file.filter(|file| running_cluster_dir(file).is_none()) else { return Self(None) };
         let text = format!("{}\n{brokers}\n", socket::path(dir).display());
-        let folder = file.parent().unwrap_or(file);
-        let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(file, text));
+        let parent = file.parent().unwrap_or(file);
+        let written = std::fs::create_dir_all(parent).and_then(|()| std::fs::write(file, text));
         Self(written.is_ok().then(|| file.to_owned()))
     }
 }
 
-impl Drop for Note {
+impl Drop for DiscoveryFile {
     fn drop(&mut self) {
         if let Some(file) = &self.0 {
             let _ = std::fs::remove_file(file);
@@ -32,7 +32,7 @@ impl Drop for Note {
 }
 
 /// Returns the directory of the `altair dev` named in the discovery file, if that process is still running.
-pub(super) fn console(file: &Path) -> Option<PathBuf> {
+pub(super) fn running_cluster_dir(file: &Path) -> Option<PathBuf> {
     let text = std::fs::read_to_string(file).ok()?;
     let socket = Path::new(text.lines().next()?);
     UnixStream::connect(socket).ok()?;
@@ -46,21 +46,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_console_that_runs_keeps_the_note() {
+    fn first_running_cluster_owns_the_discovery_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state/dev");
-        let [one, other] = ["one", "other"].map(|name| dir.path().join(name));
-        std::fs::create_dir(&one).unwrap();
-        let listener = UnixListener::bind(socket::path(&one)).unwrap();
-        let note = Note::leave(Some(&file), &one, "a:1,b:2");
-        assert_eq!(console(&file), Some(one.clone()));
-        drop(Note::leave(Some(&file), &other, "c:3"));
-        assert_eq!(console(&file), Some(one.clone()));
+        let [first, second] = ["one", "other"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&first).unwrap();
+        let listener = UnixListener::bind(socket::path(&first)).unwrap();
+        let discovery = DiscoveryFile::create(Some(&file), &first, "a:1,b:2");
+        assert_eq!(running_cluster_dir(&file), Some(first.clone()));
+        drop(DiscoveryFile::create(Some(&file), &second, "c:3"));
+        assert_eq!(running_cluster_dir(&file), Some(first.clone()));
         assert!(std::fs::read_to_string(&file).unwrap().ends_with("\na:1,b:2\n"));
         drop(listener);
-        assert_eq!(console(&file), None);
-        drop(note);
+        assert_eq!(running_cluster_dir(&file), None);
+        drop(discovery);
         assert!(!file.exists());
-        drop(Note::leave(None, &one, "a:1"));
+        drop(DiscoveryFile::create(None, &first, "a:1"));
     }
 }

@@ -11,25 +11,25 @@ use client::{ClientConfig, Login};
 
 use crate::supervise::BrokerSpec;
 
-const NAME: &str = "ALTAIR_SECURITY__ADMIN__NAME";
-const PASSWORD: &str = "ALTAIR_SECURITY__ADMIN__PASSWORD";
+const ADMIN_NAME_ENV: &str = "ALTAIR_SECURITY__ADMIN__NAME";
+const ADMIN_PASSWORD_ENV: &str = "ALTAIR_SECURITY__ADMIN__PASSWORD";
 /// Number of random bytes in a generated password.
 const PASSWORD_BYTES: usize = 12;
 
 /// A function that creates certificates for the given hosts in a directory.
-pub type MakeCertificates = fn(&Path, &[String]) -> Result<String>;
+pub type CreateCertificatesFn = fn(&Path, &[String]) -> Result<String>;
 
 /// The admin credentials and certificate directory of a development cluster that uses TLS.
-pub(super) struct Secured {
-    certificates: PathBuf,
+pub(super) struct DevSecurity {
+    cert_dir: PathBuf,
     user: String,
     password: String,
     /// The file that stores the password for the next start. `None` if the password comes from the
     /// environment.
-    kept: Option<PathBuf>,
+    password_file: Option<PathBuf>,
 }
 
-impl Secured {
+impl DevSecurity {
     /// Creates the certificates and password if they are missing. Removes the admin credentials from
     /// `settings`, and adds the settings that enable TLS and authentication.
     ///
@@ -38,53 +38,60 @@ impl Secured {
     pub(super) fn prepare(
         dir: &Path,
         settings: &mut BTreeMap<String, String>,
-        certify: MakeCertificates,
+        create_certs: CreateCertificatesFn,
     ) -> Result<Self> {
-        let found = Self::find(dir, settings, certify)?;
-        for (key, value) in found.settings() {
-            if let Some(other) = settings.insert(key.clone(), value.clone()).filter(|other| *other != value) {
+        let security = Self::load_or_create(dir, settings, create_certs)?;
+        for (key, value) in security.settings() {
+            if let Some(existing) =
+                settings.insert(key.clone(), value.clone()).filter(|existing| *existing != value)
+            {
                 bail!(
-                    "--tls sets {key} to {value}, but --set sets it to {other}: remove one of the two flags"
+                    "--tls sets {key} to {value}, but --set sets it to {existing}: remove one of the two \
+                     flags"
                 );
             }
         }
-        Ok(found)
+        Ok(security)
     }
 
-    fn find(dir: &Path, settings: &mut BTreeMap<String, String>, certify: MakeCertificates) -> Result<Self> {
-        let certificates = dir.join("certs");
-        if !certificates.join("broker.crt").exists() {
-            certify(&certificates, &["localhost", "127.0.0.1", "::1"].map(str::to_owned))?;
+    fn load_or_create(
+        dir: &Path,
+        settings: &mut BTreeMap<String, String>,
+        create_certs: CreateCertificatesFn,
+    ) -> Result<Self> {
+        let cert_dir = dir.join("certs");
+        if !cert_dir.join("broker.crt").exists() {
+            create_certs(&cert_dir, &["localhost", "127.0.0.1", "::1"].map(str::to_owned))?;
         }
         // The credentials are passed to each broker through its environment, which overrides its
         // configuration file.
-        let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
-        let user = settings.remove("security.admin.name").or_else(|| variable(NAME));
+        let env_var = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
+        let user = settings.remove("security.admin.name").or_else(|| env_var(ADMIN_NAME_ENV));
         let user = user.filter(|name| !name.is_empty()).unwrap_or_else(|| "admin".to_owned());
-        let mut set = settings.remove("security.admin.password");
+        let mut configured_password = settings.remove("security.admin.password");
         if let Some(file) = settings.remove("security.admin.password_file") {
             let text = std::fs::read_to_string(&file).with_context(|| format!("reading {file}"))?;
-            set = Some(text.trim_end_matches(['\r', '\n']).to_owned());
+            configured_password = Some(text.trim_end_matches(['\r', '\n']).to_owned());
         }
-        if set.is_none()
-            && let Some(password) = variable(PASSWORD)
+        if configured_password.is_none()
+            && let Some(password) = env_var(ADMIN_PASSWORD_ENV)
         {
-            return Ok(Self { certificates, user, password, kept: None });
+            return Ok(Self { cert_dir, user, password, password_file: None });
         }
         let file = dir.join("password");
-        if set.is_some() || !file.exists() {
-            let password = set.map_or_else(made_up, Ok)?;
+        if configured_password.is_some() || !file.exists() {
+            let password = configured_password.map_or_else(generate_password, Ok)?;
             write_secret(&file, &password).with_context(|| format!("writing {}", file.display()))?;
         }
         let password =
             std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
-        Ok(Self { certificates, user, password, kept: Some(file) })
+        Ok(Self { cert_dir, user, password, password_file: Some(file) })
     }
 
     /// Returns the settings for all brokers. `tls.mode` is `both` because the supervisor's readiness probes
     /// use plaintext.
     fn settings(&self) -> BTreeMap<String, String> {
-        let file = |name: &str| self.certificates.join(name).display().to_string();
+        let file = |name: &str| self.cert_dir.join(name).display().to_string();
         [
             ("tls.mode", "both".to_owned()),
             ("tls.cert", file("broker.crt")),
@@ -98,34 +105,34 @@ impl Secured {
 
     /// Returns a broker spec that passes the admin credentials in environment variables, which other users of
     /// this machine cannot read.
-    pub(super) fn broker(&self) -> BrokerSpec {
-        let environment = [(NAME, &self.user), (PASSWORD, &self.password)];
+    pub(super) fn broker_spec(&self) -> BrokerSpec {
+        let environment = [(ADMIN_NAME_ENV, &self.user), (ADMIN_PASSWORD_ENV, &self.password)];
         let environment = environment.map(|(name, value)| (name.to_owned(), value.clone())).into();
         BrokerSpec { environment, ..BrokerSpec::default() }
     }
 
     /// Adds the admin credentials to a client configuration.
-    pub(super) fn client(&self, config: ClientConfig) -> ClientConfig {
+    pub(super) fn client_config(&self, config: ClientConfig) -> ClientConfig {
         config.login(Login::password(&self.user, &self.password))
     }
 
     /// Returns an example `altair-cli` command that connects to the brokers.
-    pub(super) fn greeting(&self, bootstrap: &str) -> String {
-        let password = match &self.kept {
+    pub(super) fn example_command(&self, bootstrap: &str) -> String {
+        let password = match &self.password_file {
             Some(file) => format!("$(cat {})", file.display()),
-            None => format!("${PASSWORD}"),
+            None => format!("${ADMIN_PASSWORD_ENV}"),
         };
-        let authority = self.certificates.join("ca.crt");
+        let ca_file = self.cert_dir.join("ca.crt");
         format!(
             "with authentication and TLS: ALTAIR_PASSWORD={password} altair-cli --addr {bootstrap} \
                  --ca {} --user {} topic list",
-            authority.display(),
+            ca_file.display(),
             self.user
         )
     }
 }
 
-fn made_up() -> Result<String> {
+fn generate_password() -> Result<String> {
     let mut bytes = [0; PASSWORD_BYTES];
     #[expect(clippy::disallowed_types, reason = "/dev/urandom is read as a file")]
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
@@ -150,32 +157,33 @@ pub fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
-    fn prepare(given: &[(&str, &str)]) -> Result<(Secured, BTreeMap<String, String>)> {
+    fn prepare(overrides: &[(&str, &str)]) -> Result<(DevSecurity, BTreeMap<String, String>)> {
         let dir = tempfile::tempdir()?;
         let mut settings =
-            given.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let secured = Secured::prepare(dir.path(), &mut settings, |_, _| Ok(String::new()))?;
-        Ok((secured, settings))
+            overrides.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let security = DevSecurity::prepare(dir.path(), &mut settings, |_, _| Ok(String::new()))?;
+        Ok((security, settings))
     }
 
     #[test]
-    fn the_first_user_is_the_one_that_was_asked_for() {
-        let (secured, settings) =
+    fn configured_admin_is_passed_through_the_environment() {
+        let (security, settings) =
             prepare(&[("security.admin.name", "root"), ("security.admin.password", "secret")]).unwrap();
-        let environment = secured.broker().environment;
-        let told = [NAME, PASSWORD].map(|name| environment.get(name).map(String::as_str));
-        assert_eq!(told, [Some("root"), Some("secret")]);
+        let environment = security.broker_spec().environment;
+        let credentials =
+            [ADMIN_NAME_ENV, ADMIN_PASSWORD_ENV].map(|name| environment.get(name).map(String::as_str));
+        assert_eq!(credentials, [Some("root"), Some("secret")]);
         assert!(
             !settings.contains_key("security.admin.password"),
             "broker configuration files must not contain the password"
         );
-        assert!(secured.greeting("127.0.0.1:7400").contains("--user root"));
+        assert!(security.example_command("127.0.0.1:7400").contains("--user root"));
     }
 
     #[test]
-    fn what_does_not_go_with_tls_is_refused() {
+    fn settings_that_conflict_with_tls_are_rejected() {
         assert!(prepare(&[("security.enabled", "true")]).is_ok());
-        let refused = prepare(&[("tls.mode", "off")]).err().map(|error| error.to_string());
-        assert!(refused.as_ref().is_some_and(|text| text.contains("tls.mode")), "{refused:?}");
+        let message = prepare(&[("tls.mode", "off")]).err().map(|error| error.to_string());
+        assert!(message.as_ref().is_some_and(|text| text.contains("tls.mode")), "{message:?}");
     }
 }

@@ -10,44 +10,44 @@ use anyhow::{Context, Result};
 use client::{Client, ClientConfig};
 use tokio::time::Instant;
 
-use super::secured::Secured;
-use super::traffic::{Counters, Worker};
-use super::words::{Action, HELP, Word};
+use super::secured::DevSecurity;
+use super::traffic::{TrafficCounters, TrafficWorker};
+use super::words::{DevCommand, HELP, LifecycleAction};
 
 /// Timeout for a broker to become ready.
-const READY_DEADLINE: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a broker gets to transfer its leaderships and shut down before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(20);
 /// Timeout for the cluster status request of the `status` command.
-const STATUS_DEADLINE: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether the command loop continues after a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    GoOn,
+pub(super) enum LoopControl {
+    Continue,
     Stop,
 }
 
 /// A running development cluster, with its client and its sample producer and consumer.
-pub(super) struct Session {
+pub(super) struct DevSession {
     cluster: LocalCluster,
     client: Client,
     rf: u32,
-    counters: Arc<Counters>,
-    producer: Worker,
-    consumer: Worker,
+    counters: Arc<TrafficCounters>,
+    producer: TrafficWorker,
+    consumer: TrafficWorker,
 }
 
-impl Session {
+impl DevSession {
     /// Starts the brokers and waits until they are ready.
     ///
     /// # Errors
     /// Fails if a broker does not become ready.
-    pub(super) async fn start(mut cluster: LocalCluster, secured: Option<&Secured>) -> Result<Self> {
-        cluster.start_all(READY_DEADLINE).await?;
+    pub(super) async fn start(mut cluster: LocalCluster, security: Option<&DevSecurity>) -> Result<Self> {
+        cluster.start_all(READY_TIMEOUT).await?;
         let config = ClientConfig::new(cluster.bootstrap());
-        let config = match secured {
-            Some(secured) => secured.client(config),
+        let config = match security {
+            Some(security) => security.client_config(config),
             None => config,
         };
         let client = Client::connect(config).await.context("connecting to the brokers")?;
@@ -57,8 +57,8 @@ impl Session {
             client,
             rf,
             counters: Arc::default(),
-            producer: Worker::default(),
-            consumer: Worker::default(),
+            producer: TrafficWorker::default(),
+            consumer: TrafficWorker::default(),
         })
     }
 
@@ -71,27 +71,27 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error to show to the user. The session remains usable.
-    pub(super) async fn obey(&mut self, word: Word) -> Result<(String, Next)> {
-        let text = match word {
-            Word::Help => HELP.to_owned(),
-            Word::Status => self.status().await,
-            Word::BrokerList => self.brokers()?,
-            Word::Broker(Action::Start, id) => self.start_broker(id).await?,
-            Word::Broker(Action::Stop, id) => self.stop_broker(id).await?,
-            Word::Broker(Action::Kill, id) => {
+    pub(super) async fn execute(&mut self, command: DevCommand) -> Result<(String, LoopControl)> {
+        let text = match command {
+            DevCommand::Help => HELP.to_owned(),
+            DevCommand::Status => self.status().await,
+            DevCommand::BrokerList => self.broker_table()?,
+            DevCommand::Broker(LifecycleAction::Start, id) => self.start_broker(id).await?,
+            DevCommand::Broker(LifecycleAction::Stop, id) => self.stop_broker(id).await?,
+            DevCommand::Broker(LifecycleAction::Kill, id) => {
                 self.cluster.kill(id).await?;
                 format!("broker {id} killed with SIGKILL\nnext: status   |   broker start {id}")
             }
-            Word::Broker(Action::Restart, id) => {
+            DevCommand::Broker(LifecycleAction::Restart, id) => {
                 let stopped = self.stop_broker(id).await?;
                 format!("{stopped}\n{}", self.start_broker(id).await?)
             }
-            Word::RestartAll => self.restart_all().await?,
-            Word::Producer(action) => self.traffic(true, action).await?,
-            Word::Consumer(action) => self.traffic(false, action).await?,
-            Word::Quit => return Ok(("stopping".to_owned(), Next::Stop)),
+            DevCommand::RestartAll => self.restart_all().await?,
+            DevCommand::Producer(action) => self.control_traffic(true, action).await?,
+            DevCommand::Consumer(action) => self.control_traffic(false, action).await?,
+            DevCommand::Quit => return Ok(("stopping".to_owned(), LoopControl::Stop)),
         };
-        Ok((text, Next::GoOn))
+        Ok((text, LoopControl::Continue))
     }
 
     /// Stops the sample producer and consumer, then the brokers.
@@ -113,57 +113,58 @@ impl Session {
                 "broker {id} started and is waiting for a majority\nnext: broker start {next}"
             ));
         }
-        self.cluster.wait_ready(id, READY_DEADLINE).await?;
+        self.cluster.wait_ready(id, READY_TIMEOUT).await?;
         Ok(format!("broker {id} ready in {} ms", started.elapsed().as_millis()))
     }
 
     async fn stop_broker(&mut self, id: u32) -> Result<String> {
         let started = Instant::now();
         let graceful = self.cluster.stop(id, STOP_GRACE).await?;
-        let how = if graceful { "stopped" } else { "did not stop in time and was killed" };
-        Ok(format!("broker {id} {how} after {} ms", started.elapsed().as_millis()))
+        let outcome = if graceful { "stopped" } else { "did not stop in time and was killed" };
+        Ok(format!("broker {id} {outcome} after {} ms", started.elapsed().as_millis()))
     }
 
     async fn restart_all(&mut self) -> Result<String> {
         let started = Instant::now();
         self.cluster.stop_all(STOP_GRACE).await;
-        self.cluster.start_all(READY_DEADLINE).await?;
+        self.cluster.start_all(READY_TIMEOUT).await?;
         Ok(format!("all brokers restarted in {} ms", started.elapsed().as_millis()))
     }
 
-    async fn traffic(&mut self, producer: bool, action: Action) -> Result<String> {
-        let worker = if producer { &mut self.producer } else { &mut self.consumer };
-        let name = if producer { "producer" } else { "consumer" };
-        if matches!(action, Action::Stop | Action::Restart) {
+    async fn control_traffic(&mut self, is_producer: bool, action: LifecycleAction) -> Result<String> {
+        let worker = if is_producer { &mut self.producer } else { &mut self.consumer };
+        let name = if is_producer { "producer" } else { "consumer" };
+        if matches!(action, LifecycleAction::Stop | LifecycleAction::Restart) {
             worker.stop().await;
         }
-        if action != Action::Stop && !worker.is_running() {
-            if producer {
-                worker.produce(&self.client, self.rf, &self.counters).await?;
+        if action != LifecycleAction::Stop && !worker.is_running() {
+            if is_producer {
+                worker.start_producer(&self.client, self.rf, &self.counters).await?;
             } else {
-                worker.consume(&self.client, self.rf, &self.counters).await?;
+                worker.start_consumer(&self.client, self.rf, &self.counters).await?;
             }
         }
         let state = if worker.is_running() { "is running" } else { "is stopped" };
         Ok(format!("{name} {state}, topic {}", super::traffic::TOPIC))
     }
 
-    fn brokers(&self) -> Result<String> {
+    fn broker_table(&self) -> Result<String> {
         let mut text =
             format!("{:<7} {:<22} {:<21} {:<21} {}\n", "BROKER", "STATE", "GRPC", "HTTP", "DIRECTORY");
         for id in self.cluster.ids() {
-            let at = self.cluster.addresses(id)?;
+            let addresses = self.cluster.addresses(id)?;
             let (state, dir) = (self.cluster.state(id)?, self.cluster.dir(id)?.display());
-            let (state, grpc, http) = (state.to_string(), at.grpc.to_string(), at.http.to_string());
+            let (state, grpc, http) =
+                (state.to_string(), addresses.grpc.to_string(), addresses.http.to_string());
             let _ = writeln!(text, "{id:<7} {state:<22} {grpc:<21} {http:<21} {dir}");
         }
         Ok(text.trim_end().to_owned())
     }
 
     async fn status(&self) -> String {
-        let mut text = self.brokers().unwrap_or_else(|error| error.to_string());
+        let mut text = self.broker_table().unwrap_or_else(|error| error.to_string());
         let admin = self.client.admin();
-        match tokio::time::timeout(STATUS_DEADLINE, admin.cluster_status(wire::pb::ClusterStatusRequest {}))
+        match tokio::time::timeout(STATUS_TIMEOUT, admin.cluster_status(wire::pb::ClusterStatusRequest {}))
             .await
         {
             Ok(Ok(status)) => {
@@ -186,7 +187,7 @@ impl Session {
             }
             Err(_) => text.push_str("\n\ncluster: status request timed out"),
         }
-        let running = |worker: &Worker| if worker.is_running() { "running" } else { "stopped" };
+        let running = |worker: &TrafficWorker| if worker.is_running() { "running" } else { "stopped" };
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         let _ = write!(
             text,
@@ -204,23 +205,23 @@ impl Session {
 
     /// Returns a message for each broker that has exited since the last call. `reported` tracks the exits
     /// that were already returned.
-    pub(super) fn surprises(&self, known: &mut std::collections::BTreeSet<u32>) -> Vec<String> {
-        let mut news = Vec::new();
+    pub(super) fn report_new_exits(&self, reported: &mut std::collections::BTreeSet<u32>) -> Vec<String> {
+        let mut messages = Vec::new();
         for id in self.cluster.ids() {
             match self.cluster.state(id) {
-                Ok(ProcessState::Exited { how, .. }) => {
-                    if known.insert(id) {
-                        news.push(format!(
+                Ok(ProcessState::Exited { status_text: how, .. }) => {
+                    if reported.insert(id) {
+                        messages.push(format!(
                             "broker {id} exited ({how}); last log lines:\n{}",
                             self.cluster.log_tail(id)
                         ));
                     }
                 }
                 _ => {
-                    known.remove(&id);
+                    reported.remove(&id);
                 }
             }
         }
-        news
+        messages
     }
 }

@@ -14,16 +14,16 @@ use tokio::time::timeout;
 /// Maximum length of a command line. Valid commands are much shorter.
 const LINE_BYTES_MAX: u64 = 4096;
 /// Maximum size of a response.
-const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 1024 * 1024;
 /// Timeout for a client to send its command line.
-const LINE_DEADLINE: Duration = Duration::from_secs(5);
+const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a command to complete. It must cover a graceful restart of all brokers.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(180);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A command line for the session to execute, and the channel for its response.
-pub(super) struct Request {
+pub(super) struct CommandRequest {
     pub(super) line: String,
-    pub(super) answer: oneshot::Sender<Result<String, String>>,
+    pub(super) reply: oneshot::Sender<Result<String, String>>,
 }
 
 /// Returns the path of the control socket in a cluster's directory.
@@ -52,11 +52,11 @@ pub(super) async fn bind(dir: &Path) -> Result<UnixListener> {
 }
 
 /// Serves one-shot commands until the listener fails or the session ends.
-pub(super) async fn serve(listener: UnixListener, requests: mpsc::Sender<Request>) {
+pub(super) async fn serve(listener: UnixListener, requests: mpsc::Sender<CommandRequest>) {
     while let Ok((stream, _)) = listener.accept().await {
         // Connections are served one at a time, because commands change the cluster and users expect them to
         // run in order.
-        if let Err(error) = answer_one(stream, &requests).await {
+        if let Err(error) = handle_connection(stream, &requests).await {
             tracing::debug!(%error, "failed to serve one-shot command");
         }
         if requests.is_closed() {
@@ -65,15 +65,15 @@ pub(super) async fn serve(listener: UnixListener, requests: mpsc::Sender<Request
     }
 }
 
-async fn answer_one(stream: UnixStream, requests: &mpsc::Sender<Request>) -> Result<()> {
+async fn handle_connection(stream: UnixStream, requests: &mpsc::Sender<CommandRequest>) -> Result<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut reader = BufReader::new(read.take(LINE_BYTES_MAX));
-    timeout(LINE_DEADLINE, reader.read_line(&mut line))
+    timeout(REQUEST_READ_TIMEOUT, reader.read_line(&mut line))
         .await
         .context("timed out waiting for a command")??;
     let (sender, receiver) = oneshot::channel();
-    requests.send(Request { line, answer: sender }).await.context("the session has ended")?;
+    requests.send(CommandRequest { line, reply: sender }).await.context("the session has ended")?;
     let text = match receiver.await {
         Ok(Ok(text)) => format!("ok\n{text}"),
         Ok(Err(text)) => format!("error\n{text}"),
@@ -90,20 +90,24 @@ async fn answer_one(stream: UnixStream, requests: &mpsc::Sender<Request>) -> Res
 /// # Errors
 /// The outer error means that no cluster is running in `dir` or that it did not respond. The inner error is
 /// the command's own failure.
-pub(super) async fn ask(dir: &Path, line: &str, elsewhere: Option<&Path>) -> Result<Result<String, String>> {
+pub(super) async fn send_command(
+    dir: &Path,
+    line: &str,
+    running_dir: Option<&Path>,
+) -> Result<Result<String, String>> {
     let path = path(dir);
     let stream = UnixStream::connect(&path).await.map_err(|error| {
-        let right = match elsewhere {
+        let suggestion = match running_dir {
             Some(other) => format!("altair dev --dir {} ", other.display()) + line,
             // No other cluster is known to be running, so suggest starting one.
             None => format!("altair dev --dir {}", dir.display()),
         };
-        anyhow::anyhow!("no cluster is running in {} ({error})\n  try: {right}", dir.display())
+        anyhow::anyhow!("no cluster is running in {} ({error})\n  try: {suggestion}", dir.display())
     })?;
     let (read, mut write) = stream.into_split();
     write.write_all(format!("{line}\n").as_bytes()).await?;
     let mut text = String::new();
-    timeout(ANSWER_DEADLINE, read.take(ANSWER_BYTES_MAX).read_to_string(&mut text))
+    timeout(RESPONSE_TIMEOUT, read.take(MAX_RESPONSE_BYTES).read_to_string(&mut text))
         .await
         .context("timed out waiting for a response from altair dev")??;
     match text.split_once('\n') {
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_one_shot_command_gets_the_sessions_answer() {
+    async fn one_shot_command_receives_the_session_response() {
         let dir = tempfile::tempdir().unwrap();
         let listener = bind(dir.path()).await.unwrap();
         let (sender, mut requests) = mpsc::channel(1);
@@ -126,29 +130,32 @@ mod tests {
         tasks.spawn(serve(listener, sender));
         tasks.spawn(async move {
             while let Some(request) = requests.recv().await {
-                let answer = match request.line.trim() {
+                let reply = match request.line.trim() {
                     "status" => Ok("three brokers".to_owned()),
                     other => Err(format!("what is {other}?")),
                 };
-                let _ = request.answer.send(answer);
+                let _ = request.reply.send(reply);
             }
         });
-        assert_eq!(ask(dir.path(), "status", None).await.unwrap(), Ok("three brokers".to_owned()));
-        assert_eq!(ask(dir.path(), "dance", None).await.unwrap(), Err("what is dance?".to_owned()));
+        assert_eq!(send_command(dir.path(), "status", None).await.unwrap(), Ok("three brokers".to_owned()));
+        assert_eq!(send_command(dir.path(), "dance", None).await.unwrap(), Err("what is dance?".to_owned()));
         assert!(bind(dir.path()).await.unwrap_err().to_string().contains("already running"));
     }
 
     #[tokio::test]
-    async fn without_a_cluster_a_one_shot_command_says_how_to_start_one() {
+    async fn one_shot_command_without_a_cluster_suggests_a_fix() {
         let dir = tempfile::tempdir().unwrap();
-        let error = ask(dir.path(), "status", None).await.unwrap_err().to_string();
+        let error = send_command(dir.path(), "status", None).await.unwrap_err().to_string();
         assert!(error.contains("no cluster is running") && error.contains("try: altair dev"), "{error}");
-        let error = ask(dir.path(), "broker kill 2", Some(Path::new("/else"))).await.unwrap_err().to_string();
+        let error = send_command(dir.path(), "broker kill 2", Some(Path::new("/else")))
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with("\n  try: altair dev --dir /else broker kill 2"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_socket_left_by_a_killed_run_is_replaced() {
+    async fn bind_replaces_a_stale_socket() {
         let dir = tempfile::tempdir().unwrap();
         drop(bind(dir.path()).await.unwrap());
         assert!(path(dir.path()).exists());

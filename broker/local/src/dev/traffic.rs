@@ -16,13 +16,13 @@ pub(super) const TOPIC: &str = "dev";
 /// Number of partitions of the sample topic.
 const PARTITIONS: u32 = 3;
 /// Interval between records (10 records per second).
-const EVERY: Duration = Duration::from_millis(100);
+const PRODUCE_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the topic's leaders to be elected.
-const TOPIC_DEADLINE: Duration = Duration::from_secs(15);
+const CREATE_TOPIC_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Producer and consumer totals since the session started.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(super) struct TrafficCounters {
     pub(super) acked: AtomicU64,
     pub(super) failed: AtomicU64,
     pub(super) unknown: AtomicU64,
@@ -33,11 +33,11 @@ pub(super) struct Counters {
 
 /// Handle to the background task of the sample producer or consumer.
 #[derive(Debug, Default)]
-pub(super) struct Worker {
+pub(super) struct TrafficWorker {
     running: Option<(CancellationToken, JoinSet<()>)>,
 }
 
-impl Worker {
+impl TrafficWorker {
     /// Returns true if the task has been started and not stopped.
     pub(super) fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(|(_, tasks)| !tasks.is_empty())
@@ -62,15 +62,20 @@ impl Worker {
     ///
     /// # Errors
     /// Fails if the cluster does not respond.
-    pub(super) async fn produce(&mut self, client: &Client, rf: u32, counters: &Arc<Counters>) -> Result<()> {
-        crate::topics::create(client, TOPIC, PARTITIONS, rf, TOPIC_DEADLINE).await?;
+    pub(super) async fn start_producer(
+        &mut self,
+        client: &Client,
+        rf: u32,
+        counters: &Arc<TrafficCounters>,
+    ) -> Result<()> {
+        crate::topics::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
         let (producer, counters) = (client.producer(ProducerConfig::default())?, counters.clone());
         self.start(|stop| async move {
             let mut outcomes = JoinSet::new();
             for number in 0_u64.. {
                 tokio::select! {
                     () = stop.cancelled() => break,
-                    () = tokio::time::sleep(EVERY) => {}
+                    () = tokio::time::sleep(PRODUCE_INTERVAL) => {}
                 }
                 let partition = u32::try_from(number % u64::from(PARTITIONS)).unwrap_or(0);
                 let value = Bytes::from(format!("record {number}"));
@@ -105,12 +110,17 @@ impl Worker {
     ///
     /// # Errors
     /// Fails if the cluster does not respond.
-    pub(super) async fn consume(&mut self, client: &Client, rf: u32, counters: &Arc<Counters>) -> Result<()> {
-        crate::topics::create(client, TOPIC, PARTITIONS, rf, TOPIC_DEADLINE).await?;
+    pub(super) async fn start_consumer(
+        &mut self,
+        client: &Client,
+        rf: u32,
+        counters: &Arc<TrafficCounters>,
+    ) -> Result<()> {
+        crate::topics::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
         let (mut consumer, counters) = (client.consumer(ConsumerConfig::default())?, counters.clone());
         consumer.assign_topic(TOPIC).await.context("assigning partitions to the sample consumer")?;
         self.start(|stop| async move {
-            let mut next = std::collections::BTreeMap::new();
+            let mut next_offsets = std::collections::BTreeMap::new();
             loop {
                 let records = tokio::select! {
                     () = stop.cancelled() => break,
@@ -120,12 +130,12 @@ impl Worker {
                     Ok(records) => records,
                     Err(error) => {
                         tracing::warn!(%error, "sample consumer failed to poll");
-                        tokio::time::sleep(EVERY).await;
+                        tokio::time::sleep(PRODUCE_INTERVAL).await;
                         continue;
                     }
                 };
                 for record in records {
-                    let expected = next.entry(record.partition).or_insert(record.offset);
+                    let expected = next_offsets.entry(record.partition).or_insert(record.offset);
                     if *expected != record.offset {
                         counters.out_of_order.fetch_add(1, Ordering::Relaxed);
                     }

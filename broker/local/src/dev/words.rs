@@ -3,7 +3,7 @@
 /// A lifecycle action on a broker, the sample producer or the sample consumer. `Kill` applies only to
 /// brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum LifecycleAction {
     Start,
     Stop,
     Kill,
@@ -12,14 +12,14 @@ pub(super) enum Action {
 
 /// A parsed `altair dev` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum DevCommand {
     Help,
     Status,
     BrokerList,
-    Broker(Action, u32),
+    Broker(LifecycleAction, u32),
     RestartAll,
-    Producer(Action),
-    Consumer(Action),
+    Producer(LifecycleAction),
+    Consumer(LifecycleAction),
     Quit,
 }
 
@@ -36,57 +36,63 @@ producer start|stop|restart   write 10 records per second to the topic dev
 consumer start|stop|restart   read the topic dev from the beginning and check the order
 quit                          stop all brokers and exit";
 
-const TOP: &[&str] = &["help", "status", "broker", "restart", "producer", "consumer", "quit"];
-const BROKER: &[&str] = &["list", "start", "stop", "kill", "restart"];
-const ACTION: &[&str] = &["start", "stop", "restart"];
+const TOP_LEVEL_COMMANDS: &[&str] = &["help", "status", "broker", "restart", "producer", "consumer", "quit"];
+const BROKER_SUBCOMMANDS: &[&str] = &["list", "start", "stop", "kill", "restart"];
+const TRAFFIC_SUBCOMMANDS: &[&str] = &["start", "stop", "restart"];
 
 /// Parses one command line.
 ///
 /// # Errors
 /// Returns a message for the user, which suggests the closest valid command if there is one.
-pub(super) fn parse(line: &str) -> Result<Word, String> {
+pub(super) fn parse(line: &str) -> Result<DevCommand, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
-        ["help" | "?"] => Ok(Word::Help),
-        ["status"] => Ok(Word::Status),
-        ["quit" | "exit" | "q"] => Ok(Word::Quit),
-        ["broker" | "brokers", "list"] | ["brokers"] => Ok(Word::BrokerList),
+        ["help" | "?"] => Ok(DevCommand::Help),
+        ["status"] => Ok(DevCommand::Status),
+        ["quit" | "exit" | "q"] => Ok(DevCommand::Quit),
+        ["broker" | "brokers", "list"] | ["brokers"] => Ok(DevCommand::BrokerList),
         ["broker", verb @ ("start" | "stop" | "kill" | "restart"), id] => match id.parse() {
-            Ok(id) => Ok(Word::Broker(action(verb), id)),
+            Ok(id) => Ok(DevCommand::Broker(parse_action(verb), id)),
             Err(_) => Err(format!("invalid broker ID \"{id}\"; example: broker {verb} 2")),
         },
         ["broker", verb @ ("start" | "stop" | "kill" | "restart")] => {
             Err(format!("broker {verb} requires a broker ID; example: broker {verb} 2"))
         }
-        ["restart", "all"] => Ok(Word::RestartAll),
-        ["producer", verb] if ACTION.contains(verb) => Ok(Word::Producer(action(verb))),
-        ["consumer", verb] if ACTION.contains(verb) => Ok(Word::Consumer(action(verb))),
-        ["producer" | "consumer", verb] => Err(unknown(verb, verb, ACTION)),
-        ["broker", verb, ..] => Err(unknown(&format!("broker {verb}"), verb, BROKER)),
+        ["restart", "all"] => Ok(DevCommand::RestartAll),
+        ["producer", verb] if TRAFFIC_SUBCOMMANDS.contains(verb) => {
+            Ok(DevCommand::Producer(parse_action(verb)))
+        }
+        ["consumer", verb] if TRAFFIC_SUBCOMMANDS.contains(verb) => {
+            Ok(DevCommand::Consumer(parse_action(verb)))
+        }
+        ["producer" | "consumer", verb] => Err(unknown_command_error(verb, verb, TRAFFIC_SUBCOMMANDS)),
+        ["broker", verb, ..] => {
+            Err(unknown_command_error(&format!("broker {verb}"), verb, BROKER_SUBCOMMANDS))
+        }
         ["broker" | "producer" | "consumer" | "restart"] => {
             Err(format!("incomplete command \"{line}\"; use help to list the commands", line = line.trim()))
         }
-        [first, ..] => Err(unknown(line.trim(), first, TOP)),
+        [first, ..] => Err(unknown_command_error(line.trim(), first, TOP_LEVEL_COMMANDS)),
         [] => Err("no command given; use help to list the commands".to_owned()),
     }
 }
 
-fn action(verb: &str) -> Action {
+fn parse_action(verb: &str) -> LifecycleAction {
     match verb {
-        "start" => Action::Start,
-        "stop" => Action::Stop,
-        "kill" => Action::Kill,
-        _ => Action::Restart,
+        "start" => LifecycleAction::Start,
+        "stop" => LifecycleAction::Stop,
+        "kill" => LifecycleAction::Kill,
+        _ => LifecycleAction::Restart,
     }
 }
 
-fn unknown(said: &str, word: &str, known: &[&str]) -> String {
-    let nearest = known.iter().max_by(|a, b| strsim::jaro(a, word).total_cmp(&strsim::jaro(b, word)));
+fn unknown_command_error(input: &str, word: &str, candidates: &[&str]) -> String {
+    let nearest = candidates.iter().max_by(|a, b| strsim::jaro(a, word).total_cmp(&strsim::jaro(b, word)));
     match nearest.filter(|nearest| strsim::jaro(nearest, word) > 0.7) {
         Some(nearest) => {
-            format!("unknown command \"{said}\"; did you mean \"{nearest}\"? Use help to list the commands")
+            format!("unknown command \"{input}\"; did you mean \"{nearest}\"? Use help to list the commands")
         }
-        None => format!("unknown command \"{said}\"; use help to list the commands"),
+        None => format!("unknown command \"{input}\"; use help to list the commands"),
     }
 }
 
@@ -95,24 +101,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_of_the_help_is_understood() {
+    fn every_command_in_the_help_parses() {
         for line in HELP.lines() {
-            let word = line.get(..30).unwrap_or(line).trim();
-            let said = word.replace("<n>", "2").replace("start|stop|restart", "start");
-            assert!(parse(&said).is_ok(), "{said}");
+            let usage = line.get(..30).unwrap_or(line).trim();
+            let input = usage.replace("<n>", "2").replace("start|stop|restart", "start");
+            assert!(parse(&input).is_ok(), "{input}");
         }
     }
 
     #[test]
-    fn the_documents_own_commands_are_understood() {
-        assert_eq!(parse("broker stop 3"), Ok(Word::Broker(Action::Stop, 3)));
-        assert_eq!(parse("restart all"), Ok(Word::RestartAll));
-        assert_eq!(parse("  producer   restart "), Ok(Word::Producer(Action::Restart)));
-        assert_eq!(parse("consumer stop"), Ok(Word::Consumer(Action::Stop)));
+    fn documented_commands_parse() {
+        assert_eq!(parse("broker stop 3"), Ok(DevCommand::Broker(LifecycleAction::Stop, 3)));
+        assert_eq!(parse("restart all"), Ok(DevCommand::RestartAll));
+        assert_eq!(parse("  producer   restart "), Ok(DevCommand::Producer(LifecycleAction::Restart)));
+        assert_eq!(parse("consumer stop"), Ok(DevCommand::Consumer(LifecycleAction::Stop)));
     }
 
     #[test]
-    fn a_mistyped_word_gets_the_nearest_right_one() {
+    fn invalid_command_gets_a_suggestion_or_hint() {
         assert!(parse("staus").unwrap_err().contains("\"status\""));
         assert!(parse("broker kil 2").unwrap_err().contains("\"kill\""));
         assert!(parse("broker stop two").unwrap_err().contains("invalid broker ID"));

@@ -15,11 +15,11 @@ use super::probe::http_get;
 use super::process::{BrokerProcess, ProcessState};
 
 /// Interval between readiness probes.
-const PROBE_EVERY: Duration = Duration::from_millis(15);
+const PROBE_INTERVAL: Duration = Duration::from_millis(15);
 /// Timeout of one readiness probe.
-const PROBE_DEADLINE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of lines from the end of a broker's log to include in an error.
-const LOG_LINES_SHOWN: usize = 12;
+const LOG_TAIL_LINES: usize = 12;
 
 /// Describes the local cluster to start.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct ClusterSpec {
     /// Settings that override the defaults on all brokers, for example `("storage.segment_bytes", "1MiB")`.
     pub settings: BTreeMap<String, String>,
     /// Per-broker overrides, keyed by broker ID. May be empty.
-    pub own: BTreeMap<u32, BrokerSpec>,
+    pub overrides: BTreeMap<u32, BrokerSpec>,
 }
 
 /// Overrides for a single broker of a local cluster.
@@ -57,21 +57,21 @@ pub struct BrokerSpec {
 
 /// An error from setting up or controlling a local cluster, with a human-readable message.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct SuperviseError {
-    what: String,
+    message: String,
     source: Option<std::io::Error>,
 }
 
 impl SuperviseError {
-    fn new(what: String, source: Option<std::io::Error>) -> Self {
-        Self { what, source }
+    fn new(message: String, source: Option<std::io::Error>) -> Self {
+        Self { message, source }
     }
 }
 
 /// The directory, addresses and process of one broker in the cluster.
 #[derive(Debug)]
-struct Member {
+struct LocalBroker {
     dir: PathBuf,
     addresses: BrokerAddresses,
     process: Option<BrokerProcess>,
@@ -82,8 +82,8 @@ struct Member {
 pub struct LocalCluster {
     spec: ClusterSpec,
     /// The brokers, keyed by ID. IDs start at 1.
-    members: BTreeMap<u32, Member>,
-    moved: bool,
+    members: BTreeMap<u32, LocalBroker>,
+    uses_fallback_ports: bool,
 }
 
 impl LocalCluster {
@@ -92,21 +92,21 @@ impl LocalCluster {
     /// # Errors
     /// Fails if there are not enough free ports or a file cannot be written.
     pub fn prepare(spec: ClusterSpec) -> Result<Self, SuperviseError> {
-        let (mut addresses, moved) = ports::choose(spec.brokers, spec.ports)
+        let (mut addresses, uses_fallback_ports) = ports::allocate(spec.brokers, spec.ports)
             .map_err(|source| SuperviseError::new("finding free ports".to_owned(), Some(source)))?;
-        for (number, picked) in (1..).zip(&mut addresses) {
-            *picked = spec.own.get(&number).and_then(|own| own.addresses).unwrap_or(*picked);
+        for (id, picked) in (1..).zip(&mut addresses) {
+            *picked = spec.overrides.get(&id).and_then(|overrides| overrides.addresses).unwrap_or(*picked);
         }
         let mut members = BTreeMap::new();
-        for (number, own) in (1..).zip(&addresses) {
-            let dir = spec.dir.join(format!("broker-{number}"));
-            let prepare = |source| SuperviseError::new(format!("preparing {}", dir.display()), Some(source));
-            std::fs::create_dir_all(&dir).map_err(prepare)?;
-            let text = config_text(&spec, number, own, &addresses);
-            std::fs::write(dir.join("altair.yaml"), text).map_err(prepare)?;
-            members.insert(number, Member { dir, addresses: *own, process: None });
+        for (id, own_addresses) in (1..).zip(&addresses) {
+            let dir = spec.dir.join(format!("broker-{id}"));
+            let io_error = |source| SuperviseError::new(format!("preparing {}", dir.display()), Some(source));
+            std::fs::create_dir_all(&dir).map_err(io_error)?;
+            let text = render_config(&spec, id, own_addresses, &addresses);
+            std::fs::write(dir.join("altair.yaml"), text).map_err(io_error)?;
+            members.insert(id, LocalBroker { dir, addresses: *own_addresses, process: None });
         }
-        Ok(Self { spec, members, moved })
+        Ok(Self { spec, members, uses_fallback_ports })
     }
 
     /// Returns the IDs of all brokers, whether or not they are running.
@@ -116,8 +116,8 @@ impl LocalCluster {
 
     /// Returns true if the standard ports were in use and free ports were allocated instead.
     #[must_use]
-    pub fn ports_moved(&self) -> bool {
-        self.moved
+    pub fn uses_fallback_ports(&self) -> bool {
+        self.uses_fallback_ports
     }
 
     /// Starts a broker. Does nothing if it is already running.
@@ -126,14 +126,14 @@ impl LocalCluster {
     /// Fails if the broker does not exist or its process cannot be spawned.
     pub fn start(&mut self, id: u32) -> Result<(), SuperviseError> {
         let binary = self.spec.binary.clone();
-        let own = self.spec.own.get(&id).cloned().unwrap_or_default();
+        let overrides = self.spec.overrides.get(&id).cloned().unwrap_or_default();
         let member = self.member_mut(id)?;
         if matches!(member.state(), ProcessState::Running { .. }) {
             return Ok(());
         }
-        let mut command = wrapped(&binary, &own.wrapper);
+        let mut command = build_command(&binary, &overrides.wrapper);
         command
-            .envs(&own.environment)
+            .envs(&overrides.environment)
             .arg("serve")
             .arg("--config")
             .arg(member.dir.join("altair.yaml"))
@@ -151,22 +151,22 @@ impl LocalCluster {
     ///
     /// # Errors
     /// See [`LocalCluster::start`] and [`LocalCluster::wait_ready`].
-    pub async fn start_all(&mut self, deadline: Duration) -> Result<(), SuperviseError> {
+    pub async fn start_all(&mut self, timeout: Duration) -> Result<(), SuperviseError> {
         for id in self.ids() {
             self.start(id)?;
         }
-        self.wait_all_ready(deadline).await
+        self.wait_all_ready(timeout).await
     }
 
     /// Waits until every broker that was started is ready.
     ///
     /// # Errors
     /// See [`LocalCluster::wait_ready`].
-    pub async fn wait_all_ready(&self, deadline: Duration) -> Result<(), SuperviseError> {
-        let until = Instant::now() + deadline;
+    pub async fn wait_all_ready(&self, timeout: Duration) -> Result<(), SuperviseError> {
+        let ready_by = Instant::now() + timeout;
         for id in self.ids() {
             if self.member(id)?.process.is_some() {
-                self.wait_ready(id, until.saturating_duration_since(Instant::now())).await?;
+                self.wait_ready(id, ready_by.saturating_duration_since(Instant::now())).await?;
             }
         }
         Ok(())
@@ -176,31 +176,31 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker exits, does not become ready in time, or does not exist.
-    pub async fn wait_ready(&self, id: u32, deadline: Duration) -> Result<(), SuperviseError> {
-        let until = Instant::now() + deadline;
+    pub async fn wait_ready(&self, id: u32, timeout: Duration) -> Result<(), SuperviseError> {
+        let ready_by = Instant::now() + timeout;
         loop {
             let member = self.member(id)?;
             let state = member.state();
             if !matches!(state, ProcessState::Running { .. }) {
                 let log = self.log_tail(id);
-                let what =
+                let message =
                     format!("broker {id} exited before it was ready ({state}); last log lines:\n{log}");
-                return Err(SuperviseError::new(what, None));
+                return Err(SuperviseError::new(message, None));
             }
-            let answer = match http_get(member.addresses.http, "/health/ready", PROBE_DEADLINE).await {
-                Ok(answer) if answer.status == 200 => return Ok(()),
-                Ok(answer) => format!("HTTP {} {}", answer.status, answer.body.trim()),
+            let last_failure = match http_get(member.addresses.http, "/health/ready", PROBE_TIMEOUT).await {
+                Ok(response) if response.status == 200 => return Ok(()),
+                Ok(response) => format!("HTTP {} {}", response.status, response.body.trim()),
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= until {
+            if Instant::now() >= ready_by {
                 let log = member.dir.join("broker.log");
-                let what = format!(
-                    "broker {id} was not ready within {deadline:?}: {answer}; see its log at {}",
+                let message = format!(
+                    "broker {id} was not ready within {timeout:?}: {last_failure}; see its log at {}",
                     log.display()
                 );
-                return Err(SuperviseError::new(what, None));
+                return Err(SuperviseError::new(message, None));
             }
-            tokio::time::sleep(PROBE_EVERY).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 
@@ -211,7 +211,7 @@ impl LocalCluster {
     pub async fn kill(&mut self, id: u32) -> Result<(), SuperviseError> {
         if let Some(process) = &self.member(id)?.process {
             process.signal(Signal::KILL);
-            process.wait_end(Duration::from_secs(10)).await;
+            process.wait_for_exit(Duration::from_secs(10)).await;
         }
         Ok(())
     }
@@ -225,10 +225,10 @@ impl LocalCluster {
         let member = self.member_mut(id)?;
         let Some(process) = member.process.take() else { return Ok(true) };
         process.signal(Signal::TERM);
-        let graceful = process.wait_end(grace).await;
+        let graceful = process.wait_for_exit(grace).await;
         if !graceful {
             process.signal(Signal::KILL);
-            process.wait_end(grace).await;
+            process.wait_for_exit(grace).await;
         }
         Ok(graceful)
     }
@@ -305,24 +305,24 @@ impl LocalCluster {
         let Ok(member) = self.member(id) else { return String::new() };
         let text = std::fs::read_to_string(member.dir.join("broker.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
-        let from = lines.len().saturating_sub(LOG_LINES_SHOWN);
+        let from = lines.len().saturating_sub(LOG_TAIL_LINES);
         lines.iter().skip(from).copied().collect::<Vec<_>>().join("\n")
     }
 
-    fn member(&self, id: u32) -> Result<&Member, SuperviseError> {
-        self.members.get(&id).ok_or_else(|| unknown(id, self.spec.brokers))
+    fn member(&self, id: u32) -> Result<&LocalBroker, SuperviseError> {
+        self.members.get(&id).ok_or_else(|| unknown_broker_error(id, self.spec.brokers))
     }
 
-    fn member_mut(&mut self, id: u32) -> Result<&mut Member, SuperviseError> {
-        self.members.get_mut(&id).ok_or_else(|| unknown(id, self.spec.brokers))
+    fn member_mut(&mut self, id: u32) -> Result<&mut LocalBroker, SuperviseError> {
+        self.members.get_mut(&id).ok_or_else(|| unknown_broker_error(id, self.spec.brokers))
     }
 }
 
-fn unknown(id: u32, brokers: u32) -> SuperviseError {
+fn unknown_broker_error(id: u32, brokers: u32) -> SuperviseError {
     SuperviseError::new(format!("broker {id} does not exist; valid IDs are 1 to {brokers}"), None)
 }
 
-impl Member {
+impl LocalBroker {
     fn state(&self) -> ProcessState {
         self.process.as_ref().map_or(ProcessState::Stopped, BrokerProcess::state)
     }
@@ -330,12 +330,12 @@ impl Member {
 
 /// Returns the `push.allow` setting that permits webhook endpoints on this machine, for local experiments.
 #[must_use]
-pub fn own_machine() -> (String, String) {
+pub fn allow_local_webhooks() -> (String, String) {
     ("push.allow".to_owned(), r#"["127.0.0.1/32", "::1/128", "localhost"]"#.to_owned())
 }
 
 /// Builds the command that runs `binary`, under `wrapper` if that is not empty.
-fn wrapped(binary: &Path, wrapper: &[String]) -> Command {
+fn build_command(binary: &Path, wrapper: &[String]) -> Command {
     let Some((outer, args)) = wrapper.split_first() else { return Command::new(binary) };
     let mut command = Command::new(outer);
     command.args(args).arg(binary);
@@ -343,7 +343,12 @@ fn wrapped(binary: &Path, wrapper: &[String]) -> Command {
 }
 
 /// Renders the YAML configuration file of one broker.
-fn config_text(spec: &ClusterSpec, id: u32, own: &BrokerAddresses, all: &[BrokerAddresses]) -> String {
+fn render_config(
+    spec: &ClusterSpec,
+    id: u32,
+    own_addresses: &BrokerAddresses,
+    all: &[BrokerAddresses],
+) -> String {
     let mut sections: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     let mut set = |key: &str, value: String| {
         if let Some((section, key)) = key.split_once('.') {
@@ -360,16 +365,16 @@ fn config_text(spec: &ClusterSpec, id: u32, own: &BrokerAddresses, all: &[Broker
         set("cluster.seeds", format!("[{}]", seeds.join(", ")));
         set("cluster.bootstrap_expect", spec.brokers.to_string());
     }
-    set("grpc.addr", format!("\"{}\"", own.grpc));
-    set("http.addr", format!("\"{}\"", own.http));
+    set("grpc.addr", format!("\"{}\"", own_addresses.grpc));
+    set("http.addr", format!("\"{}\"", own_addresses.http));
     if spec.kafka {
-        set("kafka.addr", format!("\"{}\"", own.kafka));
+        set("kafka.addr", format!("\"{}\"", own_addresses.kafka));
     }
-    set("peer.addr", format!("\"{}\"", own.peer));
+    set("peer.addr", format!("\"{}\"", own_addresses.peer));
     let data = spec.dir.join(format!("broker-{id}")).join("data");
     set("storage.data_dir", format!("\"{}\"", data.display()));
-    let own_settings = spec.own.get(&id).map(|own| &own.settings);
-    for (key, value) in spec.settings.iter().chain(own_settings.into_iter().flatten()) {
+    let broker_settings = spec.overrides.get(&id).map(|overrides| &overrides.settings);
+    for (key, value) in spec.settings.iter().chain(broker_settings.into_iter().flatten()) {
         set(key, value.clone());
     }
     let mut text =
@@ -395,12 +400,12 @@ mod tests {
             ports: PortChoice::Free,
             kafka: true,
             settings: BTreeMap::from([("topics.default_rf".to_owned(), "1".to_owned())]),
-            own: BTreeMap::new(),
+            overrides: BTreeMap::new(),
         }
     }
 
     #[test]
-    fn each_broker_gets_a_config_that_names_all_seeds() {
+    fn broker_config_lists_all_seeds() {
         let dir = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::prepare(spec(dir.path(), "true")).unwrap();
         let text = std::fs::read_to_string(cluster.dir(2).unwrap().join("altair.yaml")).unwrap();
@@ -412,14 +417,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_broker_has_of_its_own_goes_over_what_all_have() {
+    fn broker_overrides_take_precedence_over_cluster_settings() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |port| std::net::SocketAddr::from(([127, 0, 0, 9], port));
-        let addresses = BrokerAddresses { grpc: at(1), http: at(2), kafka: at(4), peer: at(3) };
+        let address = |port| std::net::SocketAddr::from(([127, 0, 0, 9], port));
+        let addresses =
+            BrokerAddresses { grpc: address(1), http: address(2), kafka: address(4), peer: address(3) };
         let settings = BTreeMap::from([("topics.default_rf".to_owned(), "2".to_owned())]);
-        let own = BrokerSpec { addresses: Some(addresses), settings, ..BrokerSpec::default() };
+        let overrides = BrokerSpec { addresses: Some(addresses), settings, ..BrokerSpec::default() };
         let mut spec = spec(dir.path(), "true");
-        spec.own.insert(2, own);
+        spec.overrides.insert(2, overrides);
         let cluster = LocalCluster::prepare(spec).unwrap();
         let text = |id| std::fs::read_to_string(cluster.dir(id).unwrap().join("altair.yaml")).unwrap();
         assert!(text(1).contains("  default_rf: 1\n") && text(2).contains("  default_rf: 2\n"));
@@ -428,12 +434,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrapper_becomes_the_broker() {
+    async fn wrapper_command_runs_the_broker() {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = spec(dir.path(), "false");
         // Runs `env false serve …`: the binary is passed as an argument to the wrapper.
-        let own = BrokerSpec { wrapper: vec!["env".to_owned()], ..BrokerSpec::default() };
-        spec.own.insert(1, own);
+        let overrides = BrokerSpec { wrapper: vec!["env".to_owned()], ..BrokerSpec::default() };
+        spec.overrides.insert(1, overrides);
         spec.brokers = 1;
         let mut cluster = LocalCluster::prepare(spec).unwrap();
         cluster.start_all(Duration::from_secs(20)).await.unwrap_err();
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broker_that_ends_at_once_is_reported_with_its_log() {
+    async fn early_broker_exit_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = LocalCluster::prepare(spec(dir.path(), "false")).unwrap();
         let error = cluster.start_all(Duration::from_secs(20)).await.unwrap_err();
@@ -450,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_outside_the_cluster_is_unknown() {
+    fn unknown_broker_id_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = LocalCluster::prepare(spec(dir.path(), "true")).unwrap();
         for id in [0, 4] {

@@ -7,7 +7,7 @@ mod ports;
 mod probe;
 mod process;
 
-pub use cluster::{BrokerSpec, ClusterSpec, LocalCluster, SuperviseError, own_machine};
+pub use cluster::{BrokerSpec, ClusterSpec, LocalCluster, SuperviseError, allow_local_webhooks};
 pub use ports::{BrokerAddresses, PortChoice, free_addresses};
-pub use probe::{HttpAnswer, http_get, http_get_over};
+pub use probe::{ProbeResponse, http_get, http_get_over};
 pub use process::ProcessState;

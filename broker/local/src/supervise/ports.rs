@@ -43,22 +43,23 @@ pub struct BrokerAddresses {
 ///
 /// # Errors
 /// Returns the I/O error if there are not enough free ports.
-pub(super) fn choose(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
+pub(super) fn allocate(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
     // All ports stay bound until the last one is allocated, so that no port is returned twice.
-    let take = |bases: &[u16]| match (choice == PortChoice::Standard)
-        .then(|| standard(bases, brokers))
+    let reserve = |bases: &[u16]| match (choice == PortChoice::Standard)
+        .then(|| bind_standard_ports(bases, brokers))
         .flatten()
     {
-        Some(held) => Ok((held, false)),
-        None => hold_free(bases.len() * brokers as usize).map(|held| (held, choice == PortChoice::Standard)),
+        Some(listeners) => Ok((listeners, false)),
+        None => bind_free_ports(bases.len() * brokers as usize)
+            .map(|listeners| (listeners, choice == PortChoice::Standard)),
     };
-    let (ours, moved) = take(&[GRPC_BASE, HTTP_BASE, PEER_BASE])?;
-    let (kafka, _) = take(&[KAFKA_BASE])?;
-    let (ours, kafka) = (addresses(&ours)?, addresses(&kafka)?);
-    let (each, _) = ours.as_chunks();
-    let each = each.iter().zip(kafka);
-    let all = each.map(|(&[grpc, http, peer], kafka)| BrokerAddresses { grpc, http, kafka, peer });
-    Ok((all.collect(), moved))
+    let (native, used_fallback) = reserve(&[GRPC_BASE, HTTP_BASE, PEER_BASE])?;
+    let (kafka, _) = reserve(&[KAFKA_BASE])?;
+    let (native, kafka) = (local_addresses(&native)?, local_addresses(&kafka)?);
+    let (per_broker, _) = native.as_chunks();
+    let per_broker = per_broker.iter().zip(kafka);
+    let all = per_broker.map(|(&[grpc, http, peer], kafka)| BrokerAddresses { grpc, http, kafka, peer });
+    Ok((all.collect(), used_fallback))
 }
 
 /// Returns `count` distinct loopback addresses with free ports. Another process may take a port before it is
@@ -67,20 +68,20 @@ pub(super) fn choose(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<B
 /// # Errors
 /// Returns the I/O error if there are not enough free ports.
 pub fn free_addresses(count: usize) -> std::io::Result<Vec<SocketAddr>> {
-    addresses(&hold_free(count)?)
+    local_addresses(&bind_free_ports(count)?)
 }
 
-fn hold_free(count: usize) -> std::io::Result<Vec<TcpListener>> {
+fn bind_free_ports(count: usize) -> std::io::Result<Vec<TcpListener>> {
     (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect()
 }
 
-fn addresses(held: &[TcpListener]) -> std::io::Result<Vec<SocketAddr>> {
-    held.iter().map(TcpListener::local_addr).collect()
+fn local_addresses(listeners: &[TcpListener]) -> std::io::Result<Vec<SocketAddr>> {
+    listeners.iter().map(TcpListener::local_addr).collect()
 }
 
 /// Binds one port per broker and base, counting up from each of `bases`. Returns `None` if any of them is in
 /// use.
-fn standard(bases: &[u16], brokers: u32) -> Option<Vec<TcpListener>> {
+fn bind_standard_ports(bases: &[u16], brokers: u32) -> Option<Vec<TcpListener>> {
     let numbers = 0..u16::try_from(brokers).ok()?;
     let ports = numbers.flat_map(|number| bases.iter().map(move |base| base.saturating_add(number)));
     ports.map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()).collect()
@@ -93,10 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn free_ports_are_all_different() {
-        let (addresses, _) = choose(5, PortChoice::Free).unwrap();
-        let ports: BTreeSet<u16> =
-            addresses.iter().flat_map(|a| [a.grpc, a.http, a.kafka, a.peer].map(|at| at.port())).collect();
+    fn free_ports_are_distinct() {
+        let (addresses, _) = allocate(5, PortChoice::Free).unwrap();
+        let ports: BTreeSet<u16> = addresses
+            .iter()
+            .flat_map(|a| [a.grpc, a.http, a.kafka, a.peer].map(|address| address.port()))
+            .collect();
         assert_eq!(ports.len(), 20);
     }
 }

@@ -8,11 +8,11 @@ use tokio::net::TcpStream;
 
 /// Maximum number of response bytes to read. A health response is a few KiB, and a metrics page a few hundred
 /// KiB.
-const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The status and body of an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpAnswer {
+pub struct ProbeResponse {
     /// Status code, for example 200.
     pub status: u16,
     /// Body as text.
@@ -23,9 +23,9 @@ pub struct HttpAnswer {
 ///
 /// # Errors
 /// Returns the I/O error, `TimedOut`, or `InvalidData` if the response is not valid HTTP.
-pub async fn http_get(address: SocketAddr, path: &str, deadline: Duration) -> std::io::Result<HttpAnswer> {
-    let asking = async { http_get_over(TcpStream::connect(address).await?, address, path).await };
-    tokio::time::timeout(deadline, asking).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
+pub async fn http_get(address: SocketAddr, path: &str, timeout: Duration) -> std::io::Result<ProbeResponse> {
+    let exchange = async { http_get_over(TcpStream::connect(address).await?, address, path).await };
+    tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
 }
 
 /// Like [`http_get`], but uses an existing connection and has no timeout.
@@ -36,20 +36,20 @@ pub async fn http_get_over(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
     path: &str,
-) -> std::io::Result<HttpAnswer> {
+) -> std::io::Result<ProbeResponse> {
     // With HTTP/1.0, the server never uses chunked encoding and closes the connection after the response.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut bytes = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await?;
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut bytes).await?;
     parse(&bytes).ok_or_else(|| std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid HTTP response"))
 }
 
-fn parse(bytes: &[u8]) -> Option<HttpAnswer> {
+fn parse(bytes: &[u8]) -> Option<ProbeResponse> {
     let text = String::from_utf8_lossy(bytes);
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.lines().next()?.split_whitespace().nth(1)?.parse().ok()?;
-    Some(HttpAnswer { status, body: body.to_owned() })
+    Some(ProbeResponse { status, body: body.to_owned() })
 }
 
 #[cfg(test)]
@@ -57,33 +57,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_line_and_a_body_are_parsed() {
-        let answer = parse(b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno").unwrap();
-        assert_eq!(answer, HttpAnswer { status: 503, body: "no".into() });
+    fn status_and_body_are_parsed() {
+        let response = parse(b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\n\r\nno").unwrap();
+        assert_eq!(response, ProbeResponse { status: 503, body: "no".into() });
     }
 
     #[tokio::test]
-    async fn a_long_answer_is_asked_for_in_one_piece() {
+    async fn request_uses_http_1_0_to_avoid_chunked_encoding() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 1024];
             let bytes = stream.read(&mut request).await.unwrap();
-            let old = request[..bytes].starts_with(b"GET /x HTTP/1.0\r\n");
-            let answer = if old {
+            let is_http_1_0 = request[..bytes].starts_with(b"GET /x HTTP/1.0\r\n");
+            let response = if is_http_1_0 {
                 "\r\n\r\nwhole"
             } else {
                 "\r\ntransfer-encoding: chunked\r\n\r\n5\r\nwhole\r\n0\r\n\r\n"
             };
-            stream.write_all(format!("HTTP/1.1 200 OK{answer}").as_bytes()).await.unwrap();
+            stream.write_all(format!("HTTP/1.1 200 OK{response}").as_bytes()).await.unwrap();
         };
-        let ((), answer) = tokio::join!(server, http_get(address, "/x", Duration::from_secs(10)));
-        assert_eq!(answer.unwrap(), HttpAnswer { status: 200, body: "whole".into() });
+        let ((), response) = tokio::join!(server, http_get(address, "/x", Duration::from_secs(10)));
+        assert_eq!(response.unwrap(), ProbeResponse { status: 200, body: "whole".into() });
     }
 
     #[test]
-    fn garbage_is_not_an_answer() {
+    fn malformed_response_is_rejected() {
         assert_eq!(parse(b"\x00\x01garbage"), None);
         assert_eq!(parse(b"HTTP/1.1 \r\n\r\n"), None);
     }

@@ -24,7 +24,7 @@ pub enum ProcessState {
     /// The process exited or was terminated by a signal.
     Exited {
         /// Human-readable exit status, for example "signal: 9 (SIGKILL)".
-        how: String,
+        status_text: String,
         /// The exit code, or `None` if a signal terminated the process.
         code: Option<i32>,
     },
@@ -35,7 +35,7 @@ impl fmt::Display for ProcessState {
         match self {
             Self::Stopped => f.write_str("stopped"),
             Self::Running { pid } => write!(f, "running (pid {pid})"),
-            Self::Exited { how, .. } => write!(f, "exited ({how})"),
+            Self::Exited { status_text, .. } => write!(f, "exited ({status_text})"),
         }
     }
 }
@@ -44,8 +44,8 @@ impl fmt::Display for ProcessState {
 #[derive(Debug)]
 pub(super) struct BrokerProcess {
     pid: u32,
-    handle: Arc<OwnedFd>,
-    ended: watch::Receiver<Option<ExitStatus>>,
+    pidfd: Arc<OwnedFd>,
+    exit_status: watch::Receiver<Option<ExitStatus>>,
 }
 
 impl BrokerProcess {
@@ -62,10 +62,10 @@ impl BrokerProcess {
         let err = out.try_clone()?;
         let mut child = command.stdin(Stdio::null()).stdout(out).stderr(err).spawn()?;
         let pid = child.id();
-        let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let number = number.ok_or_else(|| std::io::Error::other("child process has an invalid PID"))?;
-        let handle = Arc::new(pidfd_open(number, PidfdFlags::empty())?);
-        let (sender, ended) = watch::channel(None);
+        let child_pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+        let child_pid = child_pid.ok_or_else(|| std::io::Error::other("child process has an invalid PID"))?;
+        let pidfd = Arc::new(pidfd_open(child_pid, PidfdFlags::empty())?);
+        let (sender, exit_status) = watch::channel(None);
         // `wait` blocks for the lifetime of the child, so it runs on a dedicated thread instead of the
         // runtime's blocking pool.
         std::thread::Builder::new().name(format!("reap-{pid}")).spawn(move || {
@@ -74,29 +74,29 @@ impl BrokerProcess {
                 sender.send_replace(Some(status));
             }
         })?;
-        Ok(Self { pid, handle, ended })
+        Ok(Self { pid, pidfd, exit_status })
     }
 
     /// Sends a signal. Does nothing if the process has already exited.
     pub(super) fn signal(&self, signal: Signal) {
-        if self.ended.borrow().is_none() {
+        if self.exit_status.borrow().is_none() {
             // This can only fail if the process has just exited, which the caller will observe anyway.
-            let _ = pidfd_send_signal(&self.handle, signal);
+            let _ = pidfd_send_signal(&self.pidfd, signal);
         }
     }
 
     /// Waits for the process to exit. Returns false if it is still running after `timeout`.
-    pub(super) async fn wait_end(&self, deadline: Duration) -> bool {
-        let mut ended = self.ended.clone();
-        let wait = ended.wait_for(Option::is_some);
-        matches!(tokio::time::timeout(deadline, wait).await, Ok(Ok(_)))
+    pub(super) async fn wait_for_exit(&self, timeout: Duration) -> bool {
+        let mut exit_status = self.exit_status.clone();
+        let wait = exit_status.wait_for(Option::is_some);
+        matches!(tokio::time::timeout(timeout, wait).await, Ok(Ok(_)))
     }
 
     /// Returns the current state of the process.
     pub(super) fn state(&self) -> ProcessState {
-        match *self.ended.borrow() {
+        match *self.exit_status.borrow() {
             None => ProcessState::Running { pid: self.pid },
-            Some(status) => ProcessState::Exited { how: status.to_string(), code: status.code() },
+            Some(status) => ProcessState::Exited { status_text: status.to_string(), code: status.code() },
         }
     }
 }
@@ -111,21 +111,23 @@ impl Drop for BrokerProcess {
 mod tests {
     use super::*;
 
-    const DEADLINE: Duration = Duration::from_secs(20);
+    const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-    fn sleeper(dir: &Path) -> BrokerProcess {
+    fn spawn_sleep(dir: &Path) -> BrokerProcess {
         BrokerProcess::spawn(Command::new("sleep").arg("600"), &dir.join("log")).unwrap()
     }
 
     #[tokio::test]
-    async fn a_killed_process_is_reaped_and_named() {
+    async fn killed_process_is_reaped_and_reports_its_signal() {
         let dir = tempfile::tempdir().unwrap();
-        let process = sleeper(dir.path());
+        let process = spawn_sleep(dir.path());
         assert!(matches!(process.state(), ProcessState::Running { .. }));
         process.signal(Signal::KILL);
-        assert!(process.wait_end(DEADLINE).await);
-        let ProcessState::Exited { how, code } = process.state() else { panic!("process has not exited") };
-        assert!(how.contains('9'), "{how}");
+        assert!(process.wait_for_exit(EXIT_TIMEOUT).await);
+        let ProcessState::Exited { status_text, code } = process.state() else {
+            panic!("process has not exited")
+        };
+        assert!(status_text.contains('9'), "{status_text}");
         assert_eq!(code, None);
     }
 
@@ -135,15 +137,15 @@ mod tests {
         let log = dir.path().join("log");
         for word in ["one", "two"] {
             let process = BrokerProcess::spawn(Command::new("echo").arg(word), &log).unwrap();
-            assert!(process.wait_end(DEADLINE).await);
+            assert!(process.wait_for_exit(EXIT_TIMEOUT).await);
         }
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "one\ntwo\n");
     }
 
     #[tokio::test]
-    async fn waiting_for_a_process_that_lives_ends_at_the_deadline() {
+    async fn wait_for_exit_times_out_while_process_runs() {
         let dir = tempfile::tempdir().unwrap();
-        let process = sleeper(dir.path());
-        assert!(!process.wait_end(Duration::from_millis(30)).await);
+        let process = spawn_sleep(dir.path());
+        assert!(!process.wait_for_exit(Duration::from_millis(30)).await);
     }
 }

@@ -10,7 +10,7 @@ use wire::record::OwnedRecord;
 
 use super::*;
 
-fn envelope(push: PushSettings) -> Result<Envelope, BadHeader> {
+fn new_builder(push: PushSettings) -> Result<RequestBuilder, InvalidCustomHeader> {
     let queue = Queue {
         id: QueueId(Default::default()),
         name: GroupId("billing für alle".into()),
@@ -18,10 +18,10 @@ fn envelope(push: PushSettings) -> Result<Envelope, BadHeader> {
         created_ms: 0,
         settings: QueueSettings::default(),
     };
-    Envelope::new(&queue, &push, &"https://hooks.example/in?token=1".parse().unwrap())
+    RequestBuilder::new(&queue, &push, &"https://hooks.example/in?token=1".parse().unwrap())
 }
 
-fn signed() -> PushSettings {
+fn signed_settings() -> PushSettings {
     let secret = SigningSecret { secret: Secret("whsec_bmV3".into()), until_ms: None };
     PushSettings { secrets: vec![secret], ..PushSettings::default() }
 }
@@ -45,12 +45,12 @@ fn record(offset: u64, value: Option<&[u8]>) -> LeasedRecord {
     }
 }
 
-fn with(mut leased: LeasedRecord, change: impl FnOnce(&mut OwnedRecord)) -> LeasedRecord {
+fn modified(mut leased: LeasedRecord, change: impl FnOnce(&mut OwnedRecord)) -> LeasedRecord {
     change(Arc::make_mut(&mut leased.record));
     leased
 }
 
-fn text<'a>(request: &'a Request<Full<Bytes>>, name: &str) -> &'a str {
+fn header_text<'a>(request: &'a Request<Full<Bytes>>, name: &str) -> &'a str {
     request.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
@@ -59,13 +59,13 @@ fn body(request: Request<Full<Bytes>>) -> Bytes {
 }
 
 #[test]
-fn a_record_is_posted_as_it_is_with_its_place_in_headers() {
-    let leased = with(record(4711, Some(br#" {"total": 3}"#)), |record| {
+fn single_record_is_posted_verbatim_with_metadata_in_headers() {
+    let leased = modified(record(4711, Some(br#" {"total": 3}"#)), |record| {
         record.key = Some(Bytes::from_static(b"customer 7\r\nx: y"));
         record.headers =
             vec![("type".into(), "order&=1".into()), ("type".into(), Bytes::from_static(b"\xff+"))];
     });
-    let (id, request) = envelope(signed()).unwrap().request(&[leased], 1_700_000_000_999);
+    let (id, request) = new_builder(signed_settings()).unwrap().build(&[leased], 1_700_000_000_999);
     assert_eq!((request.method(), request.uri().to_string()), (&Method::POST, "/in?token=1".to_owned()));
     for (name, value) in [
         ("host", "hooks.example"),
@@ -83,16 +83,16 @@ fn a_record_is_posted_as_it_is_with_its_place_in_headers() {
         ("altair-no-value", ""),
         ("altair-left-out", ""),
     ] {
-        assert_eq!(text(&request, name), value, "{name}");
+        assert_eq!(header_text(&request, name), value, "{name}");
     }
-    assert_eq!(text(&request, "webhook-id"), id);
-    assert!(text(&request, "webhook-signature").starts_with("v1,"));
+    assert_eq!(header_text(&request, "webhook-id"), id);
+    assert!(header_text(&request, "webhook-signature").starts_with("v1,"));
     assert_eq!(body(request), br#" {"total": 3}"#.as_slice());
 }
 
 #[test]
-fn the_type_of_a_body_follows_from_what_it_is() {
-    for (value, kind) in [
+fn content_type_is_inferred_from_value() {
+    for (value, content_type) in [
         (br#"{"a":1}"#.as_slice(), "application/json"),
         (b"\n[1, 2]\n", "application/json"),
         (b"{not json}", "text/plain; charset=utf-8"),
@@ -101,103 +101,104 @@ fn the_type_of_a_body_follows_from_what_it_is() {
         (b"", "text/plain; charset=utf-8"),
         (b"{\"a\":\"\xff\"}", "application/octet-stream"),
     ] {
-        assert_eq!(kind_of(value), kind, "{value:?}");
+        assert_eq!(detect_content_type(value), content_type, "{value:?}");
     }
     assert_eq!(
-        kind_of("[".repeat(1_000_000).as_bytes()),
+        detect_content_type("[".repeat(1_000_000).as_bytes()),
         "text/plain; charset=utf-8",
         "deep nesting does not overflow the stack"
     );
 }
 
 #[test]
-fn what_is_too_large_for_a_header_is_left_out_and_named() {
-    let key = |bytes: usize, letter: u8| {
-        let leased = with(record(1, None), |record| record.key = Some(vec![letter; bytes].into()));
-        let (_, request) = envelope(signed()).unwrap().request(&[leased], 0);
-        (text(&request, "altair-key").len(), text(&request, "altair-left-out").to_owned())
+fn oversized_key_and_headers_are_omitted_and_listed() {
+    let key = |bytes: usize, byte: u8| {
+        let leased = modified(record(1, None), |record| record.key = Some(vec![byte; bytes].into()));
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
+        (header_text(&request, "altair-key").len(), header_text(&request, "altair-left-out").to_owned())
     };
     assert_eq!(key(4_096, b'a'), (4_096, String::new()));
     assert_eq!(key(4_097, b'a'), (0, "altair-key".to_owned()));
     assert_eq!(key(2_000, b' '), (0, "altair-key".to_owned()), "the limit applies to the encoded size");
     let leased =
-        with(record(1, None), |record| record.headers = vec![("a".into(), vec![b'a'; 5_000].into())]);
-    let (_, request) = envelope(signed()).unwrap().request(&[leased], 0);
-    assert_eq!(text(&request, "altair-left-out"), "altair-headers");
-    assert_eq!(text(&request, "altair-no-value"), "true");
+        modified(record(1, None), |record| record.headers = vec![("a".into(), vec![b'a'; 5_000].into())]);
+    let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
+    assert_eq!(header_text(&request, "altair-left-out"), "altair-headers");
+    assert_eq!(header_text(&request, "altair-no-value"), "true");
 }
 
 /// Servers with an 8 KiB header limit must be able to receive every record. Uses keys and record headers of
 /// up to 4 KiB each, and large custom headers.
 #[test]
-fn a_head_has_room_at_servers_that_take_8_kib() {
-    let head = |key: usize, headers: usize, own: usize| {
-        let own = BTreeMap::from([("authorization".to_owned(), Secret("x".repeat(own)))]);
-        let leased = with(record(1, None), |record| {
+fn request_headers_fit_in_8_kib() {
+    let measure_headers = |key: usize, headers: usize, custom: usize| {
+        let custom = BTreeMap::from([("authorization".to_owned(), Secret("x".repeat(custom)))]);
+        let leased = modified(record(1, None), |record| {
             record.key = Some(vec![b'k'; key].into());
             record.headers = vec![("h".into(), vec![b'v'; headers].into())];
         });
-        let (_, request) = envelope(PushSettings { headers: own, ..signed() }).unwrap().request(&[leased], 0);
+        let (_, request) =
+            new_builder(PushSettings { headers: custom, ..signed_settings() }).unwrap().build(&[leased], 0);
         let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
-        (lines.sum::<usize>(), text(&request, "altair-left-out").to_owned())
+        (lines.sum::<usize>(), header_text(&request, "altair-left-out").to_owned())
     };
-    for (sizes, left_out) in [
+    for (sizes, expected_omitted) in [
         ((2_000, 2_000, 0), ""),
         ((3_900, 3_900, 0), "altair-headers"),
         ((4_100, 3_900, 0), "altair-key"),
         ((3_900, 100, 4_000), "altair-key"),
         ((3_900, 3_900, 6_000), "altair-key, altair-headers"),
     ] {
-        let (bytes, left) = head(sizes.0, sizes.1, sizes.2);
+        let (bytes, omitted) = measure_headers(sizes.0, sizes.1, sizes.2);
         assert!(bytes < 7_500, "{sizes:?}: {bytes}");
-        assert_eq!(left, left_out, "{sizes:?}");
+        assert_eq!(omitted, expected_omitted, "{sizes:?}");
     }
     assert_eq!(
-        head(100, 100, 9_000).1,
+        measure_headers(100, 100, 9_000).1,
         "",
         "nothing is omitted if the custom headers alone exceed the limit"
     );
 }
 
 #[test]
-fn an_id_stays_the_same_and_belongs_to_one_record() {
-    let envelope = envelope(signed()).unwrap();
-    let id = |leased: LeasedRecord| envelope.request(&[leased], 0).0;
-    let again = LeasedRecord { attempt: 9, lease: "another".into(), ..record(1, None) };
-    assert_eq!(id(record(1, None)), id(again));
+fn record_id_is_stable_and_unique() {
+    let builder = new_builder(signed_settings()).unwrap();
+    let id = |leased: LeasedRecord| builder.build(&[leased], 0).0;
+    let retried = LeasedRecord { attempt: 9, lease: "another".into(), ..record(1, None) };
+    assert_eq!(id(record(1, None)), id(retried));
     assert_ne!(id(record(1, None)), id(record(2, None)));
-    let later = with(record(1, None), |record| record.timestamp_ms = 256);
+    let later = modified(record(1, None), |record| record.timestamp_ms = 256);
     assert_ne!(id(record(1, None)), id(later), "a record of a recreated topic has a different ID");
     assert!(!id(record(1, None)).contains('.'));
 }
 
 #[test]
-fn several_records_are_an_array_with_an_id_of_its_own() {
-    let envelope = envelope(PushSettings { batch: 10, ..signed() }).unwrap();
+fn batch_is_json_array_with_its_own_id() {
+    let builder = new_builder(PushSettings { batch: 10, ..signed_settings() }).unwrap();
     let records = [record(1, Some(b"a")), record(2, Some(b"b"))];
-    let (id, request) = envelope.request(&records, 0);
-    assert_eq!(text(&request, "altair-records"), "2");
-    assert_eq!(text(&request, "content-type"), "application/json");
-    let documents: serde_json::Value = serde_json::from_slice(&body(request)).unwrap();
-    assert_eq!((&documents[0]["value"], &documents[1]["offset"]), (&"a".into(), &2.into()));
-    assert_eq!(id, envelope.request(&records, 9_000).0);
-    assert_ne!(id, envelope.request(&records[..1], 0).0);
-    let (_, alone) = envelope.request(&records[..1], 0);
-    assert!(body(alone).starts_with(b"["), "a batch of one record is still an array");
+    let (id, request) = builder.build(&records, 0);
+    assert_eq!(header_text(&request, "altair-records"), "2");
+    assert_eq!(header_text(&request, "content-type"), "application/json");
+    let entries: serde_json::Value = serde_json::from_slice(&body(request)).unwrap();
+    assert_eq!((&entries[0]["value"], &entries[1]["offset"]), (&"a".into(), &2.into()));
+    assert_eq!(id, builder.build(&records, 9_000).0);
+    assert_ne!(id, builder.build(&records[..1], 0).0);
+    let (_, single) = builder.build(&records[..1], 0);
+    assert!(body(single).starts_with(b"["), "a batch of one record is still an array");
 }
 
 #[test]
-fn an_owner_sets_headers_but_not_those_of_the_broker() {
-    let with = |name: &str, value: &str| {
+fn custom_headers_are_sent_and_reserved_headers_are_rejected() {
+    let with_header = |name: &str, value: &str| {
         let headers = BTreeMap::from([(name.to_owned(), Secret(value.to_owned()))]);
-        envelope(PushSettings { headers, ..signed() })
+        new_builder(PushSettings { headers, ..signed_settings() })
     };
-    let (_, request) = with("Authorization", "Bearer x").unwrap().request(&[record(1, None)], 0);
-    assert_eq!(text(&request, "authorization"), "Bearer x");
+    let (_, request) = with_header("Authorization", "Bearer x").unwrap().build(&[record(1, None)], 0);
+    assert_eq!(header_text(&request, "authorization"), "Bearer x");
     assert!(!format!("{request:?}").contains("Bearer"), "debug output must not contain header values");
     let (_, request) =
-        with("content-type", "application/cloudevents+json").unwrap().request(&[record(1, None)], 0);
-    assert_eq!(text(&request, "content-type"), "application/cloudevents+json");
+        with_header("content-type", "application/cloudevents+json").unwrap().build(&[record(1, None)], 0);
+    assert_eq!(header_text(&request, "content-type"), "application/cloudevents+json");
     for (name, value) in [
         ("Host", "x"),
         ("content-length", "5"),
@@ -208,7 +209,7 @@ fn an_owner_sets_headers_but_not_those_of_the_broker() {
         ("", "x"),
         ("x", "a\r\nb: c"),
     ] {
-        let error = with(name, value).err().map(|error| error.to_string());
+        let error = with_header(name, value).err().map(|error| error.to_string());
         assert_eq!(
             error,
             Some(format!("header {name:?} is invalid or reserved and cannot be sent to an endpoint"))
@@ -219,37 +220,43 @@ fn an_owner_sets_headers_but_not_those_of_the_broker() {
 proptest! {
     /// Arbitrary record contents produce a single well-formed request and cannot inject headers.
     #[test]
-    fn no_record_breaks_its_request(key: Vec<u8>, name: String, value: Vec<u8>) {
-        let leased = with(record(1, Some(&value)), |record| {
+    fn arbitrary_record_produces_valid_request(key: Vec<u8>, name: String, value: Vec<u8>) {
+        let leased = modified(record(1, Some(&value)), |record| {
             record.key = Some(key.clone().into());
             record.headers = vec![(name, value.clone().into())];
         });
-        let (_, request) = envelope(signed()).unwrap().request(&[leased], 0);
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
         for (_, value) in request.headers() {
             prop_assert!(value.as_bytes().iter().all(|byte| *byte == b' ' || byte.is_ascii_graphic()));
         }
-        let told = text(&request, "altair-key");
-        prop_assert_eq!(told.len() - told.matches('%').count() * 2, key.len());
+        let encoded_key = header_text(&request, "altair-key");
+        prop_assert_eq!(encoded_key.len() - encoded_key.matches('%').count() * 2, key.len());
         prop_assert_eq!(body(request), value);
     }
 }
 
 #[test]
-fn a_single_record_brings_its_trace_and_nothing_else_passes_for_one() {
-    const PLACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let traced = |place: &str, state: &str| {
-        let headers = [("traceparent", place), ("tracestate", state)];
+fn only_valid_trace_context_of_single_record_is_propagated() {
+    const TRACE_PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    let traced = |trace_parent: &str, state: &str| {
+        let headers = [("traceparent", trace_parent), ("tracestate", state)];
         let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())));
-        with(record(1, Some(b"x")), |record| record.headers = headers.to_vec())
+        modified(record(1, Some(b"x")), |record| record.headers = headers.to_vec())
     };
-    let (_, request) = envelope(signed()).unwrap().request(&[traced(PLACE, "shop=1")], 0);
-    assert_eq!((text(&request, "traceparent"), text(&request, "tracestate")), (PLACE, "shop=1"));
-    for (place, state) in [("00-1-2-01", "shop=1"), (PLACE, "shop=1\r\nx: y"), (PLACE, &"x".repeat(513))] {
-        let (_, request) = envelope(signed()).unwrap().request(&[traced(place, state)], 0);
-        assert!(!request.headers().contains_key("tracestate"), "{place} {state}");
-        assert_eq!(text(&request, "traceparent") == PLACE, place == PLACE);
+    let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(TRACE_PARENT, "shop=1")], 0);
+    assert_eq!(
+        (header_text(&request, "traceparent"), header_text(&request, "tracestate")),
+        (TRACE_PARENT, "shop=1")
+    );
+    for (trace_parent, state) in
+        [("00-1-2-01", "shop=1"), (TRACE_PARENT, "shop=1\r\nx: y"), (TRACE_PARENT, &"x".repeat(513))]
+    {
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(trace_parent, state)], 0);
+        assert!(!request.headers().contains_key("tracestate"), "{trace_parent} {state}");
+        assert_eq!(header_text(&request, "traceparent") == TRACE_PARENT, trace_parent == TRACE_PARENT);
     }
-    let several = PushSettings { batch: 2, ..signed() };
-    let (_, request) = envelope(several).unwrap().request(&[traced(PLACE, ""), traced(PLACE, "")], 0);
+    let batched = PushSettings { batch: 2, ..signed_settings() };
+    let (_, request) =
+        new_builder(batched).unwrap().build(&[traced(TRACE_PARENT, ""), traced(TRACE_PARENT, "")], 0);
     assert!(!request.headers().contains_key("traceparent"), "a batch carries trace context in its body");
 }

@@ -2,7 +2,7 @@
 
 /// Severity of a finding, ordered from least to most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum State {
+pub(super) enum Severity {
     Ok,
     /// The broker works, but is slower or less safe than it could be, or may stop working.
     Warning,
@@ -10,7 +10,7 @@ pub(super) enum State {
     Problem,
 }
 
-impl State {
+impl Severity {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -23,29 +23,29 @@ impl State {
 /// What a check observed, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
-    pub(super) state: State,
-    pub(super) seen: String,
+    pub(super) severity: Severity,
+    pub(super) message: String,
     /// The suggested fix. Empty if there is none.
     pub(super) advice: String,
 }
 
 /// The name of a check and its finding.
-pub(super) type Checked = (&'static str, Finding);
+pub(super) type CheckResult = (&'static str, Finding);
 
-pub(super) fn ok(seen: impl Into<String>) -> Finding {
-    Finding { state: State::Ok, seen: seen.into(), advice: String::new() }
+pub(super) fn ok(message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Ok, message: message.into(), advice: String::new() }
 }
 
-pub(super) fn warning(seen: impl Into<String>, advice: impl Into<String>) -> Finding {
-    Finding { state: State::Warning, seen: seen.into(), advice: advice.into() }
+pub(super) fn warning(message: impl Into<String>, advice: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Warning, message: message.into(), advice: advice.into() }
 }
 
-pub(super) fn problem(seen: impl Into<String>, advice: impl Into<String>) -> Finding {
-    Finding { state: State::Problem, seen: seen.into(), advice: advice.into() }
+pub(super) fn problem(message: impl Into<String>, advice: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Problem, message: message.into(), advice: advice.into() }
 }
 
 /// Formats a size in binary units, such as `7.5 GiB`.
-pub(super) fn bytes(count: u64) -> String {
+pub(super) fn format_bytes(count: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let (mut tenths, mut unit) = (u128::from(count) * 10, "bytes");
     for next in units {
@@ -65,8 +65,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_have_the_unit_that_people_use() {
-        let shown = [0, 1023, 1024, 1536, 8 << 30, u64::MAX].map(bytes);
-        assert_eq!(shown, ["0 bytes", "1023 bytes", "1 KiB", "1.5 KiB", "8 GiB", "16777215.9 TiB"]);
+    fn sizes_are_formatted_in_binary_units() {
+        let formatted = [0, 1023, 1024, 1536, 8 << 30, u64::MAX].map(format_bytes);
+        assert_eq!(formatted, ["0 bytes", "1023 bytes", "1 KiB", "1.5 KiB", "8 GiB", "16777215.9 TiB"]);
     }
 }

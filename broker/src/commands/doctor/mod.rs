@@ -14,12 +14,12 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use broker::config::{Loaded, StorageMode};
+use broker::config::{LoadedConfig, StorageMode};
 use clap::Args;
 use disk::OsDisk;
 
-use self::finding::{Checked, Finding, State, ok, warning};
-use self::running::Running;
+use self::finding::{CheckResult, Finding, Severity, ok, warning};
+use self::running::RunningBroker;
 use super::config_args::{ConfigArgs, Output};
 
 /// Flags of `doctor`.
@@ -38,19 +38,19 @@ pub(crate) struct DoctorArgs {
 /// Fails if the configuration is invalid.
 pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let loaded = args.config.load()?;
-    let found = examine(&loaded);
+    let findings = run_checks(&loaded);
     let text = match args.output {
-        Output::Table => table(&found),
-        Output::Json => json(&loaded, &found),
+        Output::Table => format_table(&findings),
+        Output::Json => format_json(&loaded, &findings),
     };
     if std::io::stdout().write_all(text.as_bytes()).is_err() {
         return Ok(ExitCode::FAILURE);
     }
-    let is_fit = worst(&found) != State::Problem;
-    Ok(if is_fit { ExitCode::SUCCESS } else { ExitCode::from(cli::exit::UNHEALTHY) })
+    let is_healthy = worst_severity(&findings) != Severity::Problem;
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(cli::exit::UNHEALTHY) })
 }
 
-fn examine(loaded: &Loaded) -> Vec<Checked> {
+fn run_checks(loaded: &LoadedConfig) -> Vec<CheckResult> {
     let config = &loaded.config;
     let file = match &loaded.file {
         Some(file) => format!("{} is valid", file.display()),
@@ -58,39 +58,39 @@ fn examine(loaded: &Loaded) -> Vec<Checked> {
             "no configuration file; using defaults and any overrides from the environment or flags".to_owned()
         }
     };
-    let mut found = vec![("configuration", ok(file))];
-    found.extend(loaded.warnings.iter().map(|seen| ("configuration", warning(seen, ""))));
-    let running = Running::in_directory(&config.storage.data_dir);
+    let mut findings = vec![("configuration", ok(file))];
+    findings.extend(loaded.warnings.iter().map(|message| ("configuration", warning(message, ""))));
+    let running = RunningBroker::in_directory(&config.storage.data_dir);
     if config.storage.mode == StorageMode::Memory {
-        let seen = "storage.mode is memory: all data is lost when the broker exits";
-        found.push(("data directory", warning(seen, "set storage.mode to disk to persist data")));
+        let message = "storage.mode is memory: all data is lost when the broker exits";
+        findings.push(("data directory", warning(message, "set storage.mode to disk to persist data")));
     } else {
-        found.extend(storage::look(config, &OsDisk::new(), running.as_ref()));
+        findings.extend(storage::check(config, &OsDisk::new(), running.as_ref()));
     }
-    found.extend(machine::look(config, running.as_ref()));
-    found.extend(certificates::look(&config.tls).into_iter().map(|found| ("certificates", found)));
-    found.extend(network::look(config, running.as_ref()));
-    found
+    findings.extend(machine::check(config, running.as_ref()));
+    findings.extend(certificates::check(&config.tls).into_iter().map(|finding| ("certificates", finding)));
+    findings.extend(network::check(config, running.as_ref()));
+    findings
 }
 
-fn worst(found: &[Checked]) -> State {
-    found.iter().map(|(_, finding)| finding.state).max().unwrap_or(State::Ok)
+fn worst_severity(findings: &[CheckResult]) -> Severity {
+    findings.iter().map(|(_, finding)| finding.severity).max().unwrap_or(Severity::Ok)
 }
 
-fn table(found: &[Checked]) -> String {
-    let width = found.iter().map(|(check, _)| check.len()).max().unwrap_or(0);
+fn format_table(findings: &[CheckResult]) -> String {
+    let width = findings.iter().map(|(check, _)| check.len()).max().unwrap_or(0);
     let mut text = String::new();
-    for (check, Finding { state, seen, advice }) in found {
+    for (check, Finding { severity: state, message, advice }) in findings {
         // Writing to a `String` cannot fail. The text is sanitized because it can contain names from
         // untrusted files.
-        let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::visible::line(seen));
+        let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::visible::escape_line(message));
         if !advice.is_empty() {
-            let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::visible::line(advice));
+            let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::visible::escape_line(advice));
         }
     }
-    let count = |state| found.iter().filter(|(_, finding)| finding.state == state).count();
-    let plural = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-    let (problems, warnings) = (count(State::Problem), count(State::Warning));
+    let count = |state| findings.iter().filter(|(_, finding)| finding.severity == state).count();
+    let plural = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let (problems, warnings) = (count(Severity::Problem), count(Severity::Warning));
     let _ = match (problems, warnings) {
         (0, 0) => writeln!(text, "\nall checks passed"),
         _ => writeln!(text, "\n{}, {}", plural(problems, "problem"), plural(warnings, "warning")),
@@ -98,18 +98,18 @@ fn table(found: &[Checked]) -> String {
     text
 }
 
-fn json(loaded: &Loaded, found: &[Checked]) -> String {
-    let checks: Vec<_> = found
+fn format_json(loaded: &LoadedConfig, findings: &[CheckResult]) -> String {
+    let checks: Vec<_> = findings
         .iter()
         .map(|(check, finding)| {
             serde_json::json!({
-                "check": check, "state": finding.state.name(), "seen": finding.seen,
+                "check": check, "state": finding.severity.name(), "seen": finding.message,
                 "advice": (!finding.advice.is_empty()).then_some(&finding.advice),
             })
         })
         .collect();
     let document = serde_json::json!({
-        "schema_version": 1, "broker": loaded.config.node.id, "state": worst(found).name(), "checks": checks,
+        "schema_version": 1, "broker": loaded.config.node.id, "state": worst_severity(findings).name(), "checks": checks,
     });
     format!("{document:#}\n")
 }

@@ -10,117 +10,121 @@ use futures::future::join_all;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::finding::{Checked, Finding, ok, problem, warning};
-use super::running::Running;
+use super::finding::{CheckResult, Finding, ok, problem, warning};
+use super::running::RunningBroker;
 use crate::commands::health;
 
 /// Timeout for a DNS lookup or a connection attempt.
-const WITHIN: Duration = Duration::from_secs(3);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn look(config: &BrokerConfig, running: Option<&Running>) -> Vec<Checked> {
+pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<CheckResult> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![("port", problem(format!("cannot open sockets: {error}"), ""))],
     };
-    let found = runtime.block_on(async {
-        let ports = ports(config, running).await.into_iter().map(|found| ("port", found));
-        let names = names(config).await.into_iter().map(|found| ("name", found));
-        let seeds = seeds(config, running.is_some()).await.into_iter().map(|found| ("seed", found));
+    let findings = runtime.block_on(async {
+        let ports = check_ports(config, running).await.into_iter().map(|finding| ("port", finding));
+        let names = check_advertised_names(config).await.into_iter().map(|finding| ("name", finding));
+        let seeds = check_seeds(config, running.is_some()).await.into_iter().map(|finding| ("seed", finding));
         ports.chain(names).chain(seeds).collect()
     });
     // Do not wait for lookups that are still blocked on an unresponsive DNS server.
     runtime.shutdown_background();
-    found
+    findings
 }
 
-async fn ports(config: &BrokerConfig, running: Option<&Running>) -> Vec<Finding> {
-    let tried: Vec<_> =
-        config.listeners().into_iter().map(|listener| (listener, bind(listener.address))).collect();
+async fn check_ports(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<Finding> {
+    let attempts: Vec<_> =
+        config.listeners().into_iter().map(|listener| (listener, try_bind(listener.address))).collect();
     let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
-    let is_any_taken = tried.iter().any(|(_, bound)| bound.as_ref().is_err_and(is_taken));
-    let is_altair = is_any_taken && running.is_none() && health::is_alive(config.http.addr, WITHIN).await;
-    let judge = |(listener, bound): (ListenerSettings<'_>, io::Result<()>)| {
+    let is_any_taken = attempts.iter().any(|(_, bound)| bound.as_ref().is_err_and(is_taken));
+    let is_altair =
+        is_any_taken && running.is_none() && health::is_alive(config.http.addr, NETWORK_TIMEOUT).await;
+    let to_finding = |(listener, bound): (ListenerSettings<'_>, io::Result<()>)| {
         let (key, address) = (listener.addr_key, listener.address);
-        let seen = format!("{address} ({key})");
-        let other = format!(
+        let message = format!("{address} ({key})");
+        let advice = format!(
             "set {key} to another port, or stop the process that uses this one (find it with ss -ltnp)"
         );
         match bound {
             Ok(()) if running.is_some() && listener.is_optional => {
-                let without = listener.name;
-                let seen = format!(
-                    "{seen} is free although the broker is running: it started without the {without} \
-                         listener"
+                let protocol = listener.name;
+                let message = format!(
+                    "{message} is free although the broker is running: it started without the \
+                         {protocol} listener"
                 );
-                warning(seen, "restart the broker if it should serve these clients")
+                warning(message, "restart the broker if it should serve these clients")
             }
             Ok(()) if running.is_some() => problem(
-                format!("{seen} is free although the broker is running"),
+                format!("{message} is free although the broker is running"),
                 "check whether the broker is running with a different configuration",
             ),
-            Ok(()) => ok(format!("{seen} is free")),
+            Ok(()) => ok(format!("{message} is free")),
             Err(error) if is_taken(&error) && running.is_some() => {
-                ok(format!("{seen} is in use by the running broker"))
+                ok(format!("{message} is in use by the running broker"))
             }
             Err(error) if is_taken(&error) && is_altair => warning(
-                format!("{seen} is in use by an Altair broker in another container or data directory"),
-                other,
+                format!("{message} is in use by an Altair broker in another container or data directory"),
+                advice,
             ),
             Err(error) if is_taken(&error) && listener.is_optional => {
-                let without = listener.name;
-                let seen = format!(
-                    "{seen} is in use by another process: the broker would start without the {without} \
-                         listener"
+                let protocol = listener.name;
+                let message = format!(
+                    "{message} is in use by another process: the broker would start without the \
+                         {protocol} listener"
                 );
-                warning(seen, other)
+                warning(message, advice)
             }
-            Err(error) if is_taken(&error) => problem(format!("{seen} is in use by another process"), other),
+            Err(error) if is_taken(&error) => {
+                problem(format!("{message} is in use by another process"), advice)
+            }
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => problem(
-                format!("{seen} is not an address of this machine"),
+                format!("{message} is not an address of this machine"),
                 format!("set {key} to 0.0.0.0:{}, or to an address that `ip address` lists", address.port()),
             ),
-            Err(error) => problem(format!("{seen}: {error}"), "use port 1024 or higher"),
+            Err(error) => problem(format!("{message}: {error}"), "use port 1024 or higher"),
         }
     };
-    tried.into_iter().map(judge).collect()
+    attempts.into_iter().map(to_finding).collect()
 }
 
 /// Binds an address without listening on it. A broker that starts at the same moment can still bind it,
 /// because both set `SO_REUSEADDR`.
-fn bind(address: SocketAddr) -> io::Result<()> {
+fn try_bind(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)
 }
 
 async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
-    match timeout(WITHIN, lookup_host(address)).await {
-        Ok(Ok(found)) => Ok(found.collect()),
+    match timeout(NETWORK_TIMEOUT, lookup_host(address)).await {
+        Ok(Ok(resolved)) => Ok(resolved.collect()),
         Ok(Err(error)) => Err(format!("cannot be resolved: {error}")),
         Err(_) => Err("cannot be resolved: DNS lookup timed out".to_owned()),
     }
 }
 
 /// Resolves each advertised address that is set in the configuration.
-async fn names(config: &BrokerConfig) -> Vec<Finding> {
-    let has_others = config.cluster.seeds.iter().any(|seed| !is_loopback_name(seed));
-    let look = async |listener: ListenerSettings<'_>| {
+async fn check_advertised_names(config: &BrokerConfig) -> Vec<Finding> {
+    let has_remote_seeds = config.cluster.seeds.iter().any(|seed| !is_loopback_name(seed));
+    let check_one = async |listener: ListenerSettings<'_>| {
         let name = format!("{} ({})", listener.advertise, listener.advertise_key);
         match resolve(listener.advertise).await {
-            Err(why) => {
+            Err(reason) => {
                 let advice = "add the name to DNS, or to /etc/hosts on every machine that needs it";
-                warning(format!("{name} {why}"), advice)
+                warning(format!("{name} {reason}"), advice)
             }
-            Ok(found) if has_others && found.iter().all(|address| address.ip().is_loopback()) => {
-                let seen = format!(
+            Ok(resolved) if has_remote_seeds && resolved.iter().all(|address| address.ip().is_loopback()) => {
+                let message = format!(
                     "{name} resolves to a loopback address on this machine (through /etc/hosts or DNS)"
                 );
-                warning(seen, "check that the other machines resolve it to an address that they can reach")
+                warning(message, "check that the other machines resolve it to an address that they can reach")
             }
-            Ok(found) => ok(format!("{name} resolves to {}", list(&found))),
+            Ok(resolved) => ok(format!("{name} resolves to {}", format_ips(&resolved))),
         }
     };
-    join_all(config.listeners().into_iter().filter(|listener| !listener.advertise.is_empty()).map(look)).await
+    join_all(config.listeners().into_iter().filter(|listener| !listener.advertise.is_empty()).map(check_one))
+        .await
 }
 
 fn is_loopback_name(address: &str) -> bool {
@@ -128,26 +132,26 @@ fn is_loopback_name(address: &str) -> bool {
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn list(addresses: &[SocketAddr]) -> String {
-    let mut all: Vec<String> = addresses.iter().map(|address| address.ip().to_string()).collect();
-    all.dedup();
-    all.join(", ")
+fn format_ips(addresses: &[SocketAddr]) -> String {
+    let mut ips: Vec<String> = addresses.iter().map(|address| address.ip().to_string()).collect();
+    ips.dedup();
+    ips.join(", ")
 }
 
-async fn seeds(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
-    let own = config.advertised([], config.peer.addr).peer;
-    let look = async |seed: &String| match resolve(seed).await {
-        Err(why) => {
-            warning(format!("{seed} {why}"), "check cluster.seeds and this machine's DNS configuration")
+async fn check_seeds(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
+    let own_address = config.advertised([], config.peer.addr).peer;
+    let check_one = async |seed: &String| match resolve(seed).await {
+        Err(reason) => {
+            warning(format!("{seed} {reason}"), "check cluster.seeds and this machine's DNS configuration")
         }
-        Ok(_) if *seed == own && !is_running => ok(format!("{seed} is this broker")),
-        Ok(found) => reach(seed, &found).await,
+        Ok(_) if *seed == own_address && !is_running => ok(format!("{seed} is this broker")),
+        Ok(resolved) => probe_seed(seed, &resolved).await,
     };
-    join_all(config.cluster.seeds.iter().map(look)).await
+    join_all(config.cluster.seeds.iter().map(check_one)).await
 }
 
-async fn reach(seed: &str, addresses: &[SocketAddr]) -> Finding {
-    match timeout(WITHIN, TcpStream::connect(addresses)).await {
+async fn probe_seed(seed: &str, addresses: &[SocketAddr]) -> Finding {
+    match timeout(NETWORK_TIMEOUT, TcpStream::connect(addresses)).await {
         Ok(Ok(_)) => ok(format!("{seed} accepts connections")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => warning(
             format!("{seed} refused the connection: nothing is listening on that port"),
@@ -166,7 +170,7 @@ async fn reach(seed: &str, addresses: &[SocketAddr]) -> Finding {
 mod tests {
     use std::net::TcpListener;
 
-    use super::super::finding::State;
+    use super::super::finding::Severity;
     use super::*;
 
     /// Returns a configuration that uses the addresses of the given listeners.
@@ -183,21 +187,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_is_free_held_by_the_broker_or_taken() {
+    async fn ports_are_classified_as_free_owned_or_in_use() {
         let taken = listeners();
         let config = config(&taken);
-        let states = |found: Vec<Finding>| found.iter().map(|finding| finding.state).collect::<Vec<_>>();
-        let running = Running { pid: 1 };
-        assert_eq!(states(ports(&config, Some(&running)).await), [State::Ok; 4]);
+        let states =
+            |findings: Vec<Finding>| findings.iter().map(|finding| finding.severity).collect::<Vec<_>>();
+        let running = RunningBroker { pid: 1 };
+        assert_eq!(states(check_ports(&config, Some(&running)).await), [Severity::Ok; 4]);
         // The listeners never respond to HTTP, so they are not mistaken for a broker.
-        assert_eq!(states(ports(&config, None).await), [State::Problem; 4]);
+        assert_eq!(states(check_ports(&config, None).await), [Severity::Problem; 4]);
         drop(taken);
-        assert_eq!(states(ports(&config, None).await), [State::Ok; 4]);
-        assert_eq!(states(ports(&config, Some(&running)).await), [State::Problem; 4]);
+        assert_eq!(states(check_ports(&config, None).await), [Severity::Ok; 4]);
+        assert_eq!(states(check_ports(&config, Some(&running)).await), [Severity::Problem; 4]);
     }
 
     #[test]
-    fn an_address_that_was_looked_at_can_be_listened_on_meanwhile() {
+    fn port_check_does_not_block_a_starting_broker() {
         let [grpc] = listeners();
         let address = grpc.local_addr().unwrap();
         drop(grpc);
@@ -210,16 +215,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn seeds_answer_or_are_named() {
-        let [answers, silent, own] = listeners();
+    async fn unreachable_seed_causes_a_warning() {
+        let [listening, closed, own_address] = listeners();
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let mut config = BrokerConfig::default();
-        config.peer.addr = own.local_addr().unwrap();
-        config.cluster.seeds = [&answers, &silent, &own].map(address).to_vec();
-        drop((silent, own));
-        let found = seeds(&config, false).await;
-        let states: Vec<State> = found.iter().map(|finding| finding.state).collect();
-        assert_eq!(states, [State::Ok, State::Warning, State::Ok], "{found:?}");
-        assert!(found[1].seen.contains("nothing is listening"), "{found:?}");
+        config.peer.addr = own_address.local_addr().unwrap();
+        config.cluster.seeds = [&listening, &closed, &own_address].map(address).to_vec();
+        drop((closed, own_address));
+        let findings = check_seeds(&config, false).await;
+        let states: Vec<Severity> = findings.iter().map(|finding| finding.severity).collect();
+        assert_eq!(states, [Severity::Ok, Severity::Warning, Severity::Ok], "{findings:?}");
+        assert!(findings[1].message.contains("nothing is listening"), "{findings:?}");
     }
 }

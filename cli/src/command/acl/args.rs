@@ -14,7 +14,7 @@ pub(crate) enum Acl {
         altair-cli acl add --principal alice --allow read --topic shop. --prefix\n  \
         altair-cli acl add --principal alice --allow read --group billing\n  \
         altair-cli acl add --principal role:ops --allow all --cluster --host 10.1.0.0/16")]
-    Add(Rules),
+    Add(AclFlags),
     /// List ACLs
     List {
         /// Show only the ACLs of this user or role:NAME
@@ -26,7 +26,7 @@ pub(crate) enum Acl {
         /// ACL IDs, as shown by `acl list`
         ids: Vec<String>,
         #[command(flatten)]
-        rules: Rules,
+        rules: AclFlags,
     },
     /// Check whether a user has a permission and show the deciding ACL. Exits with code 5 if access is denied
     #[command(after_help = "Example: altair-cli acl check alice read orders")]
@@ -35,19 +35,19 @@ pub(crate) enum Acl {
         user: String,
         /// Permission to check
         #[arg(value_enum)]
-        right: Right,
+        right: AclPermission,
         /// Topic name, or the name of another resource with --resource
         #[arg(default_value = "*", hide_default_value = true)]
         name: String,
         /// Resource type
         #[arg(long, value_enum, default_value = "topic")]
-        resource: Resource,
+        resource: AclResourceType,
     },
 }
 
 /// An operation that an ACL allows or denies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Right {
+pub(crate) enum AclPermission {
     /// All permissions
     All,
     /// Read records or offsets, and join a consumer group
@@ -66,7 +66,7 @@ pub(crate) enum Right {
 
 /// The type of resource that an ACL applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Resource {
+pub(crate) enum AclResourceType {
     /// Brokers, users and other cluster-wide resources
     Cluster,
     /// Topics
@@ -81,16 +81,16 @@ pub(crate) enum Resource {
 
 /// Flags that select ACLs: one ACL for each combination of principal, permission and resource.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Rules {
+pub(crate) struct AclFlags {
     /// A user name, role:NAME, or '*' for all users; can be repeated
     #[arg(long = "principal", value_name = "NAME", value_delimiter = ',')]
     pub(crate) principals: Vec<String>,
     /// Permissions to allow: all, read, write, create, delete, alter, describe; can be repeated
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
-    pub(crate) allow: Vec<Right>,
+    pub(crate) allow: Vec<AclPermission>,
     /// Permissions to deny
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
-    pub(crate) deny: Vec<Right>,
+    pub(crate) deny: Vec<AclPermission>,
     /// A topic, or '*' for all; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,

@@ -7,11 +7,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use self::args::{Acl, Resource, Right, Rules};
-use super::shown::text;
+use self::args::{Acl, AclFlags, AclPermission, AclResourceType};
+use super::shown::non_empty;
 use crate::advice;
 use crate::context::Context;
-use crate::convert::word;
+use crate::convert::value_name;
 use crate::exit::{DENIED, Failure};
 use crate::output::{Row, View, kind};
 
@@ -19,9 +19,9 @@ kind! {
     RULES = "rules" [
         id "ID", principal "PRINCIPAL",
         "RULE" = format!("{} {}", if rule.deny { "deny" } else { "allow" }, rule.right), resource "RESOURCE",
-        "NAME" = name(rule), "HOST" = text(&rule.host).unwrap_or("*").to_owned()
+        "NAME" = resource_pattern(rule), "HOST" = non_empty(&rule.host).unwrap_or("*").to_owned()
     ] row(rule: &pb::Rule)
-    id: "string or null", "ACL ID, as accepted by acl remove" = text(&rule.id);
+    id: "string or null", "ACL ID, as accepted by acl remove" = non_empty(&rule.id);
     principal: "string", "a user name, role:NAME, or * for all users" = rule.who;
     allow: "boolean", "true for an allow ACL, false for a deny ACL" = !rule.deny;
     right: "string", "permission: all, read, write, create, delete, alter, describe, or a Kafka operation name such as \
@@ -29,7 +29,7 @@ kind! {
     resource: "string", "cluster, topic, group, subscription or transactional-id" = rule.resource;
     name: "string", "resource name, or * for all" = rule.name;
     prefix: "boolean", "true if name is matched as a prefix" = rule.prefix;
-    host: "string or null", "client address or network that the ACL applies to; null for any" = text(&rule.host);
+    host: "string or null", "client address or network that the ACL applies to; null for any" = non_empty(&rule.host);
 }
 
 kind! {
@@ -41,73 +41,84 @@ kind! {
 
 pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> {
     let kind = if matches!(command, Acl::Check { .. }) { &DECISION } else { &RULES };
-    context.out.explained(kind)?;
+    context.out.exit_if_field_help(kind)?;
     match command {
         Acl::Add(rules) => {
-            let rules = rules.all()?;
-            let changed = change(context, rules, false).await?.iter().map(row).collect();
-            context.out.show(View::list(&RULES, changed).if_empty("these ACLs already exist"))
+            let rules = rules.to_acls()?;
+            let changed = change_acls(context, rules, false).await?.iter().map(row).collect();
+            context.out.show(View::list(&RULES, changed).note_if_empty("these ACLs already exist"))
         }
         Acl::Remove { ids, rules } => remove(context, &ids, &rules).await,
         Acl::List { principal } => {
-            let mut rules = list(context).await?;
+            let mut rules = list_acls(context).await?;
             rules.retain(|rule| principal.as_ref().is_none_or(|principal| rule.who == *principal));
-            let none = "no ACLs; next: altair-cli acl add --principal alice --allow read --topic orders";
-            context.out.show(View::list(&RULES, rules.iter().map(row).collect()).if_empty(none))
+            let empty_message =
+                "no ACLs; next: altair-cli acl add --principal alice --allow read --topic orders";
+            context.out.show(View::list(&RULES, rules.iter().map(row).collect()).note_if_empty(empty_message))
         }
         Acl::Check { user, right, name, resource } => {
-            let request = pb::CheckRightRequest { user, right: word(right), resource: word(resource), name };
+            let request = pb::CheckRightRequest {
+                user,
+                right: value_name(right),
+                resource: value_name(resource),
+                name,
+            };
             let security = context.client()?.security();
-            let found = security.check_right(context.call("Security/CheckRight", request.clone())).await?;
-            let because = found.rule.as_ref().map_or_else(|| "no matching ACL".to_owned(), told);
+            let response =
+                security.check_right(context.log_request("Security/CheckRight", request.clone())).await?;
+            let reason = response.rule.as_ref().map_or_else(|| "no matching ACL".to_owned(), describe_acl);
             let json = json!({
-                "allowed": found.allowed, "rule": found.rule.as_ref().map(|rule| row(rule).json), "unknown_user": found.unknown_user,
+                "allowed": response.allowed, "rule": response.rule.as_ref().map(|rule| row(rule).json), "unknown_user": response.unknown_user,
             });
-            let row = Row::with(&DECISION, json, [("REASON", because)]);
-            let notes = notes(&request, &found).into_iter();
-            context.out.show(notes.fold(View::one(&DECISION, row), View::note))?;
-            if found.allowed { Ok(()) } else { Err(Failure::Told(DENIED)) }
+            let row = Row::from_json_with_cells(&DECISION, json, [("REASON", reason)]);
+            let notes = check_notes(&request, &response).into_iter();
+            context.out.show(notes.fold(View::single(&DECISION, row), View::note))?;
+            if response.allowed { Ok(()) } else { Err(Failure::Reported(DENIED)) }
         }
     }
 }
 
 /// Returns notes for `acl check`: a warning if the user is unknown, and the command that would change a
 /// denial.
-fn notes(asked: &pb::CheckRightRequest, found: &pb::CheckRightResponse) -> Vec<String> {
+fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightResponse) -> Vec<String> {
     let mut notes = Vec::new();
-    let user = advice::word(&asked.user).unwrap_or_default();
-    if found.unknown_user {
+    let user = advice::shell_quote(&request.user).unwrap_or_default();
+    if response.unknown_user {
         notes.push(format!(
             "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, \
                  create it with altair-cli user create {user}",
-            asked.user
+            request.user
         ));
     }
-    if found.allowed {
+    if response.allowed {
         return notes;
     }
-    notes.extend(match &found.rule {
+    notes.extend(match &response.rule {
         Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
-        None => advice::grant(&asked.user, &asked.right, (&asked.resource, &asked.name))
+        None => advice::grant_command(&request.user, &request.right, (&request.resource, &request.name))
             .map(|command| format!("to allow it: {command}")),
     });
     notes
 }
 
-async fn list(context: &Context) -> Result<Vec<pb::Rule>, Failure> {
-    let request = context.call("Security/ListRules", pb::ListRulesRequest {});
+async fn list_acls(context: &Context) -> Result<Vec<pb::Rule>, Failure> {
+    let request = context.log_request("Security/ListRules", pb::ListRulesRequest {});
     Ok(context.client()?.security().list_rules(request).await?.rules)
 }
 
-async fn change(context: &Context, rules: Vec<pb::Rule>, remove: bool) -> Result<Vec<pb::Rule>, Failure> {
-    let request = context.call("Security/ChangeRules", pb::ChangeRulesRequest { rules, remove });
+async fn change_acls(
+    context: &Context,
+    rules: Vec<pb::Rule>,
+    remove: bool,
+) -> Result<Vec<pb::Rule>, Failure> {
+    let request = context.log_request("Security/ChangeRules", pb::ChangeRulesRequest { rules, remove });
     Ok(context.client()?.security().change_rules(request).await?.rules)
 }
 
-async fn remove(context: &Context, ids: &[String], flags: &Rules) -> Result<(), Failure> {
-    let mut rules = if ids.is_empty() { flags.all()? } else { Vec::new() };
+async fn remove(context: &Context, ids: &[String], flags: &AclFlags) -> Result<(), Failure> {
+    let mut rules = if ids.is_empty() { flags.to_acls()? } else { Vec::new() };
     if !ids.is_empty() {
-        let known = list(context).await?;
+        let known = list_acls(context).await?;
         for id in ids {
             let found = known.iter().find(|rule| rule.id == *id).cloned();
             rules.push(found.ok_or_else(|| {
@@ -116,49 +127,50 @@ async fn remove(context: &Context, ids: &[String], flags: &Rules) -> Result<(), 
             })?);
         }
     }
-    let removed = change(context, rules, true).await?.iter().map(row).collect();
-    context.out.show(View::list(&RULES, removed).if_empty("no matching ACLs"))
+    let removed = change_acls(context, rules, true).await?.iter().map(row).collect();
+    context.out.show(View::list(&RULES, removed).note_if_empty("no matching ACLs"))
 }
 
-impl Rules {
+impl AclFlags {
     /// Expands the flags into one ACL for each combination of principal, permission and resource.
-    fn all(&self) -> Result<Vec<pb::Rule>, Failure> {
+    fn to_acls(&self) -> Result<Vec<pb::Rule>, Failure> {
         let usage = |message: &str, hint: &str| Err(Failure::usage(message, hint));
         if self.principals.is_empty() {
             return usage("no principal specified", "for example --principal alice");
         }
-        let of =
-            |kind: Resource, names: &[String]| names.iter().map(move |name| (kind, name.clone())).collect();
-        let things: Vec<Vec<(Resource, String)>> = vec![
-            of(Resource::Topic, &self.topics),
-            of(Resource::Group, &self.groups),
-            of(Resource::Subscription, &self.subscriptions),
-            of(Resource::TransactionalId, &self.transactional_ids),
-            if self.cluster { vec![(Resource::Cluster, "*".to_owned())] } else { Vec::new() },
+        let with_kind = |kind: AclResourceType, names: &[String]| {
+            names.iter().map(move |name| (kind, name.clone())).collect()
+        };
+        let resources: Vec<Vec<(AclResourceType, String)>> = vec![
+            with_kind(AclResourceType::Topic, &self.topics),
+            with_kind(AclResourceType::Group, &self.groups),
+            with_kind(AclResourceType::Subscription, &self.subscriptions),
+            with_kind(AclResourceType::TransactionalId, &self.transactional_ids),
+            if self.cluster { vec![(AclResourceType::Cluster, "*".to_owned())] } else { Vec::new() },
         ];
-        let things = things.concat();
-        if things.is_empty() {
+        let resources = resources.concat();
+        if resources.is_empty() {
             return usage("no resource specified", "for example --topic orders, or --cluster");
         }
-        let rights: Vec<(Right, bool)> = self
+        let permissions: Vec<(AclPermission, bool)> = self
             .allow
             .iter()
             .map(|right| (*right, false))
             .chain(self.deny.iter().map(|right| (*right, true)))
             .collect();
-        if rights.is_empty() {
+        if permissions.is_empty() {
             return usage("no permission specified", "for example --allow read,write");
         }
         let mut rules = Vec::new();
-        for who in &self.principals {
-            for (right, deny) in &rights {
-                for (resource, name) in &things {
+        for principal in &self.principals {
+            for (right, deny) in &permissions {
+                for (resource, name) in &resources {
                     rules.push(pb::Rule {
-                        who: who.clone(),
-                        resource: word(*resource),
+                        who: principal.clone(),
+                        resource: value_name(*resource),
                         name: name.clone(),
                         prefix: self.prefix && name != "*",
-                        right: word(*right),
+                        right: value_name(*right),
                         deny: *deny,
                         host: self.host.clone().unwrap_or_default(),
                         ..pb::Rule::default()
@@ -171,13 +183,13 @@ impl Rules {
 }
 
 /// Formats an ACL as a sentence.
-fn told(rule: &pb::Rule) -> String {
+fn describe_acl(rule: &pb::Rule) -> String {
     let verb = if rule.deny { "denied" } else { "allowed" };
-    let host = text(&rule.host).map(|host| format!(" from {host}")).unwrap_or_default();
-    format!("{} is {verb} to {} {} {}{host}", rule.who, rule.right, rule.resource, name(rule))
+    let host = non_empty(&rule.host).map(|host| format!(" from {host}")).unwrap_or_default();
+    format!("{} is {verb} to {} {} {}{host}", rule.who, rule.right, rule.resource, resource_pattern(rule))
 }
 
-fn name(rule: &pb::Rule) -> String {
+fn resource_pattern(rule: &pb::Rule) -> String {
     format!("{}{}", rule.name, if rule.prefix { "…" } else { "" })
 }
 
@@ -186,44 +198,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_the_command_that_allows_it_and_a_user_who_is_not_there() {
-        let asked = pb::CheckRightRequest {
+    fn denial_notes_report_unknown_user_and_suggest_grant_command() {
+        let request = pb::CheckRightRequest {
             user: "bob".into(),
             right: "read".into(),
             resource: "topic".into(),
             name: "orders".into(),
         };
-        let mut found = pb::CheckRightResponse { unknown_user: true, ..Default::default() };
-        let told = notes(&asked, &found);
+        let mut response = pb::CheckRightResponse { unknown_user: true, ..Default::default() };
+        let notes = check_notes(&request, &response);
         assert!(
-            told[0].contains("no user \"bob\"") && told[0].ends_with("altair-cli user create bob"),
-            "{told:?}"
+            notes[0].contains("no user \"bob\"") && notes[0].ends_with("altair-cli user create bob"),
+            "{notes:?}"
         );
-        assert_eq!(told[1], "to allow it: altair-cli acl add --principal bob --allow read --topic orders");
-        (found.unknown_user, found.rule) = (false, Some(pb::Rule { deny: true, ..Default::default() }));
-        assert!(notes(&asked, &found)[0].ends_with("altair-cli acl list --principal bob"));
-        found.allowed = true;
-        assert!(notes(&asked, &found).is_empty());
+        assert_eq!(notes[1], "to allow it: altair-cli acl add --principal bob --allow read --topic orders");
+        (response.unknown_user, response.rule) = (false, Some(pb::Rule { deny: true, ..Default::default() }));
+        assert!(check_notes(&request, &response)[0].ends_with("altair-cli acl list --principal bob"));
+        response.allowed = true;
+        assert!(check_notes(&request, &response).is_empty());
     }
 
     #[test]
-    fn flags_make_a_rule_for_each_combination_and_say_what_is_missing() {
-        let mut flags = Rules {
+    fn flags_expand_to_one_acl_per_combination_and_reject_missing_parts() {
+        let mut flags = AclFlags {
             principals: vec!["alice".into(), "role:ops".into()],
-            allow: vec![Right::Read, Right::Write],
+            allow: vec![AclPermission::Read, AclPermission::Write],
             topics: vec!["shop.".into(), "*".into()],
             prefix: true,
-            ..Rules::default()
+            ..AclFlags::default()
         };
-        let rules = flags.all().unwrap();
+        let rules = flags.to_acls().unwrap();
         assert_eq!(rules.len(), 8);
-        assert_eq!(told(&rules[0]), "alice is allowed to read topic shop.…");
+        assert_eq!(describe_acl(&rules[0]), "alice is allowed to read topic shop.…");
         assert!(!rules[1].prefix, "* is never a prefix");
         flags.topics.clear();
-        assert!(flags.all().is_err());
+        assert!(flags.to_acls().is_err());
         flags.cluster = true;
-        assert_eq!(flags.all().unwrap()[0].name, "*");
+        assert_eq!(flags.to_acls().unwrap()[0].name, "*");
         flags.allow.clear();
-        assert!(flags.all().is_err());
+        assert!(flags.to_acls().is_err());
     }
 }

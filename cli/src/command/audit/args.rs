@@ -24,10 +24,10 @@ pub(crate) enum Audit {
         altair-cli audit search --operation delete_topic --name orders -o json")]
     Search {
         /// Only entries at or after this time, such as -1d or 2026-12-01T08:00Z
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
         since: Option<Place>,
         #[command(flatten)]
-        wanted: Wanted,
+        wanted: AuditFilter,
         /// Maximum number of entries to show; the newest are kept
         #[arg(short = 'n', long, default_value_t = 1_000)]
         count: usize,
@@ -36,7 +36,7 @@ pub(crate) enum Audit {
 
 /// Filters for audit log entries.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Wanted {
+pub(crate) struct AuditFilter {
     /// Only entries for this user
     #[arg(long, value_name = "NAME")]
     pub(crate) principal: Option<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Wanted {
     pub(crate) host: Option<String>,
     /// Only entries with this outcome
     #[arg(long, value_enum)]
-    pub(crate) outcome: Option<Outcome>,
+    pub(crate) outcome: Option<AuditOutcome>,
     /// Only entries that contain this text
     #[arg(long)]
     pub(crate) text: Option<String>,
@@ -60,7 +60,7 @@ pub(crate) struct Wanted {
 
 /// The outcome of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Outcome {
+pub(crate) enum AuditOutcome {
     /// The operation succeeded
     Done,
     /// The operation was denied

@@ -14,25 +14,25 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::topic_name::AUDIT;
 
-use self::args::{Audit, Wanted};
-use super::shown::text;
+use self::args::{Audit, AuditFilter};
+use super::shown::non_empty;
 use crate::brokers_time;
 use crate::context::Context;
-use crate::convert::word;
+use crate::convert::value_name;
 use crate::exit::Failure;
 use crate::interrupt::Interrupts;
-use crate::output::{Format, Row, View, first_of, kind, most};
+use crate::output::{OutputFormat, Row, View, display_limit, join_truncated, kind};
 use crate::terminal;
 use crate::visible;
 
 /// Maximum time that one poll waits for records.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of resource names shown in a table row.
-const NAMES_SHOWN: usize = 3;
+const MAX_NAMES_SHOWN: usize = 3;
 
 kind! {
     ENTRIES = "entries" [
-        time_ms "TIME" Time, user "USER" Dash, host "FROM" Dash, operation "OPERATION" Dash, "NAME", "OUTCOME",
+        time_ms "TIME" Time, user "USER" TextOrDash, host "FROM" TextOrDash, operation "OPERATION" TextOrDash, "NAME", "OUTCOME",
         "BEFORE" + wide, "AFTER" + wide
     ]
     time_ms: "number", "time of the event in milliseconds since the Unix epoch";
@@ -51,12 +51,12 @@ kind! {
 }
 
 pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure> {
-    context.out.explained(&ENTRIES)?;
+    context.out.exit_if_field_help(&ENTRIES)?;
     let client = context.client()?;
-    let mut reader = Reader::open(context, &client).await?;
+    let mut reader = AuditLogReader::open(context, &client).await?;
     match command {
         Audit::Tail { count, follow } => {
-            let end = reader.find(Position::Latest).await?;
+            let end = reader.find_offset(Position::Latest).await?;
             reader.seek(end.saturating_sub(count))?;
             let entries = reader.read(end, usize::MAX, |_| true).await?;
             if !follow {
@@ -65,23 +65,23 @@ pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure
             entries.into_iter().try_for_each(|entry| print(context, entry))?;
             reader.follow().await
         }
-        Audit::Search { since, wanted, count } => {
-            let since = brokers_time::of(&client, since).await?;
+        Audit::Search { since, wanted: filter, count } => {
+            let since = brokers_time::resolve(&client, since).await?;
             let from = since.map_or(Position::Earliest, Position::Timestamp);
-            let (from, end) = (reader.find(from).await?, reader.find(Position::Latest).await?);
+            let (from, end) = (reader.find_offset(from).await?, reader.find_offset(Position::Latest).await?);
             reader.seek(from)?;
-            show(context, reader.read(end, count, |entry| wanted.holds(entry)).await?)
+            show(context, reader.read(end, count, |entry| filter.matches(entry)).await?)
         }
     }
 }
 
 /// Reads the audit log, which is stored in a single-partition topic.
-struct Reader<'a> {
+struct AuditLogReader<'a> {
     context: &'a Context,
     consumer: Consumer,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> AuditLogReader<'a> {
     async fn open(context: &'a Context, client: &Client) -> Result<Self, Failure> {
         let mut consumer = client.consumer(ConsumerConfig::default())?;
         let assigned = consumer.assign([(AUDIT, 0)]).await;
@@ -99,12 +99,13 @@ impl<'a> Reader<'a> {
         Ok(Self { context, consumer })
     }
 
-    fn at() -> TopicPartition {
+    fn topic_partition() -> TopicPartition {
         TopicPartition { topic: AUDIT.to_owned(), partition: PartitionIndex(0) }
     }
 
-    async fn find(&self, position: Position) -> Result<u64, Failure> {
-        let found = self.consumer.find_offsets(&[Self::at()], position, self.context.timeout()).await;
+    async fn find_offset(&self, position: Position) -> Result<u64, Failure> {
+        let found =
+            self.consumer.find_offsets(&[Self::topic_partition()], position, self.context.timeout()).await;
         let (_, offset) = found
             .into_iter()
             .next()
@@ -120,16 +121,16 @@ impl<'a> Reader<'a> {
     async fn read(
         &mut self,
         end: u64,
-        most: usize,
-        wanted: impl Fn(&Value) -> bool,
+        limit: usize,
+        filter: impl Fn(&Value) -> bool,
     ) -> Result<VecDeque<Value>, Failure> {
-        let (mut found, mut last_progress) = (VecDeque::new(), Instant::now());
+        let (mut entries, mut last_progress) = (VecDeque::new(), Instant::now());
         loop {
             let position = self.consumer.positions().into_iter().find_map(|(_, position)| position);
             if position.is_none_or(|position| position >= end) {
-                return Ok(found);
+                return Ok(entries);
             }
-            let records = self.consumer.poll(POLL).await?;
+            let records = self.consumer.poll(POLL_TIMEOUT).await?;
             if !records.is_empty() {
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > self.context.timeout() {
@@ -138,12 +139,12 @@ impl<'a> Reader<'a> {
                     "timed out before reaching the end of the audit log",
                 ));
             }
-            for entry in records.iter().filter(|record| record.offset < end).filter_map(entry) {
-                if wanted(&entry) {
-                    found.push_back(entry);
+            for entry in records.iter().filter(|record| record.offset < end).filter_map(parse_entry) {
+                if filter(&entry) {
+                    entries.push_back(entry);
                 }
-                if found.len() > most {
-                    found.pop_front();
+                if entries.len() > limit {
+                    entries.pop_front();
                 }
             }
         }
@@ -153,75 +154,79 @@ impl<'a> Reader<'a> {
         let mut interrupts = Interrupts::listen()?;
         loop {
             let records = tokio::select! {
-                records = self.consumer.poll(POLL) => records?,
+                records = self.consumer.poll(POLL_TIMEOUT) => records?,
                 () = interrupts.next() => return Ok(()),
-                () = terminal::abandoned() => return Err(Failure::BrokenPipe),
+                () = terminal::stdout_closed() => return Err(Failure::BrokenPipe),
             };
-            records.iter().filter_map(entry).try_for_each(|entry| print(self.context, entry))?;
+            records.iter().filter_map(parse_entry).try_for_each(|entry| print(self.context, entry))?;
         }
     }
 }
 
-fn entry(record: &ConsumedRecord) -> Option<Value> {
+fn parse_entry(record: &ConsumedRecord) -> Option<Value> {
     serde_json::from_slice(record.value.as_deref()?).ok()
 }
 
-impl Wanted {
-    fn holds(&self, entry: &Value) -> bool {
-        let is = |field: &str, wanted: &Option<String>| {
-            wanted.as_ref().is_none_or(|wanted| entry[field].as_str() == Some(wanted))
+impl AuditFilter {
+    fn matches(&self, entry: &Value) -> bool {
+        let field_matches = |field: &str, expected: &Option<String>| {
+            expected.as_ref().is_none_or(|expected| entry[field].as_str() == Some(expected))
         };
-        let named = |wanted: &String| {
+        let has_name = |expected: &String| {
             let mut names = entry["names"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let own =
-                |name: &str| name == wanted || name.rsplit_once('/').is_some_and(|(_, own)| own == wanted);
-            names.any(own)
+            let name_matches = |name: &str| {
+                name == expected
+                    || name.rsplit_once('/').is_some_and(|(_, unqualified)| unqualified == expected)
+            };
+            names.any(name_matches)
         };
-        is("user", &self.principal)
+        field_matches("user", &self.principal)
             && self
                 .operation
                 .as_ref()
                 .is_none_or(|part| entry["operation"].as_str().unwrap_or_default().contains(part))
-            && is("host", &self.host)
-            && self.name.as_ref().is_none_or(named)
-            && is("outcome", &self.outcome.map(word))
+            && field_matches("host", &self.host)
+            && self.name.as_ref().is_none_or(has_name)
+            && field_matches("outcome", &self.outcome.map(value_name))
             && self.text.as_ref().is_none_or(|text| entry.to_string().contains(text))
     }
 }
 
 fn row(entry: Value) -> Row {
     let names = entry["names"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let names = first_of(&names.map(str::to_owned).collect::<Vec<_>>(), most(NAMES_SHOWN), ",");
-    let names = text(&names).unwrap_or("-").to_owned();
-    let text = |field: &str| entry[field].as_str().and_then(text).unwrap_or("-").to_owned();
+    let names =
+        join_truncated(&names.map(str::to_owned).collect::<Vec<_>>(), display_limit(MAX_NAMES_SHOWN), ",");
+    let names = non_empty(&names).unwrap_or("-").to_owned();
+    let text = |field: &str| entry[field].as_str().and_then(non_empty).unwrap_or("-").to_owned();
     let times = entry["times"].as_u64().map_or_else(String::new, |times| format!(" ({times} times)"));
     let state = |field: &str| match &entry[field] {
         Value::Null => "-".to_owned(),
         value => value.to_string(),
     };
-    let own = [
+    let cell_overrides = [
         ("NAME", names),
         ("OUTCOME", text("outcome") + &times),
         ("BEFORE", state("before")),
         ("AFTER", state("after")),
     ];
     let name = text("operation");
-    Row { name, ..Row::with(&ENTRIES, entry, own) }
+    Row { name, ..Row::from_json_with_cells(&ENTRIES, entry, cell_overrides) }
 }
 
 fn show(context: &Context, entries: VecDeque<Value>) -> Result<(), Failure> {
-    context
-        .out
-        .show(View::list(&ENTRIES, entries.into_iter().map(row).collect()).if_empty("no matching entries"))
+    context.out.show(
+        View::list(&ENTRIES, entries.into_iter().map(row).collect()).note_if_empty("no matching entries"),
+    )
 }
 
 /// Prints one entry on a single line, for `--follow`.
 fn print(context: &Context, entry: Value) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    if context.chosen_format().is_none_or(|format| matches!(format, Format::Table | Format::Wide)) {
+    if context.chosen_format().is_none_or(|format| matches!(format, OutputFormat::Table | OutputFormat::Wide))
+    {
         let cells = row(entry).cells;
-        let shown = cells.get(..6).unwrap_or(&cells);
-        writeln!(out, "{}", visible::line(&shown.join("  ")))?;
+        let visible_cells = cells.get(..6).unwrap_or(&cells);
+        writeln!(out, "{}", visible::escape_line(&visible_cells.join("  ")))?;
     } else {
         writeln!(out, "{entry}")?;
     }
@@ -235,25 +240,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_found_by_each_of_their_fields() {
+    fn filter_matches_on_each_field() {
         let entry = json!({
             "time_ms": 0, "user": "alice", "host": "10.0.0.7", "operation": "put_user", "names": ["user/bob"],
             "outcome": "done", "after": { "roles": ["ops"] }, "times": 3,
         });
-        let holds = |change: fn(&mut Wanted)| {
-            let mut wanted = Wanted::default();
-            change(&mut wanted);
-            wanted.holds(&entry)
+        let matches = |change: fn(&mut AuditFilter)| {
+            let mut filter = AuditFilter::default();
+            change(&mut filter);
+            filter.matches(&entry)
         };
-        assert!(holds(|_| ()) && holds(|wanted| wanted.principal = Some("alice".into())));
-        assert!(holds(|wanted| wanted.name = Some("bob".into())));
-        assert!(holds(|wanted| wanted.name = Some("user/bob".into())));
-        assert!(holds(|wanted| wanted.outcome = Some(args::Outcome::Done)));
-        assert!(holds(|wanted| wanted.text = Some("ops".into())));
-        assert!(!holds(|wanted| wanted.principal = Some("bob".into())));
-        assert!(!holds(|wanted| wanted.name = Some("alice".into())));
-        assert!(!holds(|wanted| wanted.outcome = Some(args::Outcome::Refused)));
-        assert!(!holds(|wanted| wanted.host = Some("10.0.0".into())));
+        assert!(matches(|_| ()) && matches(|filter| filter.principal = Some("alice".into())));
+        assert!(matches(|filter| filter.name = Some("bob".into())));
+        assert!(matches(|filter| filter.name = Some("user/bob".into())));
+        assert!(matches(|filter| filter.outcome = Some(args::AuditOutcome::Done)));
+        assert!(matches(|filter| filter.text = Some("ops".into())));
+        assert!(!matches(|filter| filter.principal = Some("bob".into())));
+        assert!(!matches(|filter| filter.name = Some("alice".into())));
+        assert!(!matches(|filter| filter.outcome = Some(args::AuditOutcome::Refused)));
+        assert!(!matches(|filter| filter.host = Some("10.0.0".into())));
         assert!(row(entry).cells[5].ends_with("(3 times)"));
     }
 }

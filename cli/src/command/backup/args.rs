@@ -1,6 +1,6 @@
 //! Command-line arguments of `backup`.
 
-use backup::Place as Store;
+use backup::BackupLocation as Store;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 use wire::place::Place;
@@ -29,7 +29,7 @@ pub(crate) enum Backup {
         #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
-        endpoint: Endpoint,
+        endpoint: S3EndpointArgs,
     },
     /// Verify a backup by reading all of its files. Lists missing or corrupt files and exits with code 10 if
     /// there are any
@@ -41,7 +41,7 @@ pub(crate) enum Backup {
         #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
-        endpoint: Endpoint,
+        endpoint: S3EndpointArgs,
         /// Do not show a progress bar
         #[arg(long)]
         no_progress: bool,
@@ -59,7 +59,7 @@ pub(crate) enum Backup {
 
 /// The endpoint of an S3-compatible object store other than Amazon S3.
 #[derive(Debug, Args)]
-pub(crate) struct Endpoint {
+pub(crate) struct S3EndpointArgs {
     /// URL of an S3-compatible object store other than Amazon S3 [default: AWS_ENDPOINT_URL_S3]. Credentials
     /// are read from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or obtained for the role
     /// that the AWS_* variables specify. The region is read from AWS_REGION
@@ -75,14 +75,14 @@ pub(crate) struct BackupCreate {
     #[arg(long, value_name = "LOCATION")]
     pub(crate) to: Store,
     #[command(flatten)]
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoint: S3EndpointArgs,
     /// Back up only this topic, or the topics that match a pattern (orders.*, orders.>); can be repeated
     /// [default: all topics]
     #[arg(long = "topic", value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// After the backup, delete restore points older than this, such as 30d, and the files that only they
     /// need [default: keep all]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration_ms)]
     pub(crate) keep: Option<u64>,
     /// Show what would be backed up without writing anything
     #[arg(long)]
@@ -100,7 +100,7 @@ pub(crate) struct BackupRestore {
     #[arg(long, value_name = "LOCATION")]
     pub(crate) from: Store,
     #[command(flatten)]
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoint: S3EndpointArgs,
     /// Restore only this topic; can be repeated [default: all topics]
     #[arg(long = "topic", value_name = "TOPIC")]
     pub(crate) topics: Vec<String>,
@@ -111,7 +111,7 @@ pub(crate) struct BackupRestore {
     #[arg(long, requires = "rename")]
     pub(crate) groups: bool,
     /// Restore the topic as it was at this time (2026-11-20T10:00Z, or -2h for two hours ago) [default: the newest backup]
-    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
+    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
     pub(crate) until: Option<Place>,
     /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

@@ -6,28 +6,28 @@ mod shown;
 
 use std::collections::BTreeSet;
 
-use backup::{Cluster, CreateWish, Progress, RestoreWish};
+use backup::{BackupOptions, ClusterClients, CopyProgress, RestoreOptions};
 
-use self::args::{Backup, BackupCreate, BackupRestore, Endpoint};
-use self::bar::with_bar;
-use crate::advice::word;
+use self::args::{Backup, BackupCreate, BackupRestore, S3EndpointArgs};
+use self::bar::with_progress_bar;
+use crate::advice::shell_quote;
 use crate::brokers_time;
 use crate::context::Context;
-use crate::convert::{counted, size_text};
+use crate::convert::{format_size, pluralize};
 use crate::exit::{Failure, UNHEALTHY};
 use crate::output::View;
 use crate::terminal;
 
-const DRY: &str = "nothing was changed; run again without --dry-run to apply";
+const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
 pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failure> {
     let kind = match &command {
         Backup::Create(_) | Backup::Restore(_) => &shown::TOPICS,
         Backup::List { name: None, .. } => &shown::BACKUPS,
-        Backup::List { .. } => &shown::RUNS,
+        Backup::List { .. } => &shown::RESTORE_POINTS,
         Backup::Verify { .. } => &shown::FAULTS,
     };
-    context.out.explained(kind)?;
+    context.out.exit_if_field_help(kind)?;
     match command {
         Backup::Create(args) => create(context, args).await,
         Backup::List { name, from, endpoint } => list(context, name, (from, endpoint)).await,
@@ -38,38 +38,46 @@ pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failur
     }
 }
 
-fn connect(context: &Context) -> Result<Cluster, Failure> {
-    Ok(Cluster::connect(context.config()?, context.timeout())?)
+fn connect(context: &Context) -> Result<ClusterClients, Failure> {
+    Ok(ClusterClients::connect(context.config()?, context.timeout())?)
 }
 
 async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     let endpoint = args.endpoint.endpoint;
     let (cluster, store) = (connect(context)?, args.to.open(endpoint.as_deref(), context.timeout())?);
-    let progress = Progress::default();
-    let wish = CreateWish { name: args.name, topics: args.topics, keep_ms: args.keep, dry_run: args.dry_run };
-    let work = backup::create(&cluster, store.as_ref(), &wish, &progress);
-    let created = with_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
-    let run = &created.kept.run;
+    let progress = CopyProgress::default();
+    let options = BackupOptions {
+        name: args.name,
+        topics: args.topics,
+        retention_ms: args.keep,
+        dry_run: args.dry_run,
+    };
+    let work = backup::create(&cluster, store.as_ref(), &options, &progress);
+    let created = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
+    let run = &created.stored.run;
     let rows = run.topics.iter().map(|topic| shown::topic(&topic.name, topic, run.moment_ms)).collect();
     let mut view = View::list(&shown::TOPICS, rows);
     terminal::warn(&run.warnings);
     if args.dry_run {
-        let records = counted(progress.wanted(), "record");
-        return context.out.show(view.note(format!("{records} would be copied")).note(DRY));
+        let records = pluralize(progress.total_records(), "record");
+        return context.out.show(view.note(format!("{records} would be copied")).note(DRY_RUN_NOTE));
     }
     view = view.note(format!(
         "copied {}, {}",
-        counted(progress.records(), "record"),
-        size_text(progress.bytes())
+        pluralize(progress.records(), "record"),
+        format_size(progress.bytes())
     ));
-    if created.removed > 0 {
-        let removed = u64::try_from(created.removed).unwrap_or(u64::MAX);
+    if created.pruned_runs > 0 {
+        let removed = u64::try_from(created.pruned_runs).unwrap_or(u64::MAX);
         view = view
-            .note(format!("removed {} outside the --keep period", counted(removed, "older restore point")));
+            .note(format!("removed {} outside the --keep period", pluralize(removed, "older restore point")));
     }
-    let mut next =
-        format!("altair-cli backup verify {} --from {}", wish.name, word(&store.place()).unwrap_or_default());
-    if let Some(endpoint) = endpoint.as_deref().and_then(word) {
+    let mut next = format!(
+        "altair-cli backup verify {} --from {}",
+        options.name,
+        shell_quote(&store.location()).unwrap_or_default()
+    );
+    if let Some(endpoint) = endpoint.as_deref().and_then(shell_quote) {
         next += &format!(" --endpoint {endpoint}");
     }
     context.out.show(view.note(format!("next: {next}")))
@@ -78,48 +86,48 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
 async fn list(
     context: &Context,
     name: Option<String>,
-    (from, endpoint): (backup::Place, Endpoint),
+    (from, endpoint): (backup::BackupLocation, S3EndpointArgs),
 ) -> Result<(), Failure> {
     let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
-        let listed = backup::list(store.as_ref()).await?;
+        let listed = backup::list_backups(store.as_ref()).await?;
         return context.out.show(View::list(&shown::BACKUPS, listed.iter().map(shown::backup).collect()));
     };
-    let runs = backup::runs(store.as_ref(), &name).await?;
-    let rows = runs.iter().map(|kept| shown::run(&name, &kept.run)).collect();
-    context.out.show(View::list(&shown::RUNS, rows))
+    let runs = backup::list_runs(store.as_ref(), &name).await?;
+    let rows = runs.iter().map(|stored_run| shown::run(&name, &stored_run.run)).collect();
+    context.out.show(View::list(&shown::RESTORE_POINTS, rows))
 }
 
 async fn verify(
     context: &Context,
     name: &str,
-    (from, endpoint): (backup::Place, Endpoint),
-    shows_bar: bool,
+    (from, endpoint): (backup::BackupLocation, S3EndpointArgs),
+    show_progress: bool,
 ) -> Result<(), Failure> {
     let (store, progress) =
-        (from.open(endpoint.endpoint.as_deref(), context.timeout())?, Progress::default());
+        (from.open(endpoint.endpoint.as_deref(), context.timeout())?, CopyProgress::default());
     let work = backup::verify(store.as_ref(), name, &progress);
-    let verified = with_bar(context, &progress, shows_bar, work).await?;
-    let read = format!(
+    let verified = with_progress_bar(context, &progress, show_progress, work).await?;
+    let summary = format!(
         "read {} in {}, {}",
-        counted(u64::try_from(verified.runs).unwrap_or(u64::MAX), "restore point"),
-        counted(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
-        size_text(verified.bytes)
+        pluralize(u64::try_from(verified.runs).unwrap_or(u64::MAX), "restore point"),
+        pluralize(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
+        format_size(verified.bytes)
     );
     let view = View::list(&shown::FAULTS, verified.faults.iter().map(shown::fault).collect());
     if verified.faults.is_empty() {
-        return context.out.show(view.detail(format!("backup {name} is intact")).note(read));
+        return context.out.show(view.detail(format!("backup {name} is intact")).note(summary));
     }
-    context.out.show(view.note(read).note("missing or corrupt files cannot be restored"))?;
-    Err(Failure::Told(UNHEALTHY))
+    context.out.show(view.note(summary).note("missing or corrupt files cannot be restored"))?;
+    Err(Failure::Reported(UNHEALTHY))
 }
 
 async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> {
     let (cluster, store) =
         (connect(context)?, args.from.open(args.endpoint.endpoint.as_deref(), context.timeout())?);
-    let progress = Progress::default();
-    let until_ms = brokers_time::of(&cluster.client, args.until).await?;
-    let wish = RestoreWish {
+    let progress = CopyProgress::default();
+    let until_ms = brokers_time::resolve(&cluster.client, args.until).await?;
+    let options = RestoreOptions {
         name: args.name,
         topics: args.topics,
         rename: args.rename,
@@ -128,14 +136,14 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
         replication_factor: args.rf,
         dry_run: args.dry_run,
     };
-    let work = backup::restore(&cluster, store.as_ref(), &wish, &progress);
-    let restored = with_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
-    let rows = restored.iter().map(|topic| shown::topic(&topic.name, &topic.from, topic.moment_ms)).collect();
+    let work = backup::restore(&cluster, store.as_ref(), &options, &progress);
+    let restored = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
+    let rows = restored.iter().map(|topic| shown::topic(&topic.name, &topic.source, topic.time_ms)).collect();
     let mut view = View::list(&shown::TOPICS, rows);
     let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
     terminal::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {
         view = view.note(note.clone());
     }
-    context.out.show(view.note_if(args.dry_run, DRY))
+    context.out.show(view.note_if(args.dry_run, DRY_RUN_NOTE))
 }

@@ -1,6 +1,6 @@
 //! Table and JSON output for backups.
 
-use backup::{Fault, Listed, Run, TopicCopy};
+use backup::{BackupSummary, FileFault, RunManifest, TopicBackup};
 
 use crate::output::kind;
 
@@ -8,7 +8,7 @@ kind! {
     pub(super) TOPICS = "topics" [
         name "TOPIC", partition_count "PARTITIONS" Number, records "RECORDS" Count, size_bytes "SIZE" Size,
         moment_ms "AS OF" Time
-    ] topic(name: &str, copy: &TopicCopy, moment_ms: i64)
+    ] topic(name: &str, copy: &TopicBackup, moment_ms: i64)
     name: "string", "topic name; for a restore, the name of the restored topic" = name;
     topic_id: "string", "ID of the source topic" = copy.id;
     partition_count: "number", "number of partitions" = copy.partitions.len();
@@ -21,25 +21,25 @@ kind! {
     pub(super) BACKUPS = "backups" [
         name "BACKUP", moments "RESTORE POINTS" Number, first_ms "FIRST" Time, last_ms "LAST" Time, size_bytes "SIZE" Size,
         topics "TOPICS" List
-    ] backup(listed: &Listed)
+    ] backup(listed: &BackupSummary)
     name: "string", "name of the backup" = listed.name;
     moments: "number", "number of restore points" = listed.runs;
     first_ms: "number", "oldest restore point in milliseconds since the Unix epoch" = listed.first_ms;
     last_ms: "number", "newest restore point in milliseconds since the Unix epoch" = listed.last.moment_ms;
-    size_bytes: "number", "total size of the files of the newest restore point" = bytes(&listed.last);
-    topics: "array of string", "topics in the newest restore point" = names(&listed.last);
+    size_bytes: "number", "total size of the files of the newest restore point" = total_bytes(&listed.last);
+    topics: "array of string", "topics in the newest restore point" = topic_names(&listed.last);
 }
 
 kind! {
-    pub(super) RUNS = "moments" [
+    pub(super) RESTORE_POINTS = "moments" [
         moment_ms "RESTORE POINT" Time, records "RECORDS" Count, size_bytes "SIZE" Size, topics "TOPICS" List,
         groups "GROUPS" List + wide, queues "QUEUES" List + wide, cluster "CLUSTER" + wide
-    ] run(backup: &str, run: &Run)
+    ] run(backup: &str, run: &RunManifest)
     backup: "string", "name of the backup" = backup;
     moment_ms: "number", "time of the restore point in milliseconds since the Unix epoch" = run.moment_ms;
-    records: "number", "number of records in the restore point" = run.topics.iter().map(TopicCopy::records).sum::<u64>();
-    size_bytes: "number", "total size of the restore point's files; restore points share files" = bytes(run);
-    topics: "array of string", "topics in the restore point" = names(run);
+    records: "number", "number of records in the restore point" = run.topics.iter().map(TopicBackup::records).sum::<u64>();
+    size_bytes: "number", "total size of the restore point's files; restore points share files" = total_bytes(run);
+    topics: "array of string", "topics in the restore point" = topic_names(run);
     groups: "array of string", "consumer groups whose offsets are included"
         = run.groups.iter().map(|group| &group.name).collect::<Vec<_>>();
     queues: "array of string", "queues and subscriptions that are included"
@@ -47,16 +47,16 @@ kind! {
     cluster: "string", "name of the source cluster" = run.cluster_name;
 }
 
-fn names(run: &Run) -> Vec<&String> {
+fn topic_names(run: &RunManifest) -> Vec<&String> {
     run.topics.iter().map(|topic| &topic.name).collect()
 }
 
-fn bytes(run: &Run) -> u64 {
-    run.topics.iter().map(TopicCopy::bytes).sum()
+fn total_bytes(run: &RunManifest) -> u64 {
+    run.topics.iter().map(TopicBackup::bytes).sum()
 }
 
 kind! {
-    pub(super) FAULTS = "faults" [file "FILE", reason "PROBLEM"] fault(fault: &Fault)
+    pub(super) FAULTS = "faults" [file "FILE", reason "PROBLEM"] fault(fault: &FileFault)
     file: "string", "path of the missing or corrupt file, relative to the backup location" = fault.file;
     reason: "string", "description of the problem" = fault.reason;
 }

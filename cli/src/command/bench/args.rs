@@ -40,7 +40,7 @@ pub(crate) enum Scenario {
 /// Flags that select or create the benchmark topic.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Topic")]
-pub(crate) struct Target {
+pub(crate) struct BenchTopicArgs {
     /// Use this existing topic, and do not delete it [default: a new topic that is deleted at the end]
     #[arg(long, value_name = "NAME")]
     pub(crate) topic: Option<String>,
@@ -63,15 +63,15 @@ pub(crate) struct Target {
 /// Producer settings for a benchmark.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Records")]
-pub(crate) struct Writing {
+pub(crate) struct BenchProducerArgs {
     /// Size of the value of each record
-    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = convert::size)]
+    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = convert::parse_size)]
     pub(crate) record_size: u64,
     /// Size of a full batch
-    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = convert::size)]
+    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = convert::parse_size)]
     pub(crate) batch_size: u64,
     /// How long a batch waits for more records
-    #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = convert::parse_duration)]
     pub(crate) linger: Duration,
     /// Maximum number of unacknowledged batches per partition
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=16))]
@@ -91,12 +91,12 @@ pub(crate) struct Writing {
 /// Flags that control the measurement period.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Measurement")]
-pub(crate) struct Span {
+pub(crate) struct MeasurementArgs {
     /// How long to measure
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::parse_duration)]
     pub(crate) duration: Duration,
     /// How long to run before measuring
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = convert::parse_duration)]
     pub(crate) warmup: Duration,
     /// Do not show progress
     #[arg(long)]
@@ -107,11 +107,11 @@ pub(crate) struct Span {
 #[derive(Debug, Args)]
 pub(crate) struct ProduceBench {
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: Writing,
+    pub(crate) writing: BenchProducerArgs,
     #[command(flatten)]
-    pub(crate) span: Span,
+    pub(crate) span: MeasurementArgs,
     /// Total records per second across all producers. Latency is then measured from each record's scheduled
     /// send time, so it includes time spent waiting during a stall [default: as fast as possible]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
@@ -125,14 +125,14 @@ pub(crate) struct ProduceBench {
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeBench {
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: Writing,
+    pub(crate) writing: BenchProducerArgs,
     /// How much data to write to the new topic before reading it
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = convert::size)]
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = convert::parse_size)]
     pub(crate) preload: u64,
     /// Stop after this time, even if unread records remain
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = convert::parse_duration)]
     pub(crate) duration: Duration,
     /// Do not show progress
     #[arg(long)]
@@ -143,11 +143,11 @@ pub(crate) struct ConsumeBench {
 #[derive(Debug, Args)]
 pub(crate) struct E2eBench {
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: Writing,
+    pub(crate) writing: BenchProducerArgs,
     #[command(flatten)]
-    pub(crate) span: Span,
+    pub(crate) span: MeasurementArgs,
     /// Records per second; 0 means as fast as possible, in which case latency is mostly queueing time in the
     /// producer
     #[arg(long, value_name = "N", default_value_t = 1_000)]

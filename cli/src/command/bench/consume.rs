@@ -8,56 +8,56 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::ConsumeBench;
-use super::load::{Course, Load, Until, producer_config, send};
-use super::measure::{Meter, Tally, Window};
-use super::process::Spent;
+use super::load::{RunParams, StopCondition, Workload, producer_config, send};
+use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
+use super::process::CpuSnapshot;
 use super::report::Result as BenchResult;
-use super::topic::Stage;
+use super::topic::BenchTopic;
 use crate::context::Context;
 use crate::exit::Failure;
 
 /// Maximum time for writing the records that the benchmark then reads.
-const PRELOAD_WITHIN: Duration = Duration::from_secs(600);
+const PRELOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum time that one poll waits for records.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of records per poll.
-const POLL_RECORDS: u32 = 10_000;
+const MAX_POLL_RECORDS: u32 = 10_000;
 
 pub(super) async fn measure(
     context: &Context,
     args: &ConsumeBench,
-    stage: Stage,
+    topic: BenchTopic,
 ) -> Result<BenchResult, Failure> {
-    let meter = Meter::new(context, args.no_progress);
-    if stage.own {
-        meter.over("preloading records", preload(context, args, &stage, &meter)).await?;
+    let meter = ProgressMeter::new(context, args.no_progress);
+    if topic.is_temporary {
+        meter.show_during("preloading records", preload(context, args, &topic, &meter)).await?;
     }
-    let client = context.patient_client()?;
-    let consumer =
-        client.consumer(ConsumerConfig { max_poll_records: POLL_RECORDS, ..ConsumerConfig::default() })?;
-    let meter = Meter::new(context, args.no_progress);
-    let before = Spent::now();
-    let work = read(&client, consumer, &stage, args.duration, &meter);
-    let (tally, seconds) = meter.over("consume", work).await?;
-    let cost = before.cost();
-    let settings = stage.own.then(|| args.writing.clone());
+    let client = context.streaming_client()?;
+    let consumer = client
+        .consumer(ConsumerConfig { max_poll_records: MAX_POLL_RECORDS, ..ConsumerConfig::default() })?;
+    let meter = ProgressMeter::new(context, args.no_progress);
+    let before = CpuSnapshot::now();
+    let work = read(&client, consumer, &topic, args.duration, &meter);
+    let (stats, seconds) = meter.show_during("consume", work).await?;
+    let usage = before.usage_since();
+    let settings = topic.is_temporary.then(|| args.writing.clone());
     let (bench, arrived, corrected) = ("consume", None, false);
-    Ok(BenchResult { bench, stage, settings, seconds, tally, arrived, corrected, cost })
+    Ok(BenchResult { bench, topic, settings, seconds, stats, arrived, corrected, usage })
 }
 
 async fn preload(
     context: &Context,
     args: &ConsumeBench,
-    stage: &Stage,
-    meter: &Meter,
+    topic: &BenchTopic,
+    meter: &ProgressMeter,
 ) -> Result<(), Failure> {
-    let load = Load::new(&stage.name, stage.partitions, &args.writing, 0)?;
-    let producer = context.patient_client()?.producer(producer_config(&args.writing))?;
-    let window = Window::after(Duration::ZERO, PRELOAD_WITHIN);
-    let course = Course { window, until: Until::Bytes(args.preload), meter };
-    let tally = send(&producer, &load, course).await?;
-    if tally.failed + tally.unknown > 0 {
-        let lost = tally.failed + tally.unknown;
+    let load = Workload::new(&topic.name, topic.partitions, &args.writing, 0)?;
+    let producer = context.streaming_client()?.producer(producer_config(&args.writing))?;
+    let window = MeasurementWindow::after(Duration::ZERO, PRELOAD_TIMEOUT);
+    let run = RunParams { window, until: StopCondition::Bytes(args.preload), meter };
+    let stats = send(&producer, &load, run).await?;
+    if stats.failed + stats.unknown > 0 {
+        let lost = stats.failed + stats.unknown;
         return Err(Failure::new(
             ErrorCode::DeliveryExpired,
             format!("failed to write {lost} of the preload records"),
@@ -71,37 +71,37 @@ async fn preload(
 async fn read(
     client: &Client,
     mut consumer: Consumer,
-    stage: &Stage,
-    at_most: Duration,
-    meter: &Meter,
-) -> Result<(Tally, f64), Failure> {
-    let all: Vec<TopicPartition> = (0..client.partitions(&stage.name).await?)
-        .map(|partition| TopicPartition { topic: stage.name.clone(), partition: partition.into() })
+    topic: &BenchTopic,
+    max_duration: Duration,
+    meter: &ProgressMeter,
+) -> Result<(RecordStats, f64), Failure> {
+    let partitions: Vec<TopicPartition> = (0..client.partitions(&topic.name).await?)
+        .map(|partition| TopicPartition { topic: topic.name.clone(), partition: partition.into() })
         .collect();
-    let ends = consumer.end_offsets(&all).await?;
-    let begins = consumer.beginning_offsets(&all).await?;
+    let end_offsets = consumer.end_offsets(&partitions).await?;
+    let start_offsets = consumer.beginning_offsets(&partitions).await?;
     // End offsets of the partitions that still have unread records. Offset gaps, as in a compacted log, are
     // assumed not to occur.
-    let mut left: BTreeMap<u32, u64> = ends
+    let mut remaining: BTreeMap<u32, u64> = end_offsets
         .iter()
-        .filter(|(partition, end)| **end > begins.get(partition).copied().unwrap_or(0))
+        .filter(|(partition, end)| **end > start_offsets.get(partition).copied().unwrap_or(0))
         .map(|(partition, end)| (partition.partition.0, *end))
         .collect();
-    consumer.assign_topic(&stage.name).await?;
-    let (begun, mut tally) = (Instant::now(), Tally::default());
-    while !left.is_empty() && begun.elapsed() < at_most {
+    consumer.assign_topic(&topic.name).await?;
+    let (started_at, mut stats) = (Instant::now(), RecordStats::default());
+    while !remaining.is_empty() && started_at.elapsed() < max_duration {
         let (mut records, mut bytes) = (0, 0);
-        for record in consumer.poll(POLL).await? {
+        for record in consumer.poll(POLL_TIMEOUT).await? {
             records += 1;
             bytes += (record.value.as_ref().map_or(0, bytes::Bytes::len)
                 + record.key.as_ref().map_or(0, bytes::Bytes::len)) as u64;
-            if left.get(&record.partition).is_some_and(|end| record.offset + 1 >= *end) {
-                left.remove(&record.partition);
+            if remaining.get(&record.partition).is_some_and(|end| record.offset + 1 >= *end) {
+                remaining.remove(&record.partition);
             }
         }
-        tally.records += records;
-        tally.bytes += bytes;
+        stats.records += records;
+        stats.bytes += bytes;
         meter.count(records, bytes);
     }
-    Ok((tally, begun.elapsed().as_secs_f64()))
+    Ok((stats, started_at.elapsed().as_secs_f64()))
 }

@@ -9,73 +9,73 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::E2eBench;
-use super::load::{Course, Load, Stamp, Until, producer_config, send};
-use super::measure::{Arrivals, Meter, Tally, Window};
-use super::produce::cost_of;
+use super::load::{LatencyStamp, RunParams, StopCondition, Workload, producer_config, send};
+use super::measure::{ArrivalStats, MeasurementWindow, ProgressMeter, RecordStats};
+use super::produce::measure_usage;
 use super::report::Result as BenchResult;
-use super::topic::Stage;
+use super::topic::BenchTopic;
 use crate::context::Context;
 use crate::exit::Failure;
 
 /// Maximum time to wait for the last records to arrive.
-const ARRIVE_WITHIN: Duration = Duration::from_secs(30);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time that one poll waits for records.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) async fn measure(
     context: &Context,
     args: &E2eBench,
-    stage: Stage,
+    topic: BenchTopic,
 ) -> Result<BenchResult, Failure> {
-    let writing = super::args::Writing { producers: 1, ..args.writing.clone() };
-    let load = Load::new(&stage.name, stage.partitions, &writing, args.rate)?;
-    let client = context.patient_client()?;
-    let consumer = tail(&client, &stage).await?;
-    let producer = context.patient_client()?.producer(producer_config(&writing))?;
-    let meter = Meter::new(context, args.span.no_progress);
-    let stamp = Stamp::now();
-    let load = load.stamped(stamp);
-    let window = Window::after(args.span.warmup, args.span.duration);
-    let course = Course { window, until: Until::WindowEnds, meter: &meter };
-    let (expect, expected) = watch::channel(None);
+    let producer_args = super::args::BenchProducerArgs { producers: 1, ..args.writing.clone() };
+    let load = Workload::new(&topic.name, topic.partitions, &producer_args, args.rate)?;
+    let client = context.streaming_client()?;
+    let consumer = consumer_at_end(&client, &topic).await?;
+    let producer = context.streaming_client()?.producer(producer_config(&producer_args))?;
+    let meter = ProgressMeter::new(context, args.span.no_progress);
+    let stamp = LatencyStamp::now();
+    let load = load.with_stamp(stamp);
+    let window = MeasurementWindow::after(args.span.warmup, args.span.duration);
+    let run = RunParams { window, until: StopCondition::WindowEnds, meter: &meter };
+    let (expected_tx, expected) = watch::channel(None);
     let sending = async {
-        let tally = send(&producer, &load, course).await?;
-        expect.send_replace(Some(tally.times.count()));
-        Ok::<Tally, Failure>(tally)
+        let stats = send(&producer, &load, run).await?;
+        expected_tx.send_replace(Some(stats.latencies.count()));
+        Ok::<RecordStats, Failure>(stats)
     };
     let work = async {
         let both = async { tokio::try_join!(sending, read(consumer, stamp, window, expected)) };
-        let (both, cost) = tokio::join!(both, cost_of(window));
-        both.map(|(acked, arrived)| (acked, arrived, cost))
+        let (both, usage) = tokio::join!(both, measure_usage(window));
+        both.map(|(acked, arrived)| (acked, arrived, usage))
     };
-    let (tally, arrived, cost) = meter.over("end to end", Box::pin(work)).await?;
+    let (stats, arrived, usage) = meter.show_during("end to end", Box::pin(work)).await?;
     Ok(BenchResult {
         bench: "e2e",
-        stage,
-        settings: Some(writing),
+        topic,
+        settings: Some(producer_args),
         seconds: window.seconds(),
-        tally,
+        stats,
         arrived: Some(arrived),
         corrected: args.rate > 0,
-        cost,
+        usage,
     })
 }
 
 /// Creates a consumer positioned at the end of every partition.
-async fn tail(client: &Client, stage: &Stage) -> Result<Consumer, Failure> {
+async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer, Failure> {
     let mut consumer = client.consumer(ConsumerConfig::default())?;
-    consumer.assign_topic(&stage.name).await?;
+    consumer.assign_topic(&topic.name).await?;
     consumer.seek_all(Position::Latest);
     // Positions are resolved lazily by a broker. Wait for them, or records sent in the meantime would be
     // missed.
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while consumer.positions().values().any(Option::is_none) {
-        if begun.elapsed() >= ARRIVE_WITHIN {
+        if started_at.elapsed() >= ARRIVAL_TIMEOUT {
             let message =
-                format!("failed to fetch the end offsets of {} within {ARRIVE_WITHIN:?}", stage.name);
+                format!("failed to fetch the end offsets of {} within {ARRIVAL_TIMEOUT:?}", topic.name);
             return Err(Failure::new(ErrorCode::Timeout, message));
         }
-        consumer.poll(POLL).await?;
+        consumer.poll(POLL_TIMEOUT).await?;
     }
     Ok(consumer)
 }
@@ -83,30 +83,30 @@ async fn tail(client: &Client, stage: &Stage) -> Result<Consumer, Failure> {
 /// Reads until every acknowledged record of the measurement window has arrived.
 async fn read(
     mut consumer: Consumer,
-    stamp: Stamp,
-    window: Window,
+    stamp: LatencyStamp,
+    window: MeasurementWindow,
     mut expected: watch::Receiver<Option<u64>>,
-) -> Result<Arrivals, Failure> {
-    let mut arrived = Arrivals::default();
-    let mut last = None;
+) -> Result<ArrivalStats, Failure> {
+    let mut arrived = ArrivalStats::default();
+    let mut waiting_since = None;
     loop {
-        let records = consumer.poll(POLL).await?;
-        let in_time = window.holds(Instant::now());
+        let records = consumer.poll(POLL_TIMEOUT).await?;
+        let in_window = window.contains(Instant::now());
         for value in records.iter().filter_map(|record| record.value.as_deref()) {
-            if in_time {
+            if in_window {
                 arrived.bytes += value.len() as u64;
             }
-            if let Some(due) = stamp.due(value).filter(|due| window.holds(*due)) {
-                arrived.times.add(due.elapsed());
+            if let Some(due) = stamp.decode(value).filter(|due| window.contains(*due)) {
+                arrived.latencies.add(due.elapsed());
             }
         }
         let Some(count) = *expected.borrow_and_update() else { continue };
-        if arrived.times.count() >= count {
+        if arrived.latencies.count() >= count {
             return Ok(arrived);
         }
-        if last.get_or_insert_with(Instant::now).elapsed() >= ARRIVE_WITHIN {
-            let missing = count - arrived.times.count();
-            let message = format!("{missing} acknowledged records did not arrive within {ARRIVE_WITHIN:?}");
+        if waiting_since.get_or_insert_with(Instant::now).elapsed() >= ARRIVAL_TIMEOUT {
+            let missing = count - arrived.latencies.count();
+            let message = format!("{missing} acknowledged records did not arrive within {ARRIVAL_TIMEOUT:?}");
             return Err(Failure::new(ErrorCode::Timeout, message));
         }
     }

@@ -8,30 +8,30 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::convert::{count_text, size_text};
+use crate::convert::{format_count, format_size};
 
 /// Largest latency that the histogram records, in microseconds. Larger values are clamped.
-const TIME_MAX_US: u64 = 600_000_000;
+const MAX_LATENCY_US: u64 = 600_000_000;
 /// Number of significant digits that the histogram keeps.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 /// Interval between updates of the progress line.
-const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The half-open time interval during which a benchmark is measured.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Window {
+pub(super) struct MeasurementWindow {
     pub(super) from: Instant,
     pub(super) to: Instant,
 }
 
-impl Window {
+impl MeasurementWindow {
     /// Creates a window that starts after `warmup`.
     pub(super) fn after(warmup: Duration, length: Duration) -> Self {
         let from = Instant::now() + warmup;
         Self { from, to: from + length }
     }
 
-    pub(super) fn holds(&self, at: Instant) -> bool {
+    pub(super) fn contains(&self, at: Instant) -> bool {
         self.from <= at && at < self.to
     }
 
@@ -42,19 +42,19 @@ impl Window {
 
 /// A histogram of latencies in microseconds.
 #[derive(Debug)]
-pub(super) struct Times(Histogram<u64>);
+pub(super) struct LatencyHistogram(Histogram<u64>);
 
-impl Default for Times {
+impl Default for LatencyHistogram {
     fn default() -> Self {
-        let bounded = Histogram::new_with_bounds(1, TIME_MAX_US, DIGITS);
+        let bounded = Histogram::new_with_bounds(1, MAX_LATENCY_US, SIGNIFICANT_DIGITS);
         // This fails only for inconsistent bounds, and the bounds are constants.
-        Self(bounded.unwrap_or_else(|_| unreachable!("1 < {TIME_MAX_US}, {DIGITS} ≤ 5")))
+        Self(bounded.unwrap_or_else(|_| unreachable!("1 < {MAX_LATENCY_US}, {SIGNIFICANT_DIGITS} ≤ 5")))
     }
 }
 
-impl Times {
-    pub(super) fn add(&mut self, time: Duration) {
-        self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1));
+impl LatencyHistogram {
+    pub(super) fn add(&mut self, latency: Duration) {
+        self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -82,7 +82,7 @@ impl Times {
 
 /// Record counts and latencies of a benchmark run.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct RecordStats {
     /// Number of records completed within the measurement window.
     pub(super) records: u64,
     pub(super) bytes: u64,
@@ -91,41 +91,41 @@ pub(super) struct Tally {
     /// Number of records with an unknown outcome, inside or outside the window.
     pub(super) unknown: u64,
     /// Latencies of the records that were sent within the window.
-    pub(super) times: Times,
+    pub(super) latencies: LatencyHistogram,
 }
 
 /// Statistics of the records that reached the consumer.
 #[derive(Debug, Default)]
-pub(super) struct Arrivals {
+pub(super) struct ArrivalStats {
     /// Value bytes that arrived within the window, regardless of when they were sent.
     pub(super) bytes: u64,
     /// End-to-end latencies of the records that were sent within the window.
-    pub(super) times: Times,
+    pub(super) latencies: LatencyHistogram,
 }
 
-impl Tally {
+impl RecordStats {
     pub(super) fn merge(mut self, other: &Self) -> Self {
         self.records += other.records;
         self.bytes += other.bytes;
         self.failed += other.failed;
         self.unknown += other.unknown;
-        self.times.merge(&other.times);
+        self.latencies.merge(&other.latencies);
         self
     }
 }
 
 /// Shows the current throughput while a benchmark runs.
 #[derive(Debug)]
-pub(super) struct Meter {
+pub(super) struct ProgressMeter {
     bar: ProgressBar,
     records: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Meter {
+impl ProgressMeter {
     /// Creates a meter that is drawn on the terminal unless `hidden` is set.
     pub(super) fn new(context: &Context, hidden: bool) -> Self {
-        let bar = if hidden || !context.out.is_for_people() {
+        let bar = if hidden || !context.out.is_human_readable() {
             ProgressBar::hidden()
         } else {
             // The spinner draws to standard error, and only if that is a terminal.
@@ -145,28 +145,28 @@ impl Meter {
     }
 
     /// Runs `work` and shows the current throughput until it completes.
-    pub(super) async fn over<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
-        let done = tokio::select! {
+    pub(super) async fn show_during<T>(&self, label: &str, work: impl Future<Output = T>) -> T {
+        let result = tokio::select! {
             biased;
-            done = work => done,
-            () = self.show(what) => unreachable!("the progress loop never returns"),
+            result = work => result,
+            () = self.show(label) => unreachable!("the progress loop never returns"),
         };
         self.bar.finish_and_clear();
-        done
+        result
     }
 
-    async fn show(&self, what: &str) {
-        let (mut records, mut bytes, mut at) = (0, 0, Instant::now());
+    async fn show(&self, label: &str) {
+        let (mut records, mut bytes, mut sampled_at) = (0, 0, Instant::now());
         loop {
-            tokio::time::sleep(PROGRESS_EVERY).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
             let (now_records, now_bytes) = (self.records.load(Ordering::Relaxed), self.bytes());
-            let seconds = at.elapsed().as_secs_f64().max(f64::EPSILON);
-            at = Instant::now();
+            let seconds = sampled_at.elapsed().as_secs_f64().max(f64::EPSILON);
+            sampled_at = Instant::now();
             let rate = |now: u64, before: u64| (now.saturating_sub(before) as f64 / seconds).round();
             self.bar.set_message(format!(
-                "{what}: {} records/s, {}/s",
-                count_text(whole(rate(now_records, records))),
-                size_text(whole(rate(now_bytes, bytes)))
+                "{label}: {} records/s, {}/s",
+                format_count(truncate_to_u64(rate(now_records, records))),
+                format_size(truncate_to_u64(rate(now_bytes, bytes)))
             ));
             self.bar.tick();
             (records, bytes) = (now_records, now_bytes);
@@ -176,8 +176,8 @@ impl Meter {
 
 /// Truncates a non-negative rate to an integer for display.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate always fits in a u64")]
-pub(super) fn whole(figure: f64) -> u64 {
-    figure.max(0.0) as u64
+pub(super) fn truncate_to_u64(value: f64) -> u64 {
+    value.max(0.0) as u64
 }
 
 #[cfg(test)]
@@ -185,23 +185,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_keep_three_digits_and_never_overflow() {
-        let mut times = Times::default();
+    fn histogram_keeps_three_digits_and_clamps_large_values() {
+        let mut latencies = LatencyHistogram::default();
         for ms in 1..=1_000 {
-            times.add(Duration::from_millis(ms));
+            latencies.add(Duration::from_millis(ms));
         }
-        assert!((times.quantile_ms(0.5) - 500.0).abs() < 1.0);
-        assert!((times.quantile_ms(0.99) - 990.0).abs() < 2.0);
-        times.add(Duration::from_secs(86_400));
-        assert!((times.max_ms() - 600_000.0).abs() < 1_000.0);
-        assert_eq!(times.count(), 1_001);
+        assert!((latencies.quantile_ms(0.5) - 500.0).abs() < 1.0);
+        assert!((latencies.quantile_ms(0.99) - 990.0).abs() < 2.0);
+        latencies.add(Duration::from_secs(86_400));
+        assert!((latencies.max_ms() - 600_000.0).abs() < 1_000.0);
+        assert_eq!(latencies.count(), 1_001);
     }
 
     #[test]
-    fn a_window_holds_its_begin_and_not_its_end() {
-        let window = Window::after(Duration::from_secs(1), Duration::from_secs(2));
-        assert!(window.holds(window.from) && !window.holds(window.to));
-        assert!(!window.holds(window.from - Duration::from_millis(1)));
+    fn window_includes_start_and_excludes_end() {
+        let window = MeasurementWindow::after(Duration::from_secs(1), Duration::from_secs(2));
+        assert!(window.contains(window.from) && !window.contains(window.to));
+        assert!(!window.contains(window.from - Duration::from_millis(1)));
         assert!((window.seconds() - 2.0).abs() < 1e-9);
     }
 }

@@ -17,27 +17,27 @@ mod topic;
 
 use args::Bench;
 use report::RESULT;
-use topic::on_a_topic;
+use topic::with_bench_topic;
 
 use crate::context::Context;
 use crate::exit::Failure;
 
 /// Runs one benchmark.
 pub(crate) async fn run(context: &Context, bench: Bench) -> Result<(), Failure> {
-    if context.out.explain(&RESULT)? {
+    if context.out.print_field_help(&RESULT)? {
         return Ok(());
     }
     let (result, next) = match &bench {
         Bench::Produce(args) => (
-            on_a_topic(context, &args.target, |stage| produce::measure(context, args, stage)).await?,
+            with_bench_topic(context, &args.target, |topic| produce::measure(context, args, topic)).await?,
             "next: altair-cli bench consume   |   altair-cli bench e2e --rate 1000",
         ),
         Bench::Consume(args) => (
-            on_a_topic(context, &args.target, |stage| consume::measure(context, args, stage)).await?,
+            with_bench_topic(context, &args.target, |topic| consume::measure(context, args, topic)).await?,
             "next: altair-cli bench e2e --rate 1000",
         ),
         Bench::E2e(args) => (
-            on_a_topic(context, &args.target, |stage| e2e::measure(context, args, stage)).await?,
+            with_bench_topic(context, &args.target, |topic| e2e::measure(context, args, topic)).await?,
             "next: altair-cli bench produce   |   altair-cli bench e2e --help",
         ),
     };

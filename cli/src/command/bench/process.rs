@@ -6,11 +6,11 @@ use std::path::Path;
 /// Clock ticks per second in `/proc/<pid>/stat`. The value is fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// The binary name and subcommand that identify a broker process.
-const BROKER: [&str; 2] = ["altair", "serve"];
+const BROKER_ARGV: [&str; 2] = ["altair", "serve"];
 
 /// Resource usage during a measurement. All values are zero on systems without `/proc`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Cost {
+pub(super) struct ResourceUsage {
     /// Number of broker processes found on this machine.
     pub(super) brokers: u64,
     pub(super) client_cpu_seconds: f64,
@@ -21,12 +21,12 @@ pub(super) struct Cost {
 
 /// A snapshot of the cumulative CPU time of this process and of each local broker, in seconds.
 #[derive(Debug)]
-pub(super) struct Spent {
+pub(super) struct CpuSnapshot {
     client: f64,
     brokers: BTreeMap<String, f64>,
 }
 
-impl Spent {
+impl CpuSnapshot {
     pub(super) fn now() -> Self {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let names = processes.filter_map(|entry| entry.file_name().into_string().ok());
@@ -36,40 +36,40 @@ impl Spent {
     }
 
     /// Returns the usage since this snapshot was taken. Brokers that have exited since then are not counted.
-    pub(super) fn cost(&self) -> Cost {
+    pub(super) fn usage_since(&self) -> ResourceUsage {
         let now = Self::now();
-        let since = |(pid, spent): (&String, &f64)| spent - self.brokers.get(pid).unwrap_or(&0.0);
-        Cost {
+        let cpu_delta = |(pid, cpu_time): (&String, &f64)| cpu_time - self.brokers.get(pid).unwrap_or(&0.0);
+        ResourceUsage {
             brokers: now.brokers.len() as u64,
             client_cpu_seconds: now.client - self.client,
-            broker_cpu_seconds: now.brokers.iter().map(since).sum(),
+            broker_cpu_seconds: now.brokers.iter().map(cpu_delta).sum(),
             broker_rss_bytes: now.brokers.keys().map(|pid| rss_bytes(pid)).sum(),
         }
     }
 }
 
-fn read(pid: &str, file: &str) -> String {
+fn read_proc_file(pid: &str, file: &str) -> String {
     std::fs::read_to_string(Path::new("/proc").join(pid).join(file)).unwrap_or_default()
 }
 
 /// Returns true if the process is `altair serve …`, regardless of the path of the binary.
 fn is_broker(pid: &str) -> bool {
-    let line = read(pid, "cmdline");
-    let mut words = line.split('\0');
-    let program = words.next().and_then(|path| path.rsplit('/').next());
-    program == Some(BROKER[0]) && words.next() == Some(BROKER[1])
+    let line = read_proc_file(pid, "cmdline");
+    let mut argv = line.split('\0');
+    let program = argv.next().and_then(|path| path.rsplit('/').next());
+    program == Some(BROKER_ARGV[0]) && argv.next() == Some(BROKER_ARGV[1])
 }
 
 /// Returns user plus system CPU time (fields 14 and 15). Fields are counted from the end of the process name,
 /// which can contain any character.
 fn cpu_seconds(pid: &str) -> f64 {
-    let stat = read(pid, "stat");
+    let stat = read_proc_file(pid, "stat");
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND
 }
 
 fn rss_bytes(pid: &str) -> u64 {
-    let status = read(pid, "status");
+    let status = read_proc_file(pid, "status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0) << 10
@@ -80,14 +80,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_that_ended_takes_nothing_back() {
-        let ended = BTreeMap::from([("none".to_owned(), 1e9)]);
-        assert!(Spent { client: 0.0, brokers: ended }.cost().broker_cpu_seconds >= 0.0);
+    fn exited_broker_does_not_make_cpu_time_negative() {
+        let exited = BTreeMap::from([("none".to_owned(), 1e9)]);
+        assert!(CpuSnapshot { client: 0.0, brokers: exited }.usage_since().broker_cpu_seconds >= 0.0);
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_process_has_used_memory() {
+    fn own_memory_and_cpu_usage_are_readable() {
         assert!(rss_bytes("self") > 1 << 20);
         assert!(cpu_seconds("self") >= 0.0);
     }

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::args::Writing;
-use super::measure::{Arrivals, Tally, Times, whole};
-use super::process::Cost;
-use super::topic::Stage;
+use super::args::BenchProducerArgs;
+use super::measure::{ArrivalStats, LatencyHistogram, RecordStats, truncate_to_u64};
+use super::process::ResourceUsage;
+use super::topic::BenchTopic;
 use crate::context::Context;
-use crate::convert::{count_text, size_text};
+use crate::convert::{format_count, format_size};
 use crate::exit::{ERROR, Failure};
-use crate::output::{Column, Kind, Row, View};
+use crate::output::{Column, OutputSchema, Row, View};
 
-pub(super) const RESULT: Kind = Kind {
-    many: "results",
+pub(super) const RESULT: OutputSchema = OutputSchema {
+    list_key: "results",
     columns: &[
         Column::text("BENCH"),
         Column::number("RECORDS/S"),
@@ -72,25 +72,25 @@ pub(super) const RESULT: Kind = Kind {
 #[derive(Debug)]
 pub(super) struct Result {
     pub(super) bench: &'static str,
-    pub(super) stage: Stage,
+    pub(super) topic: BenchTopic,
     /// The producer settings, if the benchmark wrote the records itself.
-    pub(super) settings: Option<Writing>,
+    pub(super) settings: Option<BenchProducerArgs>,
     pub(super) seconds: f64,
-    pub(super) tally: Tally,
+    pub(super) stats: RecordStats,
     /// Statistics of the consumer, for an end-to-end run.
-    pub(super) arrived: Option<Arrivals>,
+    pub(super) arrived: Option<ArrivalStats>,
     /// True if latency is measured from each record's scheduled send time, which corrects for coordinated
     /// omission.
     pub(super) corrected: bool,
-    pub(super) cost: Cost,
+    pub(super) usage: ResourceUsage,
 }
 
 impl Result {
     /// Prints the result. Returns an error if any record failed or had an unknown outcome.
     pub(super) fn show(self, context: &Context, next: &str) -> std::result::Result<(), Failure> {
-        let lost = self.tally.failed + self.tally.unknown;
-        context.out.show(View::one(&RESULT, self.row()).note(next))?;
-        if lost > 0 { Err(Failure::Told(ERROR)) } else { Ok(()) }
+        let lost = self.stats.failed + self.stats.unknown;
+        context.out.show(View::single(&RESULT, self.row()).note(next))?;
+        if lost > 0 { Err(Failure::Reported(ERROR)) } else { Ok(()) }
     }
 
     fn rate(&self, count: u64) -> f64 {
@@ -99,30 +99,30 @@ impl Result {
 
     /// Returns CPU seconds per 10^9 bytes, or `None` if no bytes were transferred.
     fn cpu_per_gb(&self) -> Option<f64> {
-        let spent = self.cost.client_cpu_seconds + self.cost.broker_cpu_seconds;
-        (self.tally.bytes > 0).then(|| spent / (self.tally.bytes as f64 / 1e9))
+        let cpu_seconds = self.usage.client_cpu_seconds + self.usage.broker_cpu_seconds;
+        (self.stats.bytes > 0).then(|| cpu_seconds / (self.stats.bytes as f64 / 1e9))
     }
 
     fn row(&self) -> Row {
         // The table shows only one latency: end-to-end if it was measured, and acknowledgement latency
         // otherwise.
-        let times = self.arrived.as_ref().map_or(&self.tally.times, |arrived| &arrived.times);
-        let cell = |ms: f64| if times.count() == 0 { "-".to_owned() } else { format!("{ms:.2}") };
+        let latencies = self.arrived.as_ref().map_or(&self.stats.latencies, |arrived| &arrived.latencies);
+        let cell = |ms: f64| if latencies.count() == 0 { "-".to_owned() } else { format!("{ms:.2}") };
         Row {
             name: self.bench.to_owned(),
             cells: vec![
                 self.bench.to_owned(),
-                count_text(whole(self.rate(self.tally.records))),
-                size_text(whole(self.rate(self.tally.bytes))),
-                cell(times.quantile_ms(0.5)),
-                cell(times.quantile_ms(0.99)),
-                cell(times.quantile_ms(0.999)),
-                cell(times.max_ms()),
-                (self.tally.failed + self.tally.unknown).to_string(),
-                self.cpu_per_gb().map_or_else(|| "-".to_owned(), |figure| format!("{figure:.1}")),
-                count_text(self.tally.records),
+                format_count(truncate_to_u64(self.rate(self.stats.records))),
+                format_size(truncate_to_u64(self.rate(self.stats.bytes))),
+                cell(latencies.quantile_ms(0.5)),
+                cell(latencies.quantile_ms(0.99)),
+                cell(latencies.quantile_ms(0.999)),
+                cell(latencies.max_ms()),
+                (self.stats.failed + self.stats.unknown).to_string(),
+                self.cpu_per_gb().map_or_else(|| "-".to_owned(), |value| format!("{value:.1}")),
+                format_count(self.stats.records),
                 format!("{:.1}", self.seconds),
-                size_text(self.cost.broker_rss_bytes),
+                format_size(self.usage.broker_rss_bytes),
             ],
             json: self.json(),
         }
@@ -131,51 +131,51 @@ impl Result {
     fn json(&self) -> Value {
         json!({
             "bench": self.bench,
-            "topic": self.stage.name,
-            "partitions": self.stage.partitions,
-            "settings": self.settings.as_ref().map(settings),
+            "topic": self.topic.name,
+            "partitions": self.topic.partitions,
+            "settings": self.settings.as_ref().map(settings_json),
             "seconds": self.seconds,
-            "records": self.tally.records,
-            "bytes": self.tally.bytes,
-            "records_per_second": self.rate(self.tally.records),
-            "bytes_per_second": self.rate(self.tally.bytes),
-            "failed": self.tally.failed,
-            "unknown": self.tally.unknown,
-            "ack_ms": quantiles(&self.tally.times),
-            "end_to_end_ms": self.arrived.as_ref().map_or(Value::Null, |arrived| quantiles(&arrived.times)),
+            "records": self.stats.records,
+            "bytes": self.stats.bytes,
+            "records_per_second": self.rate(self.stats.records),
+            "bytes_per_second": self.rate(self.stats.bytes),
+            "failed": self.stats.failed,
+            "unknown": self.stats.unknown,
+            "ack_ms": quantiles_json(&self.stats.latencies),
+            "end_to_end_ms": self.arrived.as_ref().map_or(Value::Null, |arrived| quantiles_json(&arrived.latencies)),
             "arrived_bytes_per_second": self.arrived.as_ref().map(|arrived| self.rate(arrived.bytes)),
             "corrected": self.corrected,
-            "client_cpu_seconds": self.cost.client_cpu_seconds,
-            "broker_cpu_seconds": self.cost.broker_cpu_seconds,
-            "broker_rss_bytes": self.cost.broker_rss_bytes,
-            "local_brokers": self.cost.brokers,
+            "client_cpu_seconds": self.usage.client_cpu_seconds,
+            "broker_cpu_seconds": self.usage.broker_cpu_seconds,
+            "broker_rss_bytes": self.usage.broker_rss_bytes,
+            "local_brokers": self.usage.brokers,
             "cpu_seconds_per_gb": self.cpu_per_gb(),
         })
     }
 }
 
-fn settings(writing: &Writing) -> Value {
+fn settings_json(args: &BenchProducerArgs) -> Value {
     json!({
-        "record_size": writing.record_size,
-        "batch_size": writing.batch_size,
-        "linger_ms": u64::try_from(writing.linger.as_millis()).unwrap_or(u64::MAX),
-        "in_flight": writing.in_flight,
-        "acks": writing.acks,
-        "compression": writing.compression.to_string(),
-        "producers": writing.producers,
+        "record_size": args.record_size,
+        "batch_size": args.batch_size,
+        "linger_ms": u64::try_from(args.linger.as_millis()).unwrap_or(u64::MAX),
+        "in_flight": args.in_flight,
+        "acks": args.acks,
+        "compression": args.compression.to_string(),
+        "producers": args.producers,
     })
 }
 
-fn quantiles(times: &Times) -> Value {
-    if times.count() == 0 {
+fn quantiles_json(latencies: &LatencyHistogram) -> Value {
+    if latencies.count() == 0 {
         return Value::Null;
     }
     json!({
-        "p50": times.quantile_ms(0.5),
-        "p90": times.quantile_ms(0.9),
-        "p99": times.quantile_ms(0.99),
-        "p999": times.quantile_ms(0.999),
-        "max": times.max_ms(),
-        "mean": times.mean_ms(),
+        "p50": latencies.quantile_ms(0.5),
+        "p90": latencies.quantile_ms(0.9),
+        "p99": latencies.quantile_ms(0.99),
+        "p999": latencies.quantile_ms(0.999),
+        "max": latencies.max_ms(),
+        "mean": latencies.mean_ms(),
     })
 }

@@ -8,22 +8,22 @@ use client::{Client, ClientError, Clock};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::args::Target;
+use super::args::BenchTopicArgs;
 use crate::context::{Context, millis};
 use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
 
 /// Maximum time for all partitions of a new topic to elect a leader.
-const LED_WITHIN: Duration = Duration::from_secs(60);
+const TOPIC_READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The topic that a benchmark writes to and reads from.
 #[derive(Debug, Clone)]
-pub(super) struct Stage {
+pub(super) struct BenchTopic {
     pub(super) name: String,
     pub(super) partitions: u32,
     /// True if the topic was created for this benchmark.
-    pub(super) own: bool,
+    pub(super) is_temporary: bool,
 }
 
 /// Runs `bench` on the topic that `target` selects. A temporary topic is deleted afterwards, whatever the
@@ -32,24 +32,24 @@ pub(super) struct Stage {
 /// # Errors
 /// Fails if the topic does not exist or cannot be created, or if `bench` fails. Exits with [`ERROR`] if
 /// interrupted.
-pub(super) async fn on_a_topic<T, F: Future<Output = Result<T, Failure>>>(
+pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, Failure>>>(
     context: &Context,
-    target: &Target,
-    bench: impl FnOnce(Stage) -> F,
+    target: &BenchTopicArgs,
+    bench: impl FnOnce(BenchTopic) -> F,
 ) -> Result<T, Failure> {
     let client = context.client()?;
     let mut interrupts = Interrupts::listen()?;
-    let own = Cell::new(None);
+    let created_topic = Cell::new(None);
     let outcome = tokio::select! {
-        outcome = async { bench(prepare(context, &client, target, &own).await?).await } => outcome,
+        outcome = async { bench(prepare(context, &client, target, &created_topic).await?).await } => outcome,
         () = interrupts.next() => {
             terminal::note("interrupted: no result");
-            Err(Failure::Told(ERROR))
+            Err(Failure::Reported(ERROR))
         }
     };
-    if let Some(name) = own.take().filter(|_| !target.keep) {
+    if let Some(name) = created_topic.take().filter(|_| !target.keep) {
         tokio::select! {
-            () = remove(context, &client, &name) => {}
+            () = delete_topic(context, &client, &name) => {}
             () = interrupts.next() => {
                 terminal::note(&format!("the topic was not deleted\nnext: altair-cli topic delete {name} --yes"));
             }
@@ -63,12 +63,16 @@ pub(super) async fn on_a_topic<T, F: Future<Output = Result<T, Failure>>>(
 async fn prepare(
     context: &Context,
     client: &Client,
-    target: &Target,
-    own: &Cell<Option<String>>,
-) -> Result<Stage, Failure> {
+    target: &BenchTopicArgs,
+    created_topic: &Cell<Option<String>>,
+) -> Result<BenchTopic, Failure> {
     if let Some(name) = &target.topic {
         wire::topic_name::validate(name)?;
-        return Ok(Stage { name: name.clone(), partitions: client.partitions(name).await?, own: false });
+        return Ok(BenchTopic {
+            name: name.clone(),
+            partitions: client.partitions(name).await?,
+            is_temporary: false,
+        });
     }
     let request = pb::CreateTopicRequest {
         // The timestamp makes the name unique, because processes in different containers can have the same
@@ -76,26 +80,26 @@ async fn prepare(
         name: format!("bench-{}-{}", std::process::id(), Clock::system().now_ms()),
         partitions: target.partitions,
         replication_factor: target.rf.unwrap_or(0),
-        wait_ms: millis(LED_WITHIN),
+        wait_ms: millis(TOPIC_READY_TIMEOUT),
         ..pb::CreateTopicRequest::default()
     };
-    let stage = Stage { name: request.name.clone(), partitions: target.partitions, own: true };
-    own.set(Some(stage.name.clone()));
-    let created = client.admin().create_topic(context.call("Admin/CreateTopic", request)).await;
-    let answer = created.inspect_err(|error| {
+    let topic = BenchTopic { name: request.name.clone(), partitions: target.partitions, is_temporary: true };
+    created_topic.set(Some(topic.name.clone()));
+    let created = client.admin().create_topic(context.log_request("Admin/CreateTopic", request)).await;
+    let response = created.inspect_err(|error| {
         if matches!(error, ClientError::Failed(_)) {
-            own.take();
+            created_topic.take();
         }
     })?;
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         terminal::note(&format!("warning: {warning}"));
     }
-    Ok(stage)
+    Ok(topic)
 }
 
-async fn remove(context: &Context, client: &Client, name: &str) {
+async fn delete_topic(context: &Context, client: &Client, name: &str) {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
-    match client.admin().delete_topic(context.call("Admin/DeleteTopic", request)).await {
+    match client.admin().delete_topic(context.log_request("Admin/DeleteTopic", request)).await {
         Ok(_) => {}
         // The benchmark was interrupted before the topic was created.
         Err(error) if error.code() == ErrorCode::UnknownTopic => {}

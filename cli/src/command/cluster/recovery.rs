@@ -3,11 +3,11 @@
 use tokio::time::Instant;
 use wire::pb;
 
-use super::ask::{HEALTH_PAUSE, ask};
+use super::ask::{HEALTH_POLL_INTERVAL, fetch_cluster_status};
 use crate::command::partition::loss_not_accepted;
-use crate::command::shown::{brokers, ids};
+use crate::command::shown::{format_brokers, format_ids};
 use crate::context::Context;
-use crate::convert::counted;
+use crate::convert::pluralize;
 use crate::exit::Failure;
 use crate::output::{View, kind};
 use crate::terminal;
@@ -32,10 +32,10 @@ pub(super) async fn run(
     yes: bool,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    context.out.explained(&RECOVERIES)?;
+    context.out.exit_if_field_help(&RECOVERIES)?;
     if dry_run {
         let request = pb::RecoverClusterRequest { dry_run, ..Default::default() };
-        let plan = ask_recovery(context, request).await?;
+        let plan = request_recovery(context, request).await?;
         return show_recovery(context, &plan, true);
     }
     if !accepts_loss {
@@ -44,28 +44,32 @@ pub(super) async fn run(
     recover(context, accepts_loss, gone, yes).await
 }
 
-async fn ask_recovery(
+async fn request_recovery(
     context: &Context,
     request: pb::RecoverClusterRequest,
 ) -> Result<pb::RecoverClusterResponse, Failure> {
     let admin = context.client()?.admin();
-    Ok(admin.recover_cluster(context.call("Admin/RecoverCluster", request)).await?)
+    Ok(admin.recover_cluster(context.log_request("Admin/RecoverCluster", request)).await?)
 }
 
 async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: bool) -> Result<(), Failure> {
     let mut request = pb::RecoverClusterRequest { gone, accepts_loss, dry_run: false };
     if accepts_loss && request.gone.is_empty() {
         let dry_run = pb::RecoverClusterRequest { dry_run: true, ..Default::default() };
-        let plan = ask_recovery(context, dry_run).await?;
+        let plan = request_recovery(context, dry_run).await?;
         let verb = if plan.gone.len() == 1 { "is" } else { "are" };
         let question = format!(
             "{} {verb} permanently lost and will be removed from the metadata quorum",
-            brokers(&plan.gone)
+            format_brokers(&plan.gone)
         );
-        terminal::confirm(&question, yes, &format!("or list the lost brokers: --gone {}", ids(&plan.gone)))?;
+        terminal::confirm(
+            &question,
+            yes,
+            &format!("or list the lost brokers: --gone {}", format_ids(&plan.gone)),
+        )?;
         request.gone = plan.gone;
     }
-    let recovery = ask_recovery(context, request).await?;
+    let recovery = request_recovery(context, request).await?;
     wait_for_controller(context).await;
     show_recovery(context, &recovery, false)
 }
@@ -74,14 +78,14 @@ async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: boo
 async fn wait_for_controller(context: &Context) {
     let deadline = Instant::now() + context.timeout();
     while Instant::now() < deadline {
-        let status = tokio::time::timeout_at(deadline, ask(context)).await;
+        let status = tokio::time::timeout_at(deadline, fetch_cluster_status(context)).await;
         if let Ok(Ok(status)) = status
             && status.controller_id.is_some()
             && status.stale_ms.is_none()
         {
             return;
         }
-        tokio::time::sleep(HEALTH_PAUSE).await;
+        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     }
     terminal::note("the cluster has no controller yet; check again with altair-cli cluster status");
 }
@@ -93,22 +97,22 @@ fn show_recovery(
 ) -> Result<(), Failure> {
     let missing = match recovery.missing.as_str() {
         "nothing" => "no acknowledged changes".to_owned(),
-        "entries" => format!("{} or more", counted(recovery.missing_entries, "change")),
+        "entries" => format!("{} or more", pluralize(recovery.missing_entries, "change")),
         _ => "possibly the most recent changes to topics, groups and committed offsets".to_owned(),
     };
-    let goes_on = if dry_run { "would be recovered" } else { "was recovered" };
-    let given_up = if dry_run { "voters to remove" } else { "removed voters" };
+    let recovered = if dry_run { "would be recovered" } else { "was recovered" };
+    let removed = if dry_run { "voters to remove" } else { "removed voters" };
     let text = format!(
-        "the cluster {goes_on} from the metadata of broker {}, up to version {}\n  missing: \
-             {missing}\n  {given_up}: {}\n  reachable brokers: {}",
+        "the cluster {recovered} from the metadata of broker {}, up to version {}\n  missing: \
+             {missing}\n  {removed}: {}\n  reachable brokers: {}",
         recovery.survivor,
         recovery.metadata_version,
-        ids(&recovery.gone),
-        ids(&recovery.living)
+        format_ids(&recovery.gone),
+        format_ids(&recovery.living)
     );
     let next = match dry_run {
-        true => format!("next: altair-cli cluster recover --unsafe --gone {}", ids(&recovery.gone)),
+        true => format!("next: altair-cli cluster recover --unsafe --gone {}", format_ids(&recovery.gone)),
         false => "next: altair-cli partition recover --all --dry-run".to_owned(),
     };
-    context.out.show(View::one(&RECOVERIES, row(recovery, dry_run)).detail(text).note(next))
+    context.out.show(View::single(&RECOVERIES, row(recovery, dry_run)).detail(text).note(next))
 }

@@ -14,24 +14,24 @@ use wire::error_code::ErrorCode;
 use wire::place::{Place, Range};
 use wire::{pb, topic_name};
 
-use super::plan::{self, Missing, POLL};
-use super::printer::Printer;
-use crate::advice::word;
-use crate::args::Consume;
+use super::plan::{self, POLL_TIMEOUT, UnavailablePartitions};
+use super::printer::RecordPrinter;
+use crate::advice::shell_quote;
+use crate::args::ConsumeArgs;
 use crate::context::Context;
-use crate::convert::counted;
+use crate::convert::pluralize;
 use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
 
 /// Time allowed for the group to reassign a dead member's partitions after its session expires.
-const SHARED_WITHIN: Duration = Duration::from_secs(5);
+const REBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Result<(), Failure> {
-    let client = context.patient_client()?;
+pub(super) async fn run(context: &Context, args: &ConsumeArgs, group: &str) -> Result<(), Failure> {
+    let client = context.streaming_client()?;
     // An invalid topic name is rejected below, when subscribing.
-    let is_name = topic_name::validate(&args.topic).is_ok();
-    if is_name
+    let is_valid_name = topic_name::validate(&args.topic).is_ok();
+    if is_valid_name
         && client.partitions(&args.topic).await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic)
     {
         let message = format!("topic {:?} does not exist", args.topic);
@@ -41,7 +41,7 @@ pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Resul
         terminal::note(&format!("{message} yet: waiting for it to be created"));
     }
     let consumer = ConsumerConfig {
-        offset_reset: reset(args.from, group)?,
+        offset_reset: offset_reset_policy(args.from, group)?,
         filter: args.filter.clone().unwrap_or_default(),
         ..ConsumerConfig::default()
     };
@@ -52,39 +52,39 @@ pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Resul
     member.on_notice(|notice| terminal::note(&notice.to_string()));
     let stop = CancellationToken::new();
     let work = async {
-        let mut printer = Printer::new(context, args, client);
-        let mut reader = Reader::new(context, context.client()?, group);
+        let mut printer = RecordPrinter::new(context, args, client);
+        let mut reader = GroupReader::new(context, context.client()?, group);
         let outcome = tokio::select! {
             outcome = reader.read(args, &mut member, &mut printer) => outcome,
             () = stop.cancelled() => Ok(()),
-            () = terminal::abandoned() => Err(Failure::BrokenPipe),
+            () = terminal::stdout_closed() => Err(Failure::BrokenPipe),
         };
         leave(context, member, &mut printer, outcome).await
     };
-    interrupts.over(&stop, "", work).await.unwrap_or(Err(Failure::Told(ERROR)))
+    interrupts.run_interruptible(&stop, "", work).await.unwrap_or(Err(Failure::Reported(ERROR)))
 }
 
 /// Leaves the group. Offsets are committed only if all records were written to standard output.
 async fn leave(
     context: &Context,
     member: GroupConsumer,
-    printer: &mut Printer,
+    printer: &mut RecordPrinter,
     outcome: Result<(), Failure>,
 ) -> Result<(), Failure> {
     let written = printer.finish(context).await;
-    let is_printed = match (&written, &outcome) {
-        (Ok(all), Ok(()) | Err(Failure::Told(_))) => *all,
-        (Ok(all), Err(Failure::Api(error))) => *all && error.code != ErrorCode::LocalIo,
+    let all_printed = match (&written, &outcome) {
+        (Ok(flushed), Ok(()) | Err(Failure::Reported(_))) => *flushed,
+        (Ok(flushed), Err(Failure::Api(error))) => *flushed && error.code != ErrorCode::LocalIo,
         (Err(_), _) | (_, Err(Failure::BrokenPipe)) => false,
     };
-    let left = if is_printed { member.close().await } else { member.abandon().await };
+    let left = if all_printed { member.close().await } else { member.abandon().await };
     outcome?;
     written?;
     Ok(left?)
 }
 
 /// Maps `--from` to the offset reset policy for partitions without a committed offset.
-fn reset(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
+fn offset_reset_policy(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
     match from {
         None => Ok(OffsetReset::Earliest),
         Some(Range { from: Some(Place::Earliest), to: None }) => Ok(OffsetReset::Earliest),
@@ -95,59 +95,74 @@ fn reset(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
             format!(
                 "use --from earliest or --from latest, or reset the committed offsets: altair-cli \
                      group seek {} --to earliest",
-                word(group).unwrap_or_default()
+                shell_quote(group).unwrap_or_default()
             ),
         )),
     }
 }
 
 /// Reads the assigned partitions up to their end offsets, and times out if no progress is made.
-struct Reader<'a> {
+struct GroupReader<'a> {
     context: &'a Context,
     client: Client,
     group: &'a str,
-    ends: Ends,
+    end_offsets: EndOffsets,
     /// The last time that a position advanced or a new partition was assigned.
     last_progress: Instant,
     /// The sum of the member's positions at the last check, used to detect progress.
-    reached: u64,
-    patience: Duration,
+    position_sum: u64,
+    idle_timeout: Duration,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> GroupReader<'a> {
     fn new(context: &'a Context, client: Client, group: &'a str) -> Self {
-        let (ends, last_progress) = (Ends::default(), Instant::now());
-        Self { context, client, group, ends, last_progress, reached: 0, patience: context.timeout() }
+        let (end_offsets, last_progress) = (EndOffsets::default(), Instant::now());
+        Self {
+            context,
+            client,
+            group,
+            end_offsets,
+            last_progress,
+            position_sum: 0,
+            idle_timeout: context.timeout(),
+        }
     }
 
     async fn read(
         &mut self,
-        args: &Consume,
+        args: &ConsumeArgs,
         member: &mut GroupConsumer,
-        printer: &mut Printer,
+        printer: &mut RecordPrinter,
     ) -> Result<(), Failure> {
         while args.count != Some(printer.printed) {
-            let records = records(args, member).await?;
-            printer.learn(&records).await;
+            let records = poll_records(args, member).await?;
+            printer.load_partition_counts(&records).await;
             records.iter().for_each(|record| printer.print(record));
             printer.flush().await?;
             if args.follow {
                 continue;
             }
-            let is_new = self.ends.learn((&self.client, self.context.timeout()), member).await?;
+            let newly_assigned =
+                self.end_offsets.fetch_new((&self.client, self.context.timeout()), member).await?;
             // With a filter, positions can advance for a long time without returning a record.
-            let of = member.assignment().into_iter();
-            let reached = of.filter_map(|at| member.position(&at.topic, at.partition.0)).sum();
-            if is_new || !records.is_empty() || reached != std::mem::replace(&mut self.reached, reached) {
+            let assignment = member.assignment().into_iter();
+            let position_sum = assignment
+                .filter_map(|partition| member.position(&partition.topic, partition.partition.0))
+                .sum();
+            if newly_assigned
+                || !records.is_empty()
+                || position_sum != std::mem::replace(&mut self.position_sum, position_sum)
+            {
                 self.last_progress = Instant::now();
             }
-            if self.ends.are_reached(member) {
-                let mine = member.assignment();
-                self.ends.missing.retain(|at, _| mine.contains(at));
-                return plan::unread(&self.ends.missing);
+            if self.end_offsets.are_reached(member) {
+                let assigned = member.assignment();
+                self.end_offsets.missing.retain(|partition, _| assigned.contains(partition));
+                return plan::check_all_read(&self.end_offsets.missing);
             }
-            if self.last_progress.elapsed() > self.patience && !self.may_inherit(member).await {
-                return Err(stuck(self.patience, member, self.group));
+            if self.last_progress.elapsed() > self.idle_timeout && !self.may_receive_partitions(member).await
+            {
+                return Err(timeout_error(self.idle_timeout, member, self.group));
             }
         }
         Ok(())
@@ -155,30 +170,33 @@ impl<'a> Reader<'a> {
 
     /// Returns true if this member has no partitions but may still receive those of a dead member, which stay
     /// assigned until that member's session expires. Extends the idle timeout to cover that wait.
-    async fn may_inherit(&mut self, member: &GroupConsumer) -> bool {
+    async fn may_receive_partitions(&mut self, member: &GroupConsumer) -> bool {
         if !member.assignment().is_empty() {
             return false;
         }
         let request = pb::DescribeGroupsRequest { group_ids: vec![self.group.to_owned()], lag: false };
-        let request = self.context.call("Groups/DescribeGroups", request);
-        let Ok(answer) = self.client.groups().describe_groups(request).await else { return false };
-        let me = member.member().map(|(id, _)| id);
-        let others = answer.groups.iter().flat_map(|group| &group.members);
-        let others = others.filter(|other| Some(&other.member_id) != me.as_ref());
-        let longest = others.map(|other| other.session_timeout_ms).max().unwrap_or(0);
-        let until = Duration::from_millis(u64::from(longest)) + SHARED_WITHIN;
-        let is_longer = until > self.patience;
-        self.patience = self.patience.max(until);
-        is_longer
+        let request = self.context.log_request("Groups/DescribeGroups", request);
+        let Ok(response) = self.client.groups().describe_groups(request).await else { return false };
+        let own_id = member.member().map(|(id, _)| id);
+        let others = response.groups.iter().flat_map(|group| &group.members);
+        let others = others.filter(|other| Some(&other.member_id) != own_id.as_ref());
+        let max_session_ms = others.map(|other| other.session_timeout_ms).max().unwrap_or(0);
+        let required_wait = Duration::from_millis(u64::from(max_session_ms)) + REBALANCE_GRACE_PERIOD;
+        let extended = required_wait > self.idle_timeout;
+        self.idle_timeout = self.idle_timeout.max(required_wait);
+        extended
     }
 }
 
 /// Polls for records. With `-n`, takes one record at a time so that records beyond the count stay
 /// uncommitted.
-async fn records(args: &Consume, member: &mut GroupConsumer) -> Result<Vec<ConsumedRecord>, ClientError> {
+async fn poll_records(
+    args: &ConsumeArgs,
+    member: &mut GroupConsumer,
+) -> Result<Vec<ConsumedRecord>, ClientError> {
     let records = match args.count {
-        None => member.poll(POLL).await,
-        Some(_) => member.next(POLL).await.map(|record| record.into_iter().collect()),
+        None => member.poll(POLL_TIMEOUT).await,
+        Some(_) => member.next(POLL_TIMEOUT).await.map(|record| record.into_iter().collect()),
     };
     match records {
         // The missing topic was already reported at startup.
@@ -189,24 +207,30 @@ async fn records(args: &Consume, member: &mut GroupConsumer) -> Result<Vec<Consu
 
 /// The end offset of each partition at the time it was assigned.
 #[derive(Default)]
-struct Ends {
+struct EndOffsets {
     known: BTreeMap<TopicPartition, u64>,
     /// Partitions without a leader, which are not waited for.
-    missing: Missing,
+    missing: UnavailablePartitions,
 }
 
-impl Ends {
+impl EndOffsets {
     /// Fetches the end offsets of newly assigned partitions. Returns true if there were any.
-    async fn learn(&mut self, asking: (&Client, Duration), member: &GroupConsumer) -> Result<bool, Failure> {
-        let is_new = |at: &TopicPartition| !self.known.contains_key(at) && !self.missing.contains_key(at);
+    async fn fetch_new(
+        &mut self,
+        lookup: (&Client, Duration),
+        member: &GroupConsumer,
+    ) -> Result<bool, Failure> {
+        let is_new = |partition: &TopicPartition| {
+            !self.known.contains_key(partition) && !self.missing.contains_key(partition)
+        };
         let new: Vec<TopicPartition> = member.assignment().into_iter().filter(is_new).collect();
         if new.is_empty() {
             return Ok(false);
         }
-        for (at, end) in plan::offsets(asking, &new, Position::Latest).await? {
+        for (partition, end) in plan::resolve_offsets(lookup, &new, Position::Latest).await? {
             match end {
-                Ok(end) => drop(self.known.insert(at, end)),
-                Err(error) => drop(self.missing.insert(at, error)),
+                Ok(end) => drop(self.known.insert(partition, end)),
+                Err(error) => drop(self.missing.insert(partition, error)),
             }
         }
         Ok(true)
@@ -214,29 +238,32 @@ impl Ends {
 
     /// Returns true if the member has an assignment and has read every assigned partition to its end offset.
     fn are_reached(&self, member: &GroupConsumer) -> bool {
-        let mine = member.assignment();
-        let is_read = |at: &TopicPartition| {
-            let position = member.position(&at.topic, at.partition.0);
-            self.missing.contains_key(at)
-                || self.known.get(at).is_some_and(|end| position.is_some_and(|position| position >= *end))
+        let assigned = member.assignment();
+        let is_read = |partition: &TopicPartition| {
+            let position = member.position(&partition.topic, partition.partition.0);
+            self.missing.contains_key(partition)
+                || self
+                    .known
+                    .get(partition)
+                    .is_some_and(|end| position.is_some_and(|position| position >= *end))
         };
-        !mine.is_empty() && mine.iter().all(is_read)
+        !assigned.is_empty() && assigned.iter().all(is_read)
     }
 }
 
-fn stuck(waited: Duration, member: &GroupConsumer, group: &str) -> Failure {
+fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> Failure {
     let message = format!("no records received for {}", humantime::format_duration(waited));
     let reason = match (member.member(), member.assignment().len()) {
         (None, _) => "this consumer has not joined the group yet".to_owned(),
         (_, 0) => "the group has not assigned any partitions to this consumer".to_owned(),
         (_, count) => format!(
             "{} could not be read to the end; a partition is also withheld while an open transaction has pending offsets for it",
-            counted(count as u64, "partition")
+            pluralize(count as u64, "partition")
         ),
     };
     Failure::Api(ApiError::new(ErrorCode::Timeout, message).reason(reason).hint(format!(
         "use --follow to wait indefinitely; to see the partition assignment: altair-cli group describe \
              {}",
-        word(group).unwrap_or_default()
+        shell_quote(group).unwrap_or_default()
     )))
 }

@@ -12,21 +12,21 @@ use client::{Client, ConsumedRecord};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::super::record::{record_json, shown};
-use crate::args::Consume;
+use super::super::record::{format_bytes, record_json};
+use crate::args::ConsumeArgs;
 use crate::context::Context;
-use crate::convert::{counted, time_text};
-use crate::output::Format;
+use crate::convert::{pluralize, time_text};
+use crate::output::OutputFormat;
 use crate::terminal;
 use crate::visible;
 use crate::yaml::to_yaml;
 
 /// Maximum time to wait for the final flush when the command ends.
-const LAST_WITHIN: Duration = Duration::from_secs(2);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes records to standard output.
-pub(super) struct Printer {
-    format: Format,
+pub(super) struct RecordPrinter {
+    format: OutputFormat,
     delimiter: Vec<u8>,
     /// True if standard output is a terminal, in which case control characters are escaped.
     on_terminal: bool,
@@ -35,28 +35,28 @@ pub(super) struct Printer {
     partitions: BTreeMap<Arc<str>, u32>,
     /// Formatted output that has not been passed to the writer thread yet.
     buffer: Vec<u8>,
-    writing: Option<JoinHandle<io::Result<Vec<u8>>>>,
+    pending_write: Option<JoinHandle<io::Result<Vec<u8>>>>,
     pub(super) printed: u64,
 }
 
-impl Printer {
+impl RecordPrinter {
     /// Creates a printer. `client` should be the consuming client, which already has the topic metadata.
-    pub(super) fn new(context: &Context, args: &Consume, client: Client) -> Self {
+    pub(super) fn new(context: &Context, args: &ConsumeArgs, client: Client) -> Self {
         Self {
-            format: context.chosen_format().unwrap_or(Format::Value),
+            format: context.chosen_format().unwrap_or(OutputFormat::Value),
             delimiter: args.delimiter.clone(),
             on_terminal: io::stdout().is_terminal(),
             client,
             partitions: BTreeMap::new(),
             buffer: Vec::new(),
-            writing: None,
+            pending_write: None,
             printed: 0,
         }
     }
 
     /// Looks up the partition counts of these records' topics, if the output format includes them.
-    pub(super) async fn learn(&mut self, records: &[ConsumedRecord]) {
-        if !matches!(self.format, Format::Json | Format::Ndjson | Format::Yaml) {
+    pub(super) async fn load_partition_counts(&mut self, records: &[ConsumedRecord]) {
+        if !matches!(self.format, OutputFormat::Json | OutputFormat::Ndjson | OutputFormat::Yaml) {
             return;
         }
         for run in records.chunk_by(|a, b| a.topic == b.topic) {
@@ -75,21 +75,23 @@ impl Printer {
     /// Formats a record into the buffer. [`flush`](Self::flush) writes it out.
     pub(super) fn print(&mut self, record: &ConsumedRecord) {
         match self.format {
-            Format::Value | Format::Help => {
+            OutputFormat::Value | OutputFormat::Help => {
                 let value = record.value.as_deref().unwrap_or_default();
                 if self.on_terminal {
-                    self.put(&visible::text(&String::from_utf8_lossy(value)));
+                    self.put(&visible::escape_text(&String::from_utf8_lossy(value)));
                 } else {
                     self.buffer.extend_from_slice(value);
                 }
                 self.buffer.extend_from_slice(&self.delimiter);
             }
-            Format::Json | Format::Ndjson => self.put_document(&format!("{}\n", self.json(record))),
-            Format::Yaml => self.put_document(&format!("---\n{}", to_yaml(&self.json(record)))),
-            Format::Name => {
+            OutputFormat::Json | OutputFormat::Ndjson => {
+                self.put_document(&format!("{}\n", self.json(record)))
+            }
+            OutputFormat::Yaml => self.put_document(&format!("---\n{}", to_yaml(&self.json(record)))),
+            OutputFormat::Name => {
                 self.put(&format!("{}/{}@{}\n", record.topic, record.partition, record.offset));
             }
-            Format::Table | Format::Wide => self.put_row(record),
+            OutputFormat::Table | OutputFormat::Wide => self.put_row(record),
         }
         self.printed += 1;
     }
@@ -99,15 +101,15 @@ impl Printer {
     }
 
     fn put_document(&mut self, document: &str) {
-        if self.on_terminal { self.put(&visible::json(document)) } else { self.put(document) }
+        if self.on_terminal { self.put(&visible::escape_json(document)) } else { self.put(document) }
     }
 
     fn put_row(&mut self, record: &ConsumedRecord) {
         if self.printed == 0 {
             self.put(&format!("{:>9} {:>12}  {:<24}  {:<20}  VALUE\n", "PARTITION", "OFFSET", "TIME", "KEY"));
         }
-        let (time, key) = (time_text(record.timestamp_ms), shown(record.key.as_ref()));
-        let value = shown(record.value.as_ref());
+        let (time, key) = (time_text(record.timestamp_ms), format_bytes(record.key.as_ref()));
+        let value = format_bytes(record.value.as_ref());
         self.put(&format!("{:>9} {:>12}  {time:<24}  {key:<20}  {value}\n", record.partition, record.offset));
     }
 
@@ -120,20 +122,20 @@ impl Printer {
     /// Cancel safe: the write continues in the background, and the next call waits for it.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         loop {
-            if let Some(writing) = &mut self.writing {
-                let written = writing.await;
-                self.writing = None;
-                let mut free = written.map_err(io::Error::other)??;
+            if let Some(pending_write) = &mut self.pending_write {
+                let written = pending_write.await;
+                self.pending_write = None;
+                let mut spare_buffer = written.map_err(io::Error::other)??;
                 if self.buffer.is_empty() {
-                    free.clear();
-                    self.buffer = free;
+                    spare_buffer.clear();
+                    self.buffer = spare_buffer;
                 }
             }
             if self.buffer.is_empty() {
                 return Ok(());
             }
             let bytes = std::mem::take(&mut self.buffer);
-            self.writing = Some(tokio::task::spawn_blocking(move || {
+            self.pending_write = Some(tokio::task::spawn_blocking(move || {
                 let mut out = io::stdout().lock();
                 out.write_all(&bytes)?;
                 out.flush()?;
@@ -148,10 +150,12 @@ impl Printer {
     /// # Errors
     /// See [`flush`](Self::flush).
     pub(super) async fn finish(&mut self, context: &Context) -> io::Result<bool> {
-        let Ok(written) = tokio::time::timeout(LAST_WITHIN, self.flush()).await else { return Ok(false) };
+        let Ok(written) = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.flush()).await else {
+            return Ok(false);
+        };
         written?;
         if context.is_verbose() {
-            terminal::note(&format!("read {}", counted(self.printed, "record")));
+            terminal::note(&format!("read {}", pluralize(self.printed, "record")));
         }
         Ok(true)
     }
@@ -166,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_is_no_text_goes_as_base64() {
+    fn non_utf8_key_is_encoded_as_base64() {
         let record = ConsumedRecord {
             topic: "orders".into(),
             partition: 1,
@@ -183,6 +187,6 @@ mod tests {
         assert!(json.get("key").is_none());
         let Value::Object(map) = json else { panic!("expected a JSON object") };
         assert!(map.keys().all(|key| RECORDS.fields.iter().any(|(name, ..)| name == key)));
-        assert_eq!(shown(record.value.as_ref()), "grün\\n");
+        assert_eq!(format_bytes(record.value.as_ref()), "grün\\n");
     }
 }

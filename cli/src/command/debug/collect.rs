@@ -5,11 +5,11 @@ use std::future::Future;
 
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
-use why::{Kind, Subject};
+use why::{Subject, SubjectKind};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::archive::File;
+use super::archive::ArchiveEntry;
 use crate::command::{broker, cluster, explain, group, partition, sub, topic, upgrade};
 use crate::context::Context;
 use crate::exit::{DENIED, Failure};
@@ -17,8 +17,8 @@ use crate::output::Row;
 
 /// The files collected for a bundle, and descriptions of the data that could not be collected.
 #[derive(Debug, Default)]
-pub(super) struct Collected {
-    pub(super) files: Vec<File>,
+pub(super) struct BundleContents {
+    pub(super) files: Vec<ArchiveEntry>,
     pub(super) missing: Vec<String>,
 }
 
@@ -26,88 +26,93 @@ pub(super) struct Collected {
 ///
 /// # Errors
 /// Fails if no broker responds or the caller is not authorized.
-pub(super) async fn all(context: &Context) -> Result<Collected, Failure> {
+pub(super) async fn collect_all(context: &Context) -> Result<BundleContents, Failure> {
     let admin = context.client()?.admin();
-    let brokers =
-        admin.list_brokers(context.call("Admin/ListBrokers", pb::ListBrokersRequest {})).await?.brokers;
-    let mut found = Collected::default();
-    found.add_json("brokers.json", &list(brokers.iter().map(broker::row)));
+    let brokers = admin
+        .list_brokers(context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {}))
+        .await?
+        .brokers;
+    let mut contents = BundleContents::default();
+    contents.add_json("brokers.json", &rows_to_json(brokers.iter().map(broker::row)));
     let ids = brokers.iter().map(|broker| broker.id);
     let inspected = join_all(ids.map(|id| async move { (id, inspect(context, id).await) })).await;
     for (id, inspection) in inspected {
         match inspection {
-            Ok(inspection) => found.add_broker(id, inspection),
+            Ok(inspection) => contents.add_broker(id, inspection),
             // The request would be denied for every broker, so stop here.
             Err(failure) if failure.exit_code() == DENIED => return Err(failure),
-            Err(failure) => {
-                found.lacks(&format!("health, metrics, settings and log of broker {id}"), &failure)
-            }
+            Err(failure) => contents
+                .record_missing(&format!("health, metrics, settings and log of broker {id}"), &failure),
         }
     }
-    found
+    contents
         .add("facts.json", async {
-            let whole = Subject { kind: Kind::Cluster, name: String::new() };
-            let (_, facts) = explain::ask(context, &whole, true).await?;
+            let cluster_subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
+            let (_, facts) = explain::request_diagnosis(context, &cluster_subject, true).await?;
             serde_json::from_str(&facts).map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))
         })
         .await;
-    found.add("cluster.json", async { Ok(cluster::row(&cluster::ask(context).await?).json) }).await;
-    found.add("upgrade.json", async { Ok(upgrade::row(&upgrade::ask(context).await?).json) }).await;
-    found.add("topics.json", async { Ok(list(topic::rows(context).await?)) }).await;
-    found.add("partitions.json", async { Ok(list(partition::rows(context, None).await?)) }).await;
-    found.add("groups.json", async { Ok(list(group::all(context).await?)) }).await;
-    found.add("subscriptions.json", async { Ok(list(sub::all(context).await?)) }).await;
-    Ok(found)
+    contents
+        .add("cluster.json", async { Ok(cluster::row(&cluster::fetch_cluster_status(context).await?).json) })
+        .await;
+    contents
+        .add("upgrade.json", async { Ok(upgrade::row(&upgrade::fetch_status(context).await?).json) })
+        .await;
+    contents.add("topics.json", async { Ok(rows_to_json(topic::rows(context).await?)) }).await;
+    contents.add("partitions.json", async { Ok(rows_to_json(partition::rows(context, None).await?)) }).await;
+    contents.add("groups.json", async { Ok(rows_to_json(group::all_rows(context).await?)) }).await;
+    contents.add("subscriptions.json", async { Ok(rows_to_json(sub::all_rows(context).await?)) }).await;
+    Ok(contents)
 }
 
 async fn inspect(context: &Context, id: u32) -> Result<pb::InspectBrokerResponse, Failure> {
-    let request = context.call("Admin/InspectBroker", pb::InspectBrokerRequest { id });
+    let request = context.log_request("Admin/InspectBroker", pb::InspectBrokerRequest { id });
     Ok(context.client()?.admin().inspect_broker(request).await?)
 }
 
-fn list(rows: impl IntoIterator<Item = Row>) -> Value {
+fn rows_to_json(rows: impl IntoIterator<Item = Row>) -> Value {
     rows.into_iter().map(|row| row.json).collect()
 }
 
-impl Collected {
-    async fn add(&mut self, name: &str, asks: impl Future<Output = Result<Value, Failure>>) {
-        match asks.await {
+impl BundleContents {
+    async fn add(&mut self, name: &str, fetch: impl Future<Output = Result<Value, Failure>>) {
+        match fetch.await {
             Ok(value) => self.add_json(name, &value),
-            Err(failure) => self.lacks(name, &failure),
+            Err(failure) => self.record_missing(name, &failure),
         }
     }
 
     pub(super) fn add_json(&mut self, name: &str, value: &Value) {
-        self.add_text(name, format!("{:#}\n", without_paths(value)));
+        self.add_text(name, format!("{:#}\n", redact_urls(value)));
     }
 
     fn add_text(&mut self, name: &str, text: String) {
-        self.files.push(File { name: name.to_owned(), content: text.into_bytes() });
+        self.files.push(ArchiveEntry { name: name.to_owned(), content: text.into_bytes() });
     }
 
-    fn add_broker(&mut self, id: u32, found: pb::InspectBrokerResponse) {
-        let settings: Map<String, Value> = found
+    fn add_broker(&mut self, id: u32, inspection: pb::InspectBrokerResponse) {
+        let settings: Map<String, Value> = inspection
             .settings
             .into_iter()
             .map(|setting| (setting.key, json!({ "value": setting.value, "source": setting.origin })))
             .collect();
-        let health = serde_json::from_str(&found.health).unwrap_or(Value::String(found.health));
+        let health = serde_json::from_str(&inspection.health).unwrap_or(Value::String(inspection.health));
         self.add_json(&format!("brokers/{id}/health.json"), &health);
         self.add_json(&format!("brokers/{id}/settings.json"), &Value::Object(settings));
-        self.add_text(&format!("brokers/{id}/metrics.txt"), found.metrics);
-        self.add_text(&format!("brokers/{id}/log.txt"), found.log);
+        self.add_text(&format!("brokers/{id}/metrics.txt"), inspection.metrics);
+        self.add_text(&format!("brokers/{id}/log.txt"), inspection.log);
     }
 
-    pub(super) fn lacks(&mut self, what: &str, failure: &Failure) {
-        let why = match failure {
+    pub(super) fn record_missing(&mut self, item: &str, failure: &Failure) {
+        let reason = match failure {
             Failure::Api(error) => format!("{error:#}"),
-            Failure::Told(_) | Failure::BrokenPipe => "no response".to_owned(),
+            Failure::Reported(_) | Failure::BrokenPipe => "no response".to_owned(),
         };
-        self.missing.push(format!("{what}: {why}"));
+        self.missing.push(format!("{item}: {reason}"));
     }
 
     /// Inserts `about.txt`, which describes the bundle, as the first file.
-    pub(super) fn describe(&mut self, time: &str, records: u32) {
+    pub(super) fn add_about_file(&mut self, time: &str, records: u32) {
         let mut text = format!("created {time} by altair-cli {}\n", env!("CARGO_PKG_VERSION"));
         text.push_str(match records {
             0 => "no secrets, no records\n",
@@ -117,27 +122,27 @@ impl Collected {
             // Writing to a String cannot fail.
             let _ = writeln!(text, "missing: {missing}");
         }
-        self.files.insert(0, File { name: "about.txt".to_owned(), content: text.into_bytes() });
+        self.files.insert(0, ArchiveEntry { name: "about.txt".to_owned(), content: text.into_bytes() });
     }
 }
 
 /// Strips the path and query from every `url` value and keeps the host. Webhook paths and queries are often
 /// secrets, because knowing them is enough to post to the endpoint.
-fn without_paths(value: &Value) -> Value {
+fn redact_urls(value: &Value) -> Value {
     match value {
         Value::Object(map) => map
             .iter()
             .map(|(key, value)| match value {
-                Value::String(url) if key == "url" => (key.clone(), json!(host_of(url))),
-                _ => (key.clone(), without_paths(value)),
+                Value::String(url) if key == "url" => (key.clone(), json!(redact_url(url))),
+                _ => (key.clone(), redact_urls(value)),
             })
             .collect(),
-        Value::Array(items) => items.iter().map(without_paths).collect(),
+        Value::Array(items) => items.iter().map(redact_urls).collect(),
         _ => value.clone(),
     }
 }
 
-fn host_of(url: &str) -> String {
+fn redact_url(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // Drop the credentials that may precede the host.
@@ -150,23 +155,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_an_endpoint_only_the_host_is_told() {
+    fn webhook_url_is_redacted_to_its_host() {
         let value = json!([{ "settings": { "push": { "url": "https://me:pw@hooks.example:8443/T0/secret?key=1" } }, "n": 1 }]);
         let expected = json!([{ "settings": { "push": { "url": "https://hooks.example:8443/…" } }, "n": 1 }]);
-        assert_eq!(without_paths(&value), expected);
-        assert_eq!(host_of("http://a?token=x"), "http://a/…");
+        assert_eq!(redact_urls(&value), expected);
+        assert_eq!(redact_url("http://a?token=x"), "http://a/…");
     }
 
     #[test]
-    fn what_is_missing_stands_on_the_first_page() {
-        let mut found = Collected::default();
-        found.add_json("cluster.json", &json!({}));
-        found.lacks(
+    fn about_file_lists_missing_data() {
+        let mut contents = BundleContents::default();
+        contents.add_json("cluster.json", &json!({}));
+        contents.record_missing(
             "broker 3",
             &Failure::new(wire::error_code::ErrorCode::Timeout, "broker 3 did not respond"),
         );
-        found.describe("now", 0);
-        let page = String::from_utf8(found.files[0].content.clone()).unwrap();
-        assert!(page.contains("missing: broker 3: ") && page.contains("did not respond"), "{page}");
+        contents.add_about_file("now", 0);
+        let about = String::from_utf8(contents.files[0].content.clone()).unwrap();
+        assert!(about.contains("missing: broker 3: ") && about.contains("did not respond"), "{about}");
     }
 }

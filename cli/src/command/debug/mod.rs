@@ -14,12 +14,12 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use self::archive::{File, pack};
+use self::archive::{ArchiveEntry, pack};
 use self::args::{Bundle, Debug};
-use self::collect::Collected;
-use crate::command::shown::text;
+use self::collect::BundleContents;
+use crate::command::shown::non_empty;
 use crate::context::Context;
-use crate::convert::{counted, size_text};
+use crate::convert::{format_size, pluralize};
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
 use crate::terminal;
@@ -34,7 +34,7 @@ kind! {
 }
 
 pub(super) async fn run(context: &Context, command: Debug) -> Result<(), Failure> {
-    context.out.explained(&BUNDLES)?;
+    context.out.exit_if_field_help(&BUNDLES)?;
     let Debug::Bundle(args) = command;
     bundle(context, &args).await
 }
@@ -46,33 +46,34 @@ async fn bundle(context: &Context, args: &Bundle) -> Result<(), Failure> {
     let name = format!("altair-bundle-{}", stamp.to_string().replace([':', '-'], ""));
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
     if path.exists() {
-        return Err(refused(&path, "the file already exists"));
+        return Err(write_failure(&path, "the file already exists"));
     }
-    let mut found = collect::all(context).await?;
+    let mut collected = collect::collect_all(context).await?;
     if args.records > 0 {
-        records::add(context, args.records, &mut found).await;
+        records::add(context, args.records, &mut collected).await;
     }
-    found.describe(&stamp.to_string(), args.records);
-    let Collected { files, missing } = found;
+    collected.add_about_file(&stamp.to_string(), args.records);
+    let BundleContents { files, missing } = collected;
     let packed = pack(&name, &files, now)?;
-    write(&path, &packed)?;
+    write_archive(&path, &packed)?;
     let names: Vec<&str> = files.iter().map(|file| file.name.as_str()).collect();
     let size = packed.len() as u64;
     let json = json!({
         "file": path.display().to_string(), "size_bytes": size, "files": names, "missing": missing,
         "with_records": args.records > 0,
     });
-    let unknown = text(&missing.join("; ")).unwrap_or("-").to_owned();
-    let own = [("SIZE", size_text(size)), ("FILES", names.len().to_string()), ("MISSING", unknown)];
-    context.out.show(View::one(&BUNDLES, Row::with(&BUNDLES, json, own)))?;
-    tell(&files, args.records);
+    let missing_text = non_empty(&missing.join("; ")).unwrap_or("-").to_owned();
+    let cell_overrides =
+        [("SIZE", format_size(size)), ("FILES", names.len().to_string()), ("MISSING", missing_text)];
+    context.out.show(View::single(&BUNDLES, Row::from_json_with_cells(&BUNDLES, json, cell_overrides)))?;
+    print_contents_notice(&files, args.records);
     Ok(())
 }
 
 /// Prints a summary of the archive's contents to standard error, so the user knows what sharing it discloses.
-fn tell(files: &[File], records: u32) {
-    let broker = |file: &&File| file.name.ends_with("health.json");
-    let brokers = counted(files.iter().filter(broker).count() as u64, "broker");
+fn print_contents_notice(files: &[ArchiveEntry], records: u32) {
+    let is_health_file = |file: &&ArchiveEntry| file.name.ends_with("health.json");
+    let brokers = pluralize(files.iter().filter(is_health_file).count() as u64, "broker");
     terminal::note(&format!(
         "included: state of the cluster, brokers, topics, partitions, groups and subscriptions; \
              health, metrics, settings and logs of {brokers}"
@@ -98,7 +99,7 @@ fn now_seconds() -> u64 {
     clippy::disallowed_types,
     reason = "this is the user's file, not broker data, so it does not go through Disk"
 )]
-fn write(path: &Path, packed: &[u8]) -> Result<(), Failure> {
+fn write_archive(path: &Path, packed: &[u8]) -> Result<(), Failure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
         let written = file.write_all(packed).and_then(|()| file.sync_all());
@@ -108,10 +109,10 @@ fn write(path: &Path, packed: &[u8]) -> Result<(), Failure> {
         }
         written
     });
-    written.map_err(|error| refused(path, &error.to_string()))
+    written.map_err(|error| write_failure(path, &error.to_string()))
 }
 
-fn refused(path: &Path, why: &str) -> Failure {
+fn write_failure(path: &Path, reason: &str) -> Failure {
     let error = ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()));
-    Failure::Api(error.reason(why).hint("choose another path with --out"))
+    Failure::Api(error.reason(reason).hint("choose another path with --out"))
 }

@@ -6,7 +6,7 @@ use wire::place::Place;
 
 use crate::candidates;
 use crate::convert;
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
@@ -17,12 +17,12 @@ pub(crate) enum Dlq {
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
-        which: Which,
+        which: DeadLetterFilter,
         /// Maximum number of dead letters to list
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
         count: usize,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show the full contents of dead letters and why each was dead-lettered
     #[command(
@@ -34,7 +34,7 @@ pub(crate) enum Dlq {
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: String,
         #[command(flatten)]
-        which: Which,
+        which: DeadLetterFilter,
         /// Maximum number of dead letters to show
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10)]
         count: usize,
@@ -43,15 +43,15 @@ pub(crate) enum Dlq {
     #[command(
         after_help = "Example: altair-cli dlq redrive orders.dlq --reason attempts --from @-1h --dry-run"
     )]
-    Redrive(Settle),
+    Redrive(DlqSettleArgs),
     /// Permanently drop dead letters
     #[command(after_help = "Example: altair-cli dlq drop orders.dlq --key customer-7 --yes")]
-    Drop(Settle),
+    Drop(DlqSettleArgs),
 }
 
 /// The reason why a record was dead-lettered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Reason {
+pub(crate) enum DeadLetterReason {
     /// The record reached the maximum number of delivery attempts
     Attempts,
     /// The record's time to live (TTL) expired
@@ -62,18 +62,18 @@ pub(crate) enum Reason {
 
 /// Filters that select dead letters. A dead letter must match all given filters.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
-pub(crate) struct Which {
+pub(crate) struct DeadLetterFilter {
     /// Only records dead-lettered for this reason
     #[arg(long, value_enum)]
-    pub(crate) reason: Option<Reason>,
+    pub(crate) reason: Option<DeadLetterReason>,
     /// Only records with this key
     #[arg(long, value_name = "KEY")]
     pub(crate) key: Option<String>,
     /// Only records dead-lettered at or after this time (@2026-11-20T10:00Z, @-15m)
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
     pub(crate) from: Option<Place>,
     /// Only records dead-lettered before this time
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
     pub(crate) until: Option<Place>,
     /// Only these dead letter IDs, separated by commas, for example orders.dlq/0@12
     #[arg(long = "id", value_name = "ID", value_delimiter = ',')]
@@ -81,12 +81,12 @@ pub(crate) struct Which {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Settle {
+pub(crate) struct DlqSettleArgs {
     /// Dead-letter topic
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) which: DeadLetterFilter,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,

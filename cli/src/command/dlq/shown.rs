@@ -2,9 +2,9 @@
 
 use wire::pb;
 
-use super::super::record::{brief, contents_json, contents_text};
-use super::super::shown::{text, time};
-use crate::convert::{counted, time_text};
+use super::super::record::{contents_json, contents_text, format_preview};
+use super::super::shown::{non_empty, nonzero_time};
+use crate::convert::{pluralize, time_text};
 use crate::output::kind;
 use crate::visible;
 
@@ -17,19 +17,19 @@ kind! {
 }
 
 kind! {
-    pub(super) LETTERS = "letters" [
+    pub(super) DEAD_LETTERS = "letters" [
         id "ID", reason "REASON", attempts "ATTEMPTS" Number, time_ms "TIME" Time, origin "FROM", group_id "GROUP",
-        "KEY" = brief(contents(letter).key.as_ref()), "ERROR" = visible::line(&letter.error).into_owned()
-    ] letter_row(letter: &pb::DeadLetter)
-    id: "string", "dead letter ID (topic/partition@offset), as accepted by --id" = letter.id;
-    reason: "string", "attempts (maximum delivery attempts reached), expired, or rejected" = letter.reason;
-    attempts: "number", "number of delivery attempts" = letter.attempts;
-    error: "string or null", "error reported by the last worker" = text(&letter.error);
-    time_ms: "number or null", "time when the record was dead-lettered, in milliseconds since the Unix epoch" = time(letter.time_ms);
-    origin: "string", "original location of the record, for example orders/3@4711" = letter.origin;
-    group_id: "string", "queue that dead-lettered the record" = letter.queue;
+        "KEY" = format_preview(original_record(dead_letter).key.as_ref()), "ERROR" = visible::escape_line(&dead_letter.error).into_owned()
+    ] dead_letter_row(dead_letter: &pb::DeadLetter)
+    id: "string", "dead letter ID (topic/partition@offset), as accepted by --id" = dead_letter.id;
+    reason: "string", "attempts (maximum delivery attempts reached), expired, or rejected" = dead_letter.reason;
+    attempts: "number", "number of delivery attempts" = dead_letter.attempts;
+    error: "string or null", "error reported by the last worker" = non_empty(&dead_letter.error);
+    time_ms: "number or null", "time when the record was dead-lettered, in milliseconds since the Unix epoch" = nonzero_time(dead_letter.time_ms);
+    origin: "string", "original location of the record, for example orders/3@4711" = dead_letter.origin;
+    group_id: "string", "queue that dead-lettered the record" = dead_letter.queue;
     record: "object", "the original record: key, value, headers, timestamp_ms; accepted by produce --format json"
-        = contents_json(&contents(letter));
+        = contents_json(&original_record(dead_letter));
 }
 
 kind! {
@@ -41,30 +41,30 @@ kind! {
 }
 
 /// Formats a dead letter with its metadata and full record, for `dlq inspect`.
-pub(super) fn letter_text(letter: &pb::DeadLetter) -> String {
-    let attempts = counted(u64::from(letter.attempts), "attempt");
-    let why = match letter.reason.as_str() {
+pub(super) fn format_dead_letter(dead_letter: &pb::DeadLetter) -> String {
+    let attempts = pluralize(u64::from(dead_letter.attempts), "attempt");
+    let cause = match dead_letter.reason.as_str() {
         "attempts" => format!("maximum attempts reached, {attempts}"),
         "expired" => format!("expired, {attempts}"),
         reason => format!("{reason}, {attempts}"),
     };
-    let error = if letter.error.is_empty() {
+    let error = if dead_letter.error.is_empty() {
         String::new()
     } else {
-        format!("\n  error: {}", visible::line(&letter.error))
+        format!("\n  error: {}", visible::escape_line(&dead_letter.error))
     };
     format!(
-        "{}   {why}   {}\nfrom {}   dead-lettered by {}{error}\n{}",
-        letter.id,
-        time_text(letter.time_ms),
-        letter.origin,
-        visible::line(&letter.queue),
-        contents_text(&contents(letter))
+        "{}   {cause}   {}\nfrom {}   dead-lettered by {}{error}\n{}",
+        dead_letter.id,
+        time_text(dead_letter.time_ms),
+        dead_letter.origin,
+        visible::escape_line(&dead_letter.queue),
+        contents_text(&original_record(dead_letter))
     )
 }
 
-fn contents(letter: &pb::DeadLetter) -> pb::Record {
-    letter.record.clone().unwrap_or_default().record.unwrap_or_default()
+fn original_record(dead_letter: &pb::DeadLetter) -> pb::Record {
+    dead_letter.record.clone().unwrap_or_default().record.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -75,13 +75,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dead_letter_says_why_and_where_it_came_from() {
+    fn dead_letter_output_shows_reason_and_origin() {
         let record = pb::Record {
             key: Some(Bytes::from_static(b"7")),
             value: Some(Bytes::from_static(b"x")),
             ..Default::default()
         };
-        let letter = pb::DeadLetter {
+        let dead_letter = pb::DeadLetter {
             id: "orders.dlq/0@12".into(),
             record: Some(pb::StoredRecord { offset: 12, record: Some(record) }),
             reason: "rejected".into(),
@@ -92,14 +92,17 @@ mod tests {
             time_ms: 0,
         };
         assert_eq!(
-            letter_text(&letter),
+            format_dead_letter(&dead_letter),
             "orders.dlq/0@12   rejected, 1 attempt   1970-01-01T00:00:00.000Z\nfrom \
                  orders/3@4711   dead-lettered by billing\n  error: no such\\ncustomer\n  key: 7\n  value: \
                  x"
         );
-        let row = letter_row(&letter);
-        assert_eq!((row.cells.len(), &row.json["record"]["value"]), (LETTERS.columns.len(), &json!("x")));
+        let row = dead_letter_row(&dead_letter);
+        assert_eq!(
+            (row.cells.len(), &row.json["record"]["value"]),
+            (DEAD_LETTERS.columns.len(), &json!("x"))
+        );
         let Value::Object(json) = row.json else { panic!("expected a JSON object") };
-        assert!(json.keys().all(|key| LETTERS.fields.iter().any(|(name, ..)| name == key)));
+        assert!(json.keys().all(|key| DEAD_LETTERS.fields.iter().any(|(name, ..)| name == key)));
     }
 }

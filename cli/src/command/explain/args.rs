@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use why::Kind;
+use why::SubjectKind;
 
 #[derive(Debug, Args)]
 #[command(
@@ -16,8 +16,8 @@ use why::Kind;
 )]
 pub(crate) struct Explain {
     /// Resource type to diagnose: cluster, broker, topic, partition, group, queue or subscription
-    #[arg(value_name = "KIND", default_value = "cluster", hide_default_value = true, value_parser = str::parse::<Kind>)]
-    pub(super) kind: Kind,
+    #[arg(value_name = "KIND", default_value = "cluster", hide_default_value = true, value_parser = str::parse::<SubjectKind>)]
+    pub(super) kind: SubjectKind,
     /// Resource name; omit it for the cluster
     #[arg(value_name = "NAME", required_if_eq_any = [
         ("kind", "broker"), ("kind", "topic"), ("kind", "partition"), ("kind", "group"), ("kind", "queue"), ("kind", "subscription")

@@ -6,11 +6,11 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
-use super::super::queue::args::Start;
-use super::super::queue::rules::Rules;
+use super::super::queue::args::StartPosition;
+use super::super::queue::rules::DeliveryPolicyArgs;
 use crate::candidates;
 use crate::convert;
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
@@ -29,7 +29,7 @@ pub(crate) enum Group {
         /// Only groups whose ID contains this text
         filter: Option<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show the details of groups: members or workers, partitions and lag
     Describe {
@@ -37,7 +37,7 @@ pub(crate) enum Group {
         #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show consumer lag, in records and in time
     Lag {
@@ -48,7 +48,7 @@ pub(crate) enum Group {
         #[arg(long, short)]
         partitions: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Reset the offsets of a consumer group or queue
     #[command(
@@ -87,7 +87,7 @@ pub(crate) enum Group {
 
 /// How a group distributes records among its consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Mode {
+pub(crate) enum GroupMode {
     /// Consumer group: partitions are assigned to members, which commit offsets
     Stream,
     /// Work queue: any worker can receive any record and acknowledges it individually (at-least-once)
@@ -105,16 +105,16 @@ pub(crate) struct GroupCreate {
     pub(crate) topics: Vec<String>,
     /// How the group distributes records. It cannot be changed to or from stream later
     #[arg(long, value_enum)]
-    pub(crate) mode: Mode,
+    pub(crate) mode: GroupMode,
     /// Initial position [default: earliest]
     #[arg(long, value_enum, value_name = "POSITION")]
-    pub(crate) from: Option<Start>,
+    pub(crate) from: Option<StartPosition>,
     /// Default lease (visibility timeout): how long a worker has to process a record; 1s to 12h [default:
     /// 30s]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
-    pub(crate) rules: Rules,
+    pub(crate) rules: DeliveryPolicyArgs,
     /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -129,10 +129,10 @@ pub(crate) struct GroupUpdate {
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// Default lease (visibility timeout): how long a worker has to process a record
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
-    pub(crate) rules: Rules,
+    pub(crate) rules: DeliveryPolicyArgs,
     /// Validate the request without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -5,9 +5,9 @@ use wire::pb;
 
 use super::super::queue::shown as queue;
 use super::args::GroupUpdate;
-use super::modes::Named;
+use super::modes::GroupsByMode;
 use super::shown::{GROUPS, group_row};
-use crate::advice::word;
+use crate::advice::shell_quote;
 use crate::context::{Context, millis};
 use crate::exit::Failure;
 use crate::output::{Row, View};
@@ -25,11 +25,11 @@ pub(super) async fn update(context: &Context, args: &GroupUpdate) -> Result<(), 
     let request =
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     let admin = context.client()?.queues();
-    let found = admin.update_queue(context.call("Queues/UpdateQueue", request)).await?;
-    let mut row = Row::of(&GROUPS, queue::summary_json(&found));
+    let described = admin.update_queue(context.log_request("Queues/UpdateQueue", request)).await?;
+    let mut row = Row::from_json(&GROUPS, queue::summary_json(&described));
     row.add("dry_run", json!(args.dry_run));
-    let next = format!("altair-cli group describe {}", word(&args.name).unwrap_or_default());
-    context.out.show(View::one(&GROUPS, row).next("changed", args.dry_run, next))
+    let next = format!("altair-cli group describe {}", shell_quote(&args.name).unwrap_or_default());
+    context.out.show(View::single(&GROUPS, row).suggest_next("changed", args.dry_run, next))
 }
 
 pub(super) async fn delete(
@@ -44,18 +44,18 @@ pub(super) async fn delete(
     }
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let named = Named::of(context, names).await?;
+    let by_mode = GroupsByMode::lookup(context, names).await?;
     let delete = async |name: &str| {
-        if named.is_queue(name) {
+        if by_mode.is_queue(name) {
             let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
-            queues.delete_queue(context.call("Queues/DeleteQueue", request)).await?;
+            queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
         } else {
             let request = pb::DeleteGroupRequest { group_id: name.to_owned(), dry_run };
-            groups.delete_group(context.call("Groups/DeleteGroup", request)).await?;
+            groups.delete_group(context.log_request("Groups/DeleteGroup", request)).await?;
         }
         let state = if dry_run { "could be deleted" } else { "deleted" };
         let json = json!({ "group_id": name, "state": state, "deleted": !dry_run, "dry_run": dry_run });
-        Ok(Row::of(&GROUPS, json))
+        Ok(Row::from_json(&GROUPS, json))
     };
     context.show_each(&GROUPS, names, delete).await
 }
@@ -63,22 +63,23 @@ pub(super) async fn delete(
 pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> Result<(), Failure> {
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let named = Named::of(context, names).await?;
-    for name in &named.streams {
+    let by_mode = GroupsByMode::lookup(context, names).await?;
+    for name in &by_mode.streams {
         let request = pb::PauseGroupRequest { group_id: name.clone(), paused };
-        groups.pause_group(context.call("Groups/PauseGroup", request)).await?;
+        groups.pause_group(context.log_request("Groups/PauseGroup", request)).await?;
     }
     let mut rows = Vec::new();
-    if !named.streams.is_empty() {
-        let request = pb::DescribeGroupsRequest { group_ids: named.streams, lag: false };
-        let found = groups.describe_groups(context.call("Groups/DescribeGroups", request)).await?.groups;
-        let summaries = found.into_iter().filter_map(|group| group.summary);
+    if !by_mode.streams.is_empty() {
+        let request = pb::DescribeGroupsRequest { group_ids: by_mode.streams, lag: false };
+        let described =
+            groups.describe_groups(context.log_request("Groups/DescribeGroups", request)).await?.groups;
+        let summaries = described.into_iter().filter_map(|group| group.summary);
         rows.extend(summaries.map(|group| group_row(&group)));
     }
-    for name in named.queues {
+    for name in by_mode.queues {
         let request = pb::PauseQueueRequest { name, paused };
-        let found = queues.pause_queue(context.call("Queues/PauseQueue", request)).await?;
-        rows.push(Row::of(&GROUPS, queue::summary_json(&found)));
+        let described = queues.pause_queue(context.log_request("Queues/PauseQueue", request)).await?;
+        rows.push(Row::from_json(&GROUPS, queue::summary_json(&described)));
     }
     let next = format!("next: altair-cli group resume {}", names.join(" "));
     context.out.show(View::list(&GROUPS, rows).note_if(paused, next))

@@ -7,14 +7,14 @@ use wire::pb;
 use wire::pb::reset_offsets_request::To;
 use wire::topic_pattern::TopicPattern;
 
-use super::super::queue::args::Start;
-use super::super::queue::missing;
-use super::super::queue::rules::Rules;
+use super::super::queue::args::StartPosition;
+use super::super::queue::missing_topics_note;
+use super::super::queue::rules::DeliveryPolicyArgs;
 use super::super::queue::shown as queue;
-use super::args::{GroupCreate, Mode};
+use super::args::{GroupCreate, GroupMode};
 use super::modes;
 use super::shown::{GROUPS, group_row};
-use crate::advice::word;
+use crate::advice::shell_quote;
 use crate::context::{Context, millis};
 use crate::convert;
 use crate::exit::Failure;
@@ -22,56 +22,56 @@ use crate::output::{Row, View};
 
 pub(super) async fn run(context: &Context, args: &GroupCreate) -> Result<(), Failure> {
     let mut row = match args.mode {
-        Mode::Stream => stream(context, args).await?,
-        Mode::Queue | Mode::KeyedQueue => new_queue(context, args).await?,
+        GroupMode::Stream => create_stream_group(context, args).await?,
+        GroupMode::Queue | GroupMode::KeyedQueue => create_queue(context, args).await?,
     };
     row.add("dry_run", json!(args.dry_run));
-    let mut view = View::one(&GROUPS, row);
-    if args.mode != Mode::Stream
-        && let Some(missing) = missing(context, &args.topics).await
+    let mut view = View::single(&GROUPS, row);
+    if args.mode != GroupMode::Stream
+        && let Some(missing) = missing_topics_note(context, &args.topics).await
     {
         view = view.note(missing);
     }
-    let name = word(&args.name).unwrap_or_default();
+    let name = shell_quote(&args.name).unwrap_or_default();
     let next = match (args.mode, args.topics.first()) {
-        (Mode::Stream, Some(topic)) => format!("altair-cli consume {topic} --group {name}"),
+        (GroupMode::Stream, Some(topic)) => format!("altair-cli consume {topic} --group {name}"),
         _ => format!("altair-cli queue receive {name} -o json"),
     };
-    context.out.show(view.next("created", args.dry_run, next))
+    context.out.show(view.suggest_next("created", args.dry_run, next))
 }
 
-async fn new_queue(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
+async fn create_queue(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
-        mode: Some(convert::word(args.mode)),
-        start: args.from.map(convert::word),
+        mode: Some(convert::value_name(args.mode)),
+        start: args.from.map(convert::value_name),
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
     let request =
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     let admin = context.client()?.queues();
-    let found = admin.create_queue(context.call("Queues/CreateQueue", request)).await?;
-    Ok(Row::of(&GROUPS, queue::summary_json(&found)))
+    let description = admin.create_queue(context.log_request("Queues/CreateQueue", request)).await?;
+    Ok(Row::from_json(&GROUPS, queue::summary_json(&description)))
 }
 
 /// Creates a consumer group by committing its initial offsets. Its members choose their own subscriptions
 /// later.
-async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
-    check_stream(args)?;
+async fn create_stream_group(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
+    reject_queue_flags(args)?;
     if exists(context, &args.name).await? {
         let message = format!("group {:?} already exists", args.name);
         let error = ApiError::new(ErrorCode::Conflict, message);
-        let name = word(&args.name).unwrap_or_default();
+        let name = shell_quote(&args.name).unwrap_or_default();
         return Err(Failure::Api(
             error.hint(format!("to reset its offsets: altair-cli group seek {name} --to earliest")),
         ));
     }
     let to = match args.from {
-        Some(Start::Latest) => To::Latest(true),
-        Some(Start::Earliest) | None => To::Earliest(true),
+        Some(StartPosition::Latest) => To::Latest(true),
+        Some(StartPosition::Earliest) | None => To::Earliest(true),
     };
-    let topics = present(context, &args.topics).await?;
+    let topics = expand_topic_patterns(context, &args.topics).await?;
     let scope = topics.iter().map(|topic| pb::ResetScope { topic: topic.clone(), partitions: Vec::new() });
     let request = pb::ResetOffsetsRequest {
         group_id: args.name.clone(),
@@ -80,11 +80,11 @@ async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
         dry_run: args.dry_run,
     };
     let groups = context.client()?.groups();
-    let set = groups.reset_offsets(context.call("Groups/ResetOffsets", request)).await?;
+    let response = groups.reset_offsets(context.log_request("Groups/ResetOffsets", request)).await?;
     let group = pb::GroupSummary {
         group_id: args.name.clone(),
         state: "empty".to_owned(),
-        partitions: u32::try_from(set.partitions.len()).unwrap_or(u32::MAX),
+        partitions: u32::try_from(response.partitions.len()).unwrap_or(u32::MAX),
         topics,
         ..Default::default()
     };
@@ -92,8 +92,8 @@ async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
 }
 
 /// Rejects flags that apply only to queues.
-fn check_stream(args: &GroupCreate) -> Result<(), Failure> {
-    if args.lease.is_none() && args.rules == Rules::default() {
+fn reject_queue_flags(args: &GroupCreate) -> Result<(), Failure> {
+    if args.lease.is_none() && args.rules == DeliveryPolicyArgs::default() {
         return Ok(());
     }
     Err(Failure::usage(
@@ -105,9 +105,9 @@ fn check_stream(args: &GroupCreate) -> Result<(), Failure> {
 
 /// Expands topic patterns to the existing topics that match, because offsets can be set only for those. Plain
 /// names are kept. This does not restrict what members subscribe to later.
-async fn present(context: &Context, wanted: &[String]) -> Result<Vec<String>, Failure> {
+async fn expand_topic_patterns(context: &Context, requested: &[String]) -> Result<Vec<String>, Failure> {
     let (patterns, mut topics): (Vec<String>, Vec<String>) =
-        wanted.iter().cloned().partition(|name| TopicPattern::is_pattern(name));
+        requested.iter().cloned().partition(|name| TopicPattern::is_pattern(name));
     if !patterns.is_empty() {
         let admin = context.client()?.admin();
         let known = admin.metadata(Vec::new()).await?.topics;
@@ -131,9 +131,9 @@ async fn present(context: &Context, wanted: &[String]) -> Result<Vec<String>, Fa
 async fn exists(context: &Context, name: &str) -> Result<bool, Failure> {
     let groups = context.client()?.groups();
     let request = pb::ListGroupsRequest { filter: name.to_owned() };
-    let found = groups.list_groups(context.call("Groups/ListGroups", request)).await?.groups;
-    Ok(found.iter().any(|group| group.group_id == name)
-        || modes::queues(context, name).await?.iter().any(|queue| queue.name == name))
+    let groups_found = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?.groups;
+    Ok(groups_found.iter().any(|group| group.group_id == name)
+        || modes::list_queues(context, name).await?.iter().any(|queue| queue.name == name))
 }
 
 #[cfg(test)]
@@ -143,17 +143,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_takes_topics_and_a_place_only() {
+    fn stream_mode_rejects_queue_flags() {
         let args = |lease: Option<Duration>| GroupCreate {
             name: "g".into(),
             topics: vec!["orders".into()],
-            mode: Mode::Stream,
-            from: Some(Start::Latest),
+            mode: GroupMode::Stream,
+            from: Some(StartPosition::Latest),
             lease,
-            rules: Rules::default(),
+            rules: DeliveryPolicyArgs::default(),
             dry_run: false,
         };
-        assert!(check_stream(&args(None)).is_ok());
-        assert!(check_stream(&args(Some(Duration::from_secs(1)))).is_err());
+        assert!(reject_queue_flags(&args(None)).is_ok());
+        assert!(reject_queue_flags(&args(Some(Duration::from_secs(1)))).is_err());
     }
 }

@@ -5,32 +5,34 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::super::queue::{described as described_queues, shown as queue};
-use super::super::shown::{behind, checked, records, text, time};
-use super::modes::Named;
-use super::shown::{GROUPS, group_row, partition_row, state};
+use super::super::queue::{describe_queues as described_queues, shown as queue};
+use super::super::shown::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
+use super::modes::GroupsByMode;
+use super::shown::{GROUPS, format_state, group_row, partition_row};
 use crate::context::Context;
-use crate::convert::{counted, time_text};
+use crate::convert::{pluralize, time_text};
 use crate::exit::Failure;
-use crate::output::{Row, View, extend, kind, render};
+use crate::output::{Row, View, kind, merge_json, render};
 
 pub(super) async fn run(context: &Context, names: &[String]) -> Result<(), Failure> {
-    let named = Named::of(context, names).await?;
-    let streams = described(context, named.streams).await?;
-    let queues = described_queues(context, &named.queues).await?;
-    let pages = streams.iter().map(page).chain(queues.iter().map(queue::page));
-    let page = pages.collect::<Vec<_>>().join("\n\n");
-    let queues = queues.iter().map(|found| Row::of(&GROUPS, queue::queue_json(found)));
-    context.out.show(View::named(&GROUPS, streams.iter().map(row).chain(queues).collect()).detail(page))
+    let by_mode = GroupsByMode::lookup(context, names).await?;
+    let streams = describe_groups(context, by_mode.streams).await?;
+    let queues = described_queues(context, &by_mode.queues).await?;
+    let sections = streams.iter().map(format_group).chain(queues.iter().map(queue::format_queue));
+    let details = sections.collect::<Vec<_>>().join("\n\n");
+    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::queue_json(description)));
+    context
+        .out
+        .show(View::single_or_list(&GROUPS, streams.iter().map(row).chain(queues).collect()).detail(details))
 }
 
 /// Returns one row per named consumer group. Fails if any of them does not exist.
 pub(super) async fn rows(context: &Context, names: Vec<String>) -> Result<Vec<Row>, Failure> {
-    Ok(described(context, names).await?.iter().map(row).collect())
+    Ok(describe_groups(context, names).await?.iter().map(row).collect())
 }
 
 /// Describes the named consumer groups, including lag. Fails if any of them does not exist.
-pub(super) async fn described(
+pub(super) async fn describe_groups(
     context: &Context,
     names: Vec<String>,
 ) -> Result<Vec<pb::GroupDescription>, Failure> {
@@ -39,37 +41,39 @@ pub(super) async fn described(
     }
     let groups = context.client()?.groups();
     let request = pb::DescribeGroupsRequest { group_ids: names, lag: true };
-    let found = groups.describe_groups(context.call("Groups/DescribeGroups", request)).await?.groups;
-    for group in &found {
-        checked(group.error.clone())?;
+    let descriptions =
+        groups.describe_groups(context.log_request("Groups/DescribeGroups", request)).await?.groups;
+    for group in &descriptions {
+        check_item_error(group.error.clone())?;
     }
-    Ok(found)
+    Ok(descriptions)
 }
 
 fn row(group: &pb::GroupDescription) -> Row {
     let mut row = group_row(&group.summary.clone().unwrap_or_default());
-    let last = group
-        .last_rebalance
-        .as_ref()
-        .map(|last| json!({ "reason": last.reason, "time_ms": time(last.time_ms), "moved": last.moved }));
+    let last = group.last_rebalance.as_ref().map(
+        |last| json!({ "reason": last.reason, "time_ms": nonzero_time(last.time_ms), "moved": last.moved }),
+    );
     // Scripts expect every listed partition without a member to have a committed offset. `group lag` lists
     // the partitions that have neither.
-    let known =
-        group.partitions.iter().filter(|at| at.committed_offset.is_some() || !at.member_id.is_empty());
-    let more = json!({
+    let listed = group
+        .partitions
+        .iter()
+        .filter(|partition| partition.committed_offset.is_some() || !partition.member_id.is_empty());
+    let extra_fields = json!({
         "coordinator": group.coordinator_id, "lag_records": group.lag_records, "lag_ms": group.lag_ms,
         "lost_records": group.lost_records, "last_rebalance": last,
         "members": group.members.iter().map(member_json).collect::<Vec<_>>(),
-        "partitions": known.map(|at| partition_row(at).json).collect::<Vec<_>>(),
+        "partitions": listed.map(|partition| partition_row(partition).json).collect::<Vec<_>>(),
     });
-    extend(&mut row.json, more);
+    merge_json(&mut row.json, extra_fields);
     row
 }
 
 fn member_json(member: &pb::GroupMember) -> Value {
     json!({
-        "member_id": member.member_id, "instance_id": text(&member.instance_id), "client_id": member.client_id,
-        "host": member.host, "topics": member.topics, "patterns": member.patterns, "assignor": text(&member.assignor),
+        "member_id": member.member_id, "instance_id": non_empty(&member.instance_id), "client_id": member.client_id,
+        "host": member.host, "topics": member.topics, "patterns": member.patterns, "assignor": non_empty(&member.assignor),
         "session_timeout_ms": member.session_timeout_ms, "joined_ms": member.joined_ms, "away": member.away,
         "partitions": member.partitions,
     })
@@ -84,79 +88,86 @@ kind! {
 
 kind! {
     PARTITIONS = "partitions" [
-        partition "PARTITION" Place, "MEMBER", committed_offset "COMMITTED" Number, high_watermark "END" Number,
+        partition "PARTITION" TopicPartition, "MEMBER", committed_offset "COMMITTED" Number, high_watermark "END" Number,
         lag_records "LAG" Count, lag_ms "LAG TIME" Lag
     ]
 }
 
 /// Formats the text output of `group describe` for a consumer group.
-fn page(group: &pb::GroupDescription) -> String {
+fn format_group(group: &pb::GroupDescription) -> String {
     let summary = group.summary.clone().unwrap_or_default();
     let coordinator = group.coordinator_id.map_or_else(|| "unknown".to_owned(), |id| format!("broker {id}"));
-    let mut page = format!(
+    let mut output = format!(
         "group {}   {}\n{}   {}   assignor {}   generation {}   coordinator {coordinator}\nlag {} records",
         summary.group_id,
-        state(&summary),
-        counted(u64::from(summary.members), "member"),
-        counted(u64::from(summary.partitions), "partition"),
+        format_state(&summary),
+        pluralize(u64::from(summary.members), "member"),
+        pluralize(u64::from(summary.partitions), "partition"),
         summary.assignor,
         summary.generation,
-        records(group.lag_records),
+        format_record_count(group.lag_records),
     );
     if group.lag_ms.is_some_and(|ms| ms > 0) {
-        let _ = write!(page, ", {}", behind(group.lag_ms));
+        let _ = write!(output, ", {}", format_time_lag(group.lag_ms));
     }
     if group.lost_records.is_some_and(|lost| lost > 0) {
-        let _ = write!(page, "; {} more were removed before they were read", records(group.lost_records));
+        let _ = write!(
+            output,
+            "; {} more were removed before they were read",
+            format_record_count(group.lost_records)
+        );
     }
     // Writing to a String cannot fail.
     let _ = match &group.last_rebalance {
         Some(last) => {
-            let when = time(last.time_ms).map(|ms| format!(" at {}", time_text(ms))).unwrap_or_default();
+            let when =
+                nonzero_time(last.time_ms).map(|ms| format!(" at {}", time_text(ms))).unwrap_or_default();
             write!(
-                page,
+                output,
                 "\nlast rebalance{when}: {}; {} moved",
                 last.reason,
-                counted(last.moved.into(), "partition")
+                pluralize(last.moved.into(), "partition")
             )
         }
-        None if summary.generation == 0 => write!(page, "\nno rebalance yet"),
+        None if summary.generation == 0 => write!(output, "\nno rebalance yet"),
         // Kafka clients assign partitions themselves and do not report a rebalance reason.
         None => Ok(()),
     };
     if !group.members.is_empty() {
         let rows: Vec<Row> = group.members.iter().map(member_row).collect();
-        let _ = write!(page, "\n\n{}", render(&MEMBERS, &rows, false));
+        let _ = write!(output, "\n\n{}", render(&MEMBERS, &rows, false));
     }
     if !group.partitions.is_empty() {
-        let rows: Vec<Row> = group.partitions.iter().map(|at| assigned_row(group, at)).collect();
-        let _ = write!(page, "\n\n{}", render(&PARTITIONS, &rows, false));
+        let rows: Vec<Row> =
+            group.partitions.iter().map(|partition| assigned_row(group, partition)).collect();
+        let _ = write!(output, "\n\n{}", render(&PARTITIONS, &rows, false));
     }
-    page
+    output
 }
 
 fn member_row(member: &pb::GroupMember) -> Row {
-    let reads: Vec<&str> = member.topics.iter().chain(&member.patterns).map(String::as_str).collect();
+    let subscriptions: Vec<&str> = member.topics.iter().chain(&member.patterns).map(String::as_str).collect();
     let joined = if member.away { "disconnected".to_owned() } else { time_text(member.joined_ms) };
-    let own = [("MEMBER", name_of(member)), ("JOINED", joined), ("TOPICS", reads.join(","))];
-    Row::with(&MEMBERS, member_json(member), own)
+    let cell_overrides =
+        [("MEMBER", member_display_name(member)), ("JOINED", joined), ("TOPICS", subscriptions.join(","))];
+    Row::from_json_with_cells(&MEMBERS, member_json(member), cell_overrides)
 }
 
-fn assigned_row(group: &pb::GroupDescription, at: &pb::GroupPartition) -> Row {
-    let named = |id: &str| {
+fn assigned_row(group: &pb::GroupDescription, partition: &pb::GroupPartition) -> Row {
+    let display_name = |id: &str| {
         let member = group.members.iter().find(|member| member.member_id == id);
-        member.map_or_else(|| "-".to_owned(), name_of)
+        member.map_or_else(|| "-".to_owned(), member_display_name)
     };
-    let mut member = named(&at.member_id);
-    if !at.next_member_id.is_empty() {
-        let _ = write!(member, " -> {}", named(&at.next_member_id));
+    let mut member = display_name(&partition.member_id);
+    if !partition.next_member_id.is_empty() {
+        let _ = write!(member, " -> {}", display_name(&partition.next_member_id));
     }
-    Row::with(&PARTITIONS, partition_row(at).json, [("MEMBER", member)])
+    Row::from_json_with_cells(&PARTITIONS, partition_row(partition).json, [("MEMBER", member)])
 }
 
 /// Returns the instance ID of a static member, or the member ID otherwise.
-pub(super) fn name_of(member: &pb::GroupMember) -> String {
-    text(&member.instance_id).unwrap_or(&member.member_id).to_owned()
+pub(super) fn member_display_name(member: &pb::GroupMember) -> String {
+    non_empty(&member.instance_id).unwrap_or(&member.member_id).to_owned()
 }
 
 #[cfg(test)]
@@ -164,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_names_members_partitions_and_why_they_moved() {
+    fn describe_shows_members_partitions_and_rebalance_reason() {
         let group = pb::GroupDescription {
             summary: Some(pb::GroupSummary {
                 group_id: "billing".into(),
@@ -203,7 +214,7 @@ mod tests {
             }],
             ..Default::default()
         };
-        let text = page(&group);
+        let text = format_group(&group);
         for part in [
             "group billing   rebalancing, paused\n",
             "coordinator broker 2",
@@ -215,11 +226,11 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part:?} in\n{text}");
         }
-        let found = queue::tests::described();
-        for shown in [row(&group), Row::of(&GROUPS, queue::queue_json(&found))] {
-            let Value::Object(json) = shown.json else { panic!("expected a JSON object") };
+        let description = queue::tests::sample_queue();
+        for group_output in [row(&group), Row::from_json(&GROUPS, queue::queue_json(&description))] {
+            let Value::Object(json) = group_output.json else { panic!("expected a JSON object") };
             assert!(json.keys().all(|key| GROUPS.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
-            assert_eq!(shown.cells.len(), GROUPS.columns.len());
+            assert_eq!(group_output.cells.len(), GROUPS.columns.len());
         }
     }
 }

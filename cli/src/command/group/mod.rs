@@ -27,7 +27,7 @@ pub(crate) async fn run(context: &Context, command: Group) -> Result<(), Failure
         Group::Lag { .. } => &LAGS,
         _ => &GROUPS,
     };
-    context.out.explained(kind)?;
+    context.out.exit_if_field_help(kind)?;
     match command {
         Group::Create(args) => create::run(context, &args).await,
         Group::Update(args) => change::update(context, &args).await,
@@ -44,12 +44,12 @@ pub(crate) async fn run(context: &Context, command: Group) -> Result<(), Failure
 }
 
 /// Returns rows for all consumer groups and queues. Consumer group rows include members and lag.
-pub(super) async fn all(context: &Context) -> Result<Vec<Row>, Failure> {
-    let request = context.call("Groups/ListGroups", pb::ListGroupsRequest::default());
+pub(super) async fn all_rows(context: &Context) -> Result<Vec<Row>, Failure> {
+    let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = context.client()?.groups().list_groups(request).await?.groups;
     let names = streams.into_iter().map(|group| group.group_id).collect();
-    let queues = modes::queues(context, "").await?;
-    let queues = queues.iter().map(|found| Row::of(&GROUPS, queue::summary_json(found)));
+    let queues = modes::list_queues(context, "").await?;
+    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     Ok(describe::rows(context, names).await?.into_iter().chain(queues).collect())
 }
 
@@ -57,13 +57,13 @@ async fn list(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
     let filter = filter.unwrap_or_default();
     let groups = context.client()?.groups();
     let request = pb::ListGroupsRequest { filter: filter.to_owned() };
-    let answer = groups.list_groups(context.call("Groups/ListGroups", request)).await?;
-    warn_if_stale(answer.stale_ms);
-    let streams = answer.groups.iter().map(group_row);
-    let queues = modes::queues(context, filter).await?;
-    let queues = queues.iter().map(|found| Row::of(&GROUPS, queue::summary_json(found)));
+    let response = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?;
+    warn_if_stale(response.stale_ms);
+    let streams = response.groups.iter().map(group_row);
+    let queues = modes::list_queues(context, filter).await?;
+    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
-    let none = "no groups; next: altair-cli consume orders --group billing";
-    context.out.show(View::list(&GROUPS, rows).if_empty(none))
+    let empty_message = "no groups; next: altair-cli consume orders --group billing";
+    context.out.show(View::list(&GROUPS, rows).note_if_empty(empty_message))
 }

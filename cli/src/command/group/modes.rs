@@ -12,37 +12,42 @@ use crate::exit::Failure;
 
 /// Lists the queues whose name contains `filter`. Returns an empty list if the broker is too old to support
 /// queues.
-pub(super) async fn queues(context: &Context, filter: &str) -> Result<Vec<pb::QueueDescription>, Failure> {
+pub(super) async fn list_queues(
+    context: &Context,
+    filter: &str,
+) -> Result<Vec<pb::QueueDescription>, Failure> {
     let request = pb::ListQueuesRequest { filter: filter.to_owned(), push_only: false };
     let admin = context.client()?.queues();
-    known(admin.list_queues(context.call("Queues/ListQueues", request)).await)
+    empty_if_unsupported(admin.list_queues(context.log_request("Queues/ListQueues", request)).await)
 }
 
-fn known(answer: Result<pb::ListQueuesResponse, ClientError>) -> Result<Vec<pb::QueueDescription>, Failure> {
-    match answer {
-        Ok(answer) => Ok(answer.queues),
-        Err(error) if is_unheard_of(error.code()) => Ok(Vec::new()),
+fn empty_if_unsupported(
+    response: Result<pb::ListQueuesResponse, ClientError>,
+) -> Result<Vec<pb::QueueDescription>, Failure> {
+    match response {
+        Ok(response) => Ok(response.queues),
+        Err(error) if is_unsupported(error.code()) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
 }
 
-fn is_unheard_of(code: ErrorCode) -> bool {
+fn is_unsupported(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::UnsupportedVersion | ErrorCode::NotSupported)
 }
 
 /// Group names, split into consumer groups (`streams`) and queues.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Named {
+pub(super) struct GroupsByMode {
     pub(super) streams: Vec<String>,
     pub(super) queues: Vec<String>,
 }
 
-impl Named {
+impl GroupsByMode {
     /// Looks up which of `names` are queues. Unknown names are treated as consumer groups, so the group
     /// service reports them as not found.
-    pub(super) async fn of(context: &Context, names: &[String]) -> Result<Self, Failure> {
+    pub(super) async fn lookup(context: &Context, names: &[String]) -> Result<Self, Failure> {
         let filter = if let [only] = names { only.as_str() } else { "" };
-        Ok(Self::split(names, &queues(context, filter).await?))
+        Ok(Self::split(names, &list_queues(context, filter).await?))
     }
 
     fn split(names: &[String], known: &[pb::QueueDescription]) -> Self {
@@ -63,19 +68,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_a_queue_only_as_a_whole() {
+    fn queue_name_must_match_exactly() {
         let queue = |name: &str| pb::QueueDescription { name: name.into(), ..Default::default() };
         let names = ["bill".to_owned(), "billing".to_owned(), "nobody".to_owned()];
-        let named = Named::split(&names, &[queue("billing"), queue("rebilling")]);
+        let by_mode = GroupsByMode::split(&names, &[queue("billing"), queue("rebilling")]);
         assert_eq!(
-            (named.streams.as_slice(), named.is_queue("billing")),
+            (by_mode.streams.as_slice(), by_mode.is_queue("billing")),
             (&["bill".into(), "nobody".into()][..], true)
         );
     }
 
     #[test]
-    fn brokers_without_queues_have_none_and_those_that_do_not_answer_are_an_error() {
-        let failed = |code| known(Err(ClientError::Failed(ApiError::new(code, "x"))));
+    fn unsupported_list_queues_is_empty_and_connection_failure_is_an_error() {
+        let failed = |code| empty_if_unsupported(Err(ClientError::Failed(ApiError::new(code, "x"))));
         assert!(failed(ErrorCode::UnsupportedVersion).is_ok_and(|queues| queues.is_empty()));
         assert!(failed(ErrorCode::ConnectionFailed).is_err());
     }

@@ -9,19 +9,19 @@ use wire::place::Place;
 
 use super::super::sub::args::SubReplay;
 use super::args::GroupSeek;
-use super::modes::Named;
+use super::modes::GroupsByMode;
 use super::queue_seek;
 use super::shown::{SEEKS, seek_row};
 use crate::brokers_time;
 use crate::context::Context;
-use crate::convert::partition_name;
+use crate::convert::parse_partition_name;
 use crate::exit::Failure;
 use crate::output::View;
 use crate::terminal;
 
 pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failure> {
-    if Named::of(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
-        return queue_seek::run(context, &queue(args)?).await;
+    if GroupsByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
+        return queue_seek::run(context, &queue_seek_args(args)?).await;
     }
     let client = context.client()?;
     let now_ms = match args.to {
@@ -32,24 +32,25 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     let preview = pb::ResetOffsetsRequest {
         group_id: args.name.clone(),
         scope: scope(args)?,
-        to: Some(target(args, now_ms)?),
+        to: Some(seek_target(args, now_ms)?),
         dry_run: true,
     };
-    let mut answer = groups.reset_offsets(context.call("Groups/ResetOffsets", preview.clone())).await?;
+    let mut response =
+        groups.reset_offsets(context.log_request("Groups/ResetOffsets", preview.clone())).await?;
     if !args.dry_run {
-        let question = format!("reset {} offsets of group {}", answer.partitions.len(), args.name);
+        let question = format!("reset {} offsets of group {}", response.partitions.len(), args.name);
         terminal::confirm(&question, args.yes, "use --dry-run to preview the new offsets")?;
         let request = pb::ResetOffsetsRequest { dry_run: false, ..preview };
-        answer = groups.reset_offsets(context.call("Groups/ResetOffsets", request)).await?;
+        response = groups.reset_offsets(context.log_request("Groups/ResetOffsets", request)).await?;
     }
-    let rows = answer.partitions.iter().map(|at| seek_row(at, args.dry_run)).collect();
+    let rows = response.partitions.iter().map(|offset| seek_row(offset, args.dry_run)).collect();
     let next = format!("altair-cli group describe {}", args.name);
-    context.out.show(View::list(&SEEKS, rows).next("changed", args.dry_run, next))
+    context.out.show(View::list(&SEEKS, rows).suggest_next("changed", args.dry_run, next))
 }
 
 /// Converts the arguments to a queue seek. A queue can seek only whole topics to a position, because it has
 /// no single committed offset to shift from.
-fn queue(args: &GroupSeek) -> Result<SubReplay, Failure> {
+fn queue_seek_args(args: &GroupSeek) -> Result<SubReplay, Failure> {
     let (Some(to), true) = (args.to, args.partition.is_empty()) else {
         let message =
             format!("group {} is a queue, and queues do not support --shift or --partition", args.name);
@@ -59,10 +60,10 @@ fn queue(args: &GroupSeek) -> Result<SubReplay, Failure> {
     Ok(SubReplay { name, from: to, topic, yes, dry_run })
 }
 
-fn target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
-    let place = match (args.to, args.shift) {
+fn seek_target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
+    let position = match (args.to, args.shift) {
         (_, Some(shift)) => return Ok(To::ShiftBy(shift)),
-        (Some(place), None) => place,
+        (Some(position), None) => position,
         (None, None) => {
             return Err(Failure::usage(
                 "no target position specified",
@@ -70,7 +71,7 @@ fn target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
             ));
         }
     };
-    Ok(match place {
+    Ok(match position {
         Place::Earliest => To::Earliest(true),
         Place::Latest => To::Latest(true),
         Place::Offset(offset) => To::Offset(offset),
@@ -85,16 +86,16 @@ fn target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
 
 /// Builds the reset scope from `--topic` (all partitions) and `--partition` (single partitions).
 fn scope(args: &GroupSeek) -> Result<Vec<pb::ResetScope>, Failure> {
-    let mut wanted: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    let mut selected: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for name in &args.partition {
-        let (topic, partition) = partition_name(name)?;
-        wanted.entry(topic).or_default().push(partition);
+        let (topic, partition) = parse_partition_name(name)?;
+        selected.entry(topic).or_default().push(partition);
     }
     for topic in &args.topic {
         // An empty list selects all partitions.
-        wanted.insert(topic.clone(), Vec::new());
+        selected.insert(topic.clone(), Vec::new());
     }
-    let scope = wanted.into_iter().map(|(topic, partitions)| pb::ResetScope { topic, partitions });
+    let scope = selected.into_iter().map(|(topic, partitions)| pb::ResetScope { topic, partitions });
     Ok(scope.collect())
 }
 
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_topic_wins_over_its_single_partitions() {
+    fn topic_flag_overrides_partition_flags_of_the_same_topic() {
         let args = GroupSeek {
             name: "g".into(),
             to: Some(Place::Before(5)),
@@ -117,7 +118,10 @@ mod tests {
         assert_eq!(scope.len(), 2);
         assert_eq!((scope[0].topic.as_str(), scope[0].partitions.len()), ("orders", 0));
         assert_eq!((scope[1].topic.as_str(), scope[1].partitions.as_slice()), ("pay", [1, 2].as_slice()));
-        assert_eq!(target(&args, 0).unwrap(), To::BeforeEnd(5));
-        assert_eq!(target(&GroupSeek { to: None, shift: Some(-3), ..args }, 0).unwrap(), To::ShiftBy(-3));
+        assert_eq!(seek_target(&args, 0).unwrap(), To::BeforeEnd(5));
+        assert_eq!(
+            seek_target(&GroupSeek { to: None, shift: Some(-3), ..args }, 0).unwrap(),
+            To::ShiftBy(-3)
+        );
     }
 }

@@ -2,12 +2,12 @@
 
 use wire::pb;
 
-use super::super::shown::{text, time};
+use super::super::shown::{non_empty, nonzero_time};
 use crate::output::kind;
 
 kind! {
     pub(super) GROUPS = "groups" [
-        group_id "GROUP", mode "MODE", state "STATE" = state(group), member_count "MEMBERS" Number,
+        group_id "GROUP", mode "MODE", state "STATE" = format_state(group), member_count "MEMBERS" Number,
         partition_count "PARTITIONS" Number, topics "TOPICS", assignor "ASSIGNOR" + wide,
         generation "GENERATION" Number + wide
     ] group_row(group: &pb::GroupSummary)
@@ -24,7 +24,7 @@ kind! {
     assignor: "string", "partition assignment strategy: sticky, range or round_robin" = group.assignor;
     generation: "number", "number of rebalances so far" = group.generation;
     idle_since_ms: "number or null", "time since when the group has had no members and no commits, in milliseconds since the Unix epoch"
-        = time(group.idle_since_ms);
+        = nonzero_time(group.idle_since_ms);
     coordinator: "number or null", "describe: broker ID of the group coordinator";
     lag_records: "number or null", "describe: number of unprocessed records; null if a leader did not respond";
     lag_ms: "number or null", "describe: age of the oldest unprocessed record";
@@ -53,7 +53,7 @@ kind! {
 
 kind! {
     pub(super) LAGS = "groups" [
-        group_id "GROUP", state "STATE" = state(summary), member_count "MEMBERS" Number,
+        group_id "GROUP", state "STATE" = format_state(summary), member_count "MEMBERS" Number,
         partition_count "PARTITIONS" Number, lag_records "LAG" Count, lag_ms "LAG TIME" Lag, lost_records "LOST" Count
     ] lag_row(summary: &pb::GroupSummary, group: &pb::GroupDescription)
     group_id: "string", "group ID" = summary.group_id;
@@ -69,42 +69,42 @@ kind! {
 
 kind! {
     pub(super) PARTITION_LAGS = "partitions" [
-        group_id "GROUP", partition "PARTITION" Place, "MEMBER", committed_offset "COMMITTED" Number,
+        group_id "GROUP", partition "PARTITION" TopicPartition, "MEMBER", committed_offset "COMMITTED" Number,
         high_watermark "END" Number, lag_records "LAG" Count, lag_ms "LAG TIME" Lag, lost_records "LOST" Number
-    ] partition_row(at: &pb::GroupPartition)
+    ] partition_row(entry: &pb::GroupPartition)
     group_id: "string", "group ID";
-    topic: "string", "topic name" = at.topic;
-    partition: "number", "partition number" = at.partition;
-    member_id: "string or null", "member that the partition is assigned to" = text(&at.member_id);
+    topic: "string", "topic name" = entry.topic;
+    partition: "number", "partition number" = entry.partition;
+    member_id: "string or null", "member that the partition is assigned to" = non_empty(&entry.member_id);
     next_member_id: "string or null", "member that receives the partition after the current owner releases it"
-        = text(&at.next_member_id);
-    committed_offset: "number or null", "offset of the next record to read" = at.committed_offset;
-    metadata: "string", "metadata that the consumer committed with the offset" = at.metadata;
-    committed_ms: "number or null", "commit time in milliseconds since the Unix epoch" = time(at.committed_ms);
-    log_start_offset: "number or null", "offset of the oldest retained record" = at.log_start_offset;
-    high_watermark: "number or null", "offset after the last committed record" = at.high_watermark;
-    lag_records: "number or null", "lag in records; null if the leader did not respond" = at.lag_records;
-    lag_ms: "number or null", "age of the oldest uncommitted record" = at.lag_ms;
+        = non_empty(&entry.next_member_id);
+    committed_offset: "number or null", "offset of the next record to read" = entry.committed_offset;
+    metadata: "string", "metadata that the consumer committed with the offset" = entry.metadata;
+    committed_ms: "number or null", "commit time in milliseconds since the Unix epoch" = nonzero_time(entry.committed_ms);
+    log_start_offset: "number or null", "offset of the oldest retained record" = entry.log_start_offset;
+    high_watermark: "number or null", "offset after the last committed record" = entry.high_watermark;
+    lag_records: "number or null", "lag in records; null if the leader did not respond" = entry.lag_records;
+    lag_ms: "number or null", "age of the oldest uncommitted record" = entry.lag_ms;
     lost_records: "number or null", "records that were deleted before they were read; for a queue, counted since the current leaders \
          were elected"
-        = at.lost_records;
+        = entry.lost_records;
 }
 
 kind! {
     pub(super) SEEKS = "partitions" [
-        partition "PARTITION" Place, before "BEFORE" Number, after "AFTER" Number, log_start_offset "START" Number,
+        partition "PARTITION" TopicPartition, before "BEFORE" Number, after "AFTER" Number, log_start_offset "START" Number,
         high_watermark "END" Number
-    ] seek_row(at: &pb::ResetOffset, dry_run: bool)
-    topic: "string", "topic name" = at.topic;
-    partition: "number", "partition number" = at.partition;
-    before: "number or null", "committed offset before the reset" = at.before;
-    after: "number", "committed offset after the reset" = at.after;
-    log_start_offset: "number", "offset of the oldest retained record" = at.log_start_offset;
-    high_watermark: "number", "offset after the last committed record" = at.high_watermark;
+    ] seek_row(entry: &pb::ResetOffset, dry_run: bool)
+    topic: "string", "topic name" = entry.topic;
+    partition: "number", "partition number" = entry.partition;
+    before: "number or null", "committed offset before the reset" = entry.before;
+    after: "number", "committed offset after the reset" = entry.after;
+    log_start_offset: "number", "offset of the oldest retained record" = entry.log_start_offset;
+    high_watermark: "number", "offset after the last committed record" = entry.high_watermark;
     dry_run: "boolean", "true if nothing was changed" = dry_run;
 }
 
 /// Formats the group state, for example `stable` or `stable, paused`.
-pub(super) fn state(group: &pb::GroupSummary) -> String {
+pub(super) fn format_state(group: &pb::GroupSummary) -> String {
     if group.paused { format!("{}, paused", group.state) } else { group.state.clone() }
 }

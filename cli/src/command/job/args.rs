@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// List, watch and cancel replica reassignments.
 #[derive(Debug, Subcommand)]
@@ -13,7 +13,7 @@ pub(crate) enum Job {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Watch a job until it ends. Exits with code 4 if the job fails
     Watch {
@@ -32,7 +32,7 @@ pub(crate) enum Job {
 
 /// Flags of every command that starts a job.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Manner {
+pub(crate) struct JobFlags {
     /// Show the planned moves, their size, the estimated duration and any risks, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,

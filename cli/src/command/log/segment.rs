@@ -11,66 +11,67 @@ pub(super) fn segment_base(name: &str) -> Option<u64> {
 }
 
 /// Iterates over the batches of one segment file, and stops at the first incomplete or corrupt batch.
-pub(super) struct Scan<'a> {
+pub(super) struct SegmentScanner<'a> {
     file: &'a dyn DiskFile,
     pub(super) length: u64,
     position: u64,
-    pub(super) next: Option<u64>,
+    pub(super) next_offset: Option<u64>,
     pub(super) batches: u64,
     pub(super) records: u64,
-    pub(super) latest: Option<i64>,
-    pub(super) damage: Option<String>,
+    pub(super) max_timestamp: Option<i64>,
+    pub(super) corruption: Option<String>,
     buffer: Vec<u8>,
-    base: u64,
+    base_offset: u64,
 }
 
-impl<'a> Scan<'a> {
-    pub(super) fn new(file: &'a dyn DiskFile, base: u64) -> disk::Result<Self> {
+impl<'a> SegmentScanner<'a> {
+    pub(super) fn new(file: &'a dyn DiskFile, base_offset: u64) -> disk::Result<Self> {
         Ok(Self {
             length: file.len()?,
             file,
             position: 0,
-            next: None,
+            next_offset: None,
             batches: 0,
             records: 0,
-            latest: None,
-            damage: None,
+            max_timestamp: None,
+            corruption: None,
             buffer: Vec::new(),
-            base,
+            base_offset,
         })
     }
 
     pub(super) fn next_batch(&mut self) -> disk::Result<Option<(u64, BatchHeader)>> {
-        if self.damage.is_some() || self.position >= self.length {
+        if self.corruption.is_some() || self.position >= self.length {
             return Ok(None);
         }
         let position = self.position;
-        let header = match self.read()? {
+        let header = match self.read_batch()? {
             Ok(header) => header,
             Err(reason) => {
-                self.damage = Some(format!("invalid batch at byte {position}: {reason}"));
+                self.corruption = Some(format!("invalid batch at byte {position}: {reason}"));
                 return Ok(None);
             }
         };
-        let expected = self.next.unwrap_or(self.base);
+        let expected = self.next_offset.unwrap_or(self.base_offset);
         if header.base_offset != expected {
-            self.damage =
+            self.corruption =
                 Some(format!("offset {} at byte {position}, expected {expected}", header.base_offset));
             return Ok(None);
         }
         self.position += header.total_len() as u64;
-        self.next = Some(header.next_offset().0);
+        self.next_offset = Some(header.next_offset().0);
         self.batches += 1;
         self.records += u64::from(header.record_count.unsigned_abs());
-        self.latest = Some(self.latest.map_or(header.max_timestamp, |t| t.max(header.max_timestamp)));
+        self.max_timestamp =
+            Some(self.max_timestamp.map_or(header.max_timestamp, |t| t.max(header.max_timestamp)));
         Ok(Some((position, header)))
     }
 
     /// Reads and validates the batch at the current position. Its declared length is trusted only if it fits
     /// in the file.
-    fn read(&mut self) -> disk::Result<Result<BatchHeader, String>> {
-        let rest = self.length - self.position;
-        self.fill(rest.min(BATCH_HEADER_LEN as u64))?;
+    fn read_batch(&mut self) -> disk::Result<Result<BatchHeader, String>> {
+        let remaining = self.length - self.position;
+        self.fill(remaining.min(BATCH_HEADER_LEN as u64))?;
         let header = match BatchHeader::parse(&self.buffer) {
             Ok(header) => header,
             Err(_) if self.buffer.iter().all(|byte| *byte == 0) => {
@@ -79,8 +80,8 @@ impl<'a> Scan<'a> {
             Err(error) => return Ok(Err(error.to_string())),
         };
         let total = header.total_len();
-        if total > MESSAGE_BYTES_MAX || total as u64 > rest {
-            let have = usize::try_from(rest).unwrap_or(usize::MAX);
+        if total > MESSAGE_BYTES_MAX || total as u64 > remaining {
+            let have = usize::try_from(remaining).unwrap_or(usize::MAX);
             return Ok(Err(RecordError::Truncated { needed: total, have }.to_string()));
         }
         self.fill(total as u64)?;

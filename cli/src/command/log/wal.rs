@@ -7,55 +7,55 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::{Dump, local};
-use crate::convert::size_text;
+use super::{DirectoryDump, local_io_failure};
+use crate::convert::format_size;
 use crate::exit::Failure;
 
 /// Frame statistics of one WAL file.
 #[derive(Default)]
-struct Counted {
+struct WalFileStats {
     frames: u64,
     entries: u64,
     next_lsn: u64,
 }
 
-impl Dump<'_> {
-    pub(super) fn wal(&mut self) -> Result<(), Failure> {
+impl DirectoryDump<'_> {
+    pub(super) fn dump_wal(&mut self) -> Result<(), Failure> {
         if !self.disk.exists(&layout::wal_dir(self.root)) {
             return Ok(());
         }
-        for file in inspect::wal_files(self.disk, self.root).map_err(|error| failed(&error))? {
-            self.wal_file(&file)?;
+        for file in inspect::wal_files(self.disk, self.root).map_err(|error| wal_failure(&error))? {
+            self.dump_wal_file(&file)?;
         }
         Ok(())
     }
 
-    fn wal_file(&mut self, file: &WalFileView) -> Result<(), Failure> {
-        let mut counted = Counted { next_lsn: file.first_lsn.unwrap_or(0), ..Counted::default() };
+    fn dump_wal_file(&mut self, file: &WalFileView) -> Result<(), Failure> {
+        let mut stats = WalFileStats { next_lsn: file.first_lsn.unwrap_or(0), ..WalFileStats::default() };
         let mut listed = Vec::new();
         let (full, group) = (self.full, self.group);
-        let end = inspect::frames(self.disk, self.root, file.seq, |frame| {
-            counted.frames += 1;
-            counted.entries += u64::from(matches!(frame.content, FrameContent::Entry { .. }));
-            counted.next_lsn = frame.lsn + 1;
-            if full && group.is_none_or(|wanted| wanted == frame.group) {
-                listed.push((frame.offset, frame.lsn, frame.group, frame.len, described(&frame)));
+        let end = inspect::visit_frames(self.disk, self.root, file.seq, |frame| {
+            stats.frames += 1;
+            stats.entries += u64::from(matches!(frame.content, FrameContent::Entry { .. }));
+            stats.next_lsn = frame.lsn + 1;
+            if full && group.is_none_or(|selected| selected == frame.group) {
+                listed.push((frame.offset, frame.lsn, frame.group, frame.len, describe_frame(&frame)));
             }
             true
         })
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| wal_failure(&error))?;
         let path = layout::wal_file(self.root, file.seq);
         let json = json!({
-            "bytes": file.len, "sequence": file.seq, "first_lsn": file.first_lsn, "next_lsn": counted.next_lsn,
-            "frames": counted.frames, "entries": counted.entries, "direct": file.direct,
+            "bytes": file.len, "sequence": file.seq, "first_lsn": file.first_lsn, "next_lsn": stats.next_lsn,
+            "frames": stats.frames, "entries": stats.entries, "direct": file.direct,
         });
         let note = match file.first_lsn {
             None => "no frames: the file header is corrupt or was never written".to_owned(),
             Some(lsn) => format!(
                 "{} frames from LSN {lsn}, {} of them entries, {} used{}",
-                counted.frames,
-                counted.entries,
-                size_text(end),
+                stats.frames,
+                stats.entries,
+                format_size(end),
                 if file.direct { ", direct" } else { "" }
             ),
         };
@@ -70,33 +70,34 @@ impl Dump<'_> {
         Ok(())
     }
 
-    pub(super) fn checkpoints(&mut self) -> Result<(), Failure> {
+    pub(super) fn dump_checkpoints(&mut self) -> Result<(), Failure> {
         if !self.disk.exists(&layout::checkpoint_dir(self.root)) {
             return Ok(());
         }
-        for checkpoint in inspect::checkpoints(self.disk, self.root).map_err(|error| failed(&error))? {
-            self.checkpoint(&checkpoint);
+        for checkpoint in inspect::checkpoints(self.disk, self.root).map_err(|error| wal_failure(&error))? {
+            self.dump_checkpoint(&checkpoint);
         }
         Ok(())
     }
 
-    fn checkpoint(&mut self, checkpoint: &CheckpointView) {
-        let path = layout::checkpoint_file(self.root, checkpoint.id);
-        let note = match checkpoint.lsn {
+    fn dump_checkpoint(&mut self, dump_checkpoint: &CheckpointView) {
+        let path = layout::checkpoint_file(self.root, dump_checkpoint.id);
+        let note = match dump_checkpoint.lsn {
             None => "corrupt".to_owned(),
             Some(lsn) => format!(
                 "up to LSN {lsn}, {} groups, needs WAL files from {}",
-                checkpoint.groups.len(),
-                checkpoint.floor_file
+                dump_checkpoint.groups.len(),
+                dump_checkpoint.oldest_needed_file
             ),
         };
         let json = json!({
-            "sequence": checkpoint.id, "lsn": checkpoint.lsn, "floor_file": checkpoint.floor_file,
-            "groups": checkpoint.groups.len(),
+            "sequence": dump_checkpoint.id, "lsn": dump_checkpoint.lsn, "floor_file": dump_checkpoint.oldest_needed_file,
+            "groups": dump_checkpoint.groups.len(),
         });
         self.push("checkpoint", &path, json, [("NOTE", note)]);
-        for (group, replica, mark) in &checkpoint.groups {
-            let Some(mark) = mark.filter(|_| self.full && self.group.is_none_or(|wanted| wanted == *group))
+        for (group, replica, mark) in &dump_checkpoint.groups {
+            let Some(mark) =
+                mark.filter(|_| self.full && self.group.is_none_or(|selected| selected == *group))
             else {
                 continue;
             };
@@ -107,19 +108,19 @@ impl Dump<'_> {
             });
             let note = format!(
                 "group {group} replica {replica:x} applied {}, {} of its active segment synced",
-                at(mark.applied),
-                size_text(mark.synced_len)
+                format_position(mark.applied),
+                format_size(mark.synced_len)
             );
             self.push("mark", &path, json, [("NOTE", note)]);
         }
     }
 }
 
-fn failed(error: &WalError) -> Failure {
+fn wal_failure(error: &WalError) -> Failure {
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         if let Some(disk) = cause.downcast_ref::<DiskError>() {
-            return local(disk);
+            return local_io_failure(disk);
         }
         source = cause.source();
     }
@@ -127,24 +128,28 @@ fn failed(error: &WalError) -> Failure {
 }
 
 /// Formats a log position as `term.index`.
-fn at(position: LogPosition) -> String {
+fn format_position(position: LogPosition) -> String {
     format!("{}.{}", position.term, position.index)
 }
 
-fn described(frame: &FrameView) -> String {
+fn describe_frame(frame: &FrameView) -> String {
     match &frame.content {
-        FrameContent::GroupStart { durable_lsn } => {
+        FrameContent::WriteStart { durable_lsn } => {
             format!("start of group commit, durable up to LSN {durable_lsn}")
         }
         FrameContent::Entry { position, kind, body, relocated } => {
-            let again = if *relocated { ", relocated" } else { "" };
-            format!("entry {} {kind}, {}{again}", at(*position), size_text(body.len() as u64))
+            let relocated_suffix = if *relocated { ", relocated" } else { "" };
+            format!(
+                "entry {} {kind}, {}{relocated_suffix}",
+                format_position(*position),
+                format_size(body.len() as u64)
+            )
         }
         FrameContent::Vote(Some(vote)) => format!("vote {vote}"),
         FrameContent::Vote(None) => "unreadable vote".to_owned(),
         FrameContent::Truncate { from } => format!("log truncated from index {from}"),
-        FrameContent::Purge(position) => format!("log purged up to {}", at(*position)),
-        FrameContent::Committed(position) => format!("committed up to {}", at(*position)),
+        FrameContent::Purge(position) => format!("log purged up to {}", format_position(*position)),
+        FrameContent::Committed(position) => format!("committed up to {}", format_position(*position)),
         FrameContent::GroupCreate { replica } => format!("group created, replica {replica:x}"),
         FrameContent::GroupDelete => "group deleted".to_owned(),
         FrameContent::Pad => "padding".to_owned(),
@@ -156,21 +161,21 @@ mod tests {
     use std::sync::Arc;
 
     use disk::{Io, OsDisk};
-    use raft_store::{GroupMark, GroupSpec, NodeIdentity, Wal, WalConfig, drive_in_thread};
+    use raft_store::{FlushMark, GroupSpec, NodeIdentity, Wal, WalConfig, drive_in_thread};
     use serde_json::Value;
 
     use super::*;
 
     #[tokio::test]
-    async fn frames_and_marks_of_a_real_log_are_shown() {
+    async fn dump_lists_frames_and_checkpoint_marks_of_a_real_wal() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(OsDisk::new());
         NodeIdentity::create(2, || 7).save(disk.as_ref(), dir.path()).unwrap();
         let config = WalConfig {
             file_bytes: 128 << 10,
             pool_files: 3,
-            outstanding_max: 64 << 20,
-            reserve: 1 << 20,
+            max_outstanding_bytes: 64 << 20,
+            reserved_bytes: 1 << 20,
             ..WalConfig::default()
         };
         let mut salt = 0;
@@ -184,7 +189,7 @@ mod tests {
             let topic = uuid::Uuid::from_u128(1);
             wal.create_group(GroupSpec { group, replica: group + 100, topic, partition: 0 }).await.unwrap();
         }
-        let mark = GroupMark {
+        let mark = FlushMark {
             group: 5,
             replica: 105,
             applied: LogPosition { term: 2, index: 9 },
@@ -198,17 +203,18 @@ mod tests {
         thread.close();
 
         let dumped = |full, group| {
-            let mut dump = Dump { disk: &OsDisk::new(), root: dir.path(), full, group, rows: Vec::new() };
-            dump.wal().unwrap();
-            dump.checkpoints().unwrap();
+            let mut dump =
+                DirectoryDump { disk: &OsDisk::new(), root: dir.path(), full, group, rows: Vec::new() };
+            dump.dump_wal().unwrap();
+            dump.dump_checkpoints().unwrap();
             dump.rows.into_iter().map(|row| row.json).collect::<Vec<Value>>()
         };
         let all = dumped(true, None);
-        let of = |kind: &str| all.iter().filter(|row| row["kind"] == kind).collect::<Vec<_>>();
-        assert!(of("frame").iter().any(|frame| frame["content"] == "group created, replica 69"));
-        let counted: u64 = of("wal").iter().filter_map(|file| file["frames"].as_u64()).sum();
-        assert_eq!(counted, of("frame").len() as u64);
-        let marks = of("mark");
+        let rows_of_kind = |kind: &str| all.iter().filter(|row| row["kind"] == kind).collect::<Vec<_>>();
+        assert!(rows_of_kind("frame").iter().any(|frame| frame["content"] == "group created, replica 69"));
+        let frame_count: u64 = rows_of_kind("wal").iter().filter_map(|file| file["frames"].as_u64()).sum();
+        assert_eq!(frame_count, rows_of_kind("frame").len() as u64);
+        let marks = rows_of_kind("mark");
         assert_eq!((&marks[0]["applied_index"], &marks[0]["next_offset"]), (&json!(9), &json!(40)));
         assert!(dumped(true, Some(6)).iter().all(|row| row["raft_group"] != 5));
         assert!(dumped(false, None).iter().all(|row| row["kind"] == "wal" || row["kind"] == "checkpoint"));

@@ -7,9 +7,9 @@ use wire::pb;
 
 use self::args::Message;
 use super::record::{contents_json, contents_text};
-use super::shown::{text, time};
+use super::shown::{non_empty, nonzero_time};
 use crate::context::Context;
-use crate::convert::{record_name, time_text};
+use crate::convert::{parse_record_position, time_text};
 use crate::exit::Failure;
 use crate::output::{Row, View, kind, render};
 use crate::visible;
@@ -25,27 +25,31 @@ kind! {
 
 pub(crate) async fn run(context: &Context, command: Message) -> Result<(), Failure> {
     let Message::Trace { record } = command;
-    context.out.explained(&TRACES)?;
-    let (topic, partition, offset) = record_name(&record)?;
+    context.out.exit_if_field_help(&TRACES)?;
+    let (topic, partition, offset) = parse_record_position(&record)?;
     let request = pb::TraceRecordRequest { topic, partition, offset };
     let queues = context.client()?.queues();
-    let answer = queues.trace_record(context.call("Queues/TraceRecord", request.clone())).await?;
-    let found = answer.record.clone().unwrap_or_default().record.unwrap_or_default();
+    let response = queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await?;
+    let contents = response.record.clone().unwrap_or_default().record.unwrap_or_default();
     let json = json!({
         "topic": request.topic, "partition": request.partition, "offset": request.offset,
-        "record": contents_json(&found), "steps": answer.steps.iter().map(step_json).collect::<Vec<_>>(),
+        "record": contents_json(&contents), "steps": response.steps.iter().map(step_json).collect::<Vec<_>>(),
     });
-    let row = Row::called(&record, json);
-    context.out.show(View::one(&TRACES, row).detail(page(&record, &found, &answer.steps)))
+    let row = Row::without_cells(&record, json);
+    context.out.show(View::single(&TRACES, row).detail(format_trace(&record, &contents, &response.steps)))
 }
 
 fn step_json(step: &pb::TraceStep) -> serde_json::Value {
-    json!({ "time_ms": time(step.time_ms), "group_id": text(&step.group), "what": step.what })
+    json!({ "time_ms": nonzero_time(step.time_ms), "group_id": non_empty(&step.group), "what": step.what })
 }
 
-fn page(name: &str, record: &pb::Record, steps: &[pb::TraceStep]) -> String {
+fn format_trace(name: &str, record: &pb::Record, steps: &[pb::TraceStep]) -> String {
     let row = |step: &pb::TraceStep| {
-        Row::with(&TRACES, step_json(step), [("EVENT", visible::line(&step.what).into_owned())])
+        Row::from_json_with_cells(
+            &TRACES,
+            step_json(step),
+            [("EVENT", visible::escape_line(&step.what).into_owned())],
+        )
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();
     format!(
@@ -63,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_tells_the_record_and_then_what_happened() {
+    fn trace_shows_the_record_followed_by_its_events() {
         let record = pb::Record { value: Some(Bytes::from_static(b"x")), ..Default::default() };
         let step = |time_ms, group: &str, what: &str| pb::TraceStep {
             time_ms,
@@ -71,7 +75,7 @@ mod tests {
             what: what.into(),
         };
         let steps = [step(0, "", "it was written"), step(5, "billing", "attempt 1 failed:\nno")];
-        let text = page("orders/3@7", &record, &steps);
+        let text = format_trace("orders/3@7", &record, &steps);
         assert!(
             text.starts_with("orders/3@7   1970-01-01T00:00:00.000Z\n  key: -\n  value: x\n\nTIME "),
             "{text}"

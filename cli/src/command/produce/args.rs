@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use wire::place::Place;
 
 use crate::convert;
-use crate::input::columns::Columns;
+use crate::input::columns::ColumnArgs;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InputArgs {
@@ -20,7 +20,7 @@ pub(crate) struct InputArgs {
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) separator: Option<String>,
     #[command(flatten)]
-    pub(crate) columns: Columns,
+    pub(crate) columns: ColumnArgs,
     /// Skip everything before this line of the input. With --delimiter, count records instead of lines
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) start_at: u64,
@@ -30,19 +30,19 @@ pub(crate) struct InputArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TimeArgs {
     /// Delay delivery: the records appear in the topic after this duration, for example 10m
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration, conflicts_with = "at")]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
     /// Schedule delivery: the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_absolute_time)]
     pub(crate) at: Option<i64>,
     /// Time to live (TTL): queues and subscriptions dead-letter the records after this duration
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
 /// Parses an absolute time, which may be in the future, into Unix time in milliseconds.
-fn moment(text: &str) -> Result<i64, String> {
-    match convert::time(text)? {
+fn parse_absolute_time(text: &str) -> Result<i64, String> {
+    match convert::parse_time(text)? {
         Place::Time(ms) => Ok(ms),
         _ => {
             Err("a relative time in the past is not allowed; use --delay for a time relative to now"

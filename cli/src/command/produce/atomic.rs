@@ -4,62 +4,62 @@ use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::format::Input;
-use super::recipe::{Recipe, bytes_of};
-use super::report::{Report, SUMMARY, undelivered};
-use crate::args::Produce;
+use super::format::InputLocator;
+use super::recipe::{RecordTemplate, payload_bytes};
+use super::report::{ProduceReport, SUMMARY, delivery_failure};
+use crate::args::ProduceArgs;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::input::{Cut, Records};
+use crate::input::{InputParser, RecordReader};
 use crate::output::View;
 use crate::terminal;
 
 /// Reads the whole input, splits it into records according to `framing`, and writes them in one transaction.
 pub(super) async fn run(
     context: &Context,
-    args: &Produce,
-    (producer, recipe): (Producer, Recipe),
-    cut: Cut,
+    args: &ProduceArgs,
+    (producer, template): (Producer, RecordTemplate),
+    framing: InputParser,
 ) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let input = Input::of(args);
-    let mut records = Records::open(args.file.as_deref(), cut)?;
-    let mut report = Report::new(&args.topic, input.unit());
+    let started_at = Instant::now();
+    let input = InputLocator::new(args);
+    let mut records = RecordReader::open(args.file.as_deref(), framing)?;
+    let mut report = ProduceReport::new(&args.topic, input.unit());
     let mut transaction = producer.begin();
     while let Some(batch) = records.next().await {
-        let batch = batch.map_err(|fault| {
-            let message = input.told(&fault);
-            nothing(ApiError { message, ..*fault.error })
+        let batch = batch.map_err(|input_error| {
+            let message = input.format_error(&input_error);
+            nothing_written(ApiError { message, ..*input_error.error })
         })?;
-        for piece in batch {
-            let number = piece.number;
-            let added = recipe.record(piece.content).and_then(|record| {
-                let bytes = bytes_of(&record);
+        for raw_record in batch {
+            let number = raw_record.number;
+            let added = template.build_record(raw_record.content).and_then(|record| {
+                let bytes = payload_bytes(&record);
                 transaction.send(record).map_err(client::SendError::into_api)?;
                 Ok(bytes)
             });
             let bytes = added.map_err(|error| {
-                let message = input.about(number, &error.message);
-                nothing(ApiError { message, ..error })
+                let message = input.locate_message(number, &error.message);
+                nothing_written(ApiError { message, ..error })
             })?;
-            report.count(number, bytes);
+            report.record_sent(number, bytes);
         }
     }
     // Retrying the commit is idempotent: the transaction is written at most once.
     while let Err(error) = transaction.commit().await {
         match error {
-            ClientError::Unknown(error) if begun.elapsed() < args.delivery_timeout => {
+            ClientError::Unknown(error) if started_at.elapsed() < args.delivery_timeout => {
                 terminal::note(&format!("no response yet, retrying: {error:#}"));
             }
-            ClientError::Unknown(error) => return Err(undelivered(DeliveryError::Unknown(error))),
+            ClientError::Unknown(error) => return Err(delivery_failure(DeliveryError::Unknown(error))),
             error => return Err(error.into()),
         }
     }
-    report.wrote_all();
+    report.mark_all_written();
     let next = format!("next: altair-cli consume {} --from earliest -n 5", args.topic);
-    context.out.show(View::one(&SUMMARY, report.took(begun.elapsed()).row()).note(next))
+    context.out.show(View::single(&SUMMARY, report.with_elapsed(started_at.elapsed()).row()).note(next))
 }
 
-fn nothing(error: ApiError) -> Failure {
+fn nothing_written(error: ApiError) -> Failure {
     Failure::Api(error.reason("no records were written").hint(""))
 }

@@ -3,21 +3,21 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use plain_text::Decoder;
+use plain_text::TextDecoder;
 
 use super::args::{InputArgs, InputFormat};
-use crate::args::Produce;
-use crate::convert::word;
+use crate::args::ProduceArgs;
+use crate::convert::value_name;
 use crate::exit::Failure;
-use crate::input::columns::Columns;
-use crate::input::csv::Csv;
-use crate::input::piece::Fault;
-use crate::input::split::Splitter;
-use crate::input::text::{Text, TextLines, unnamed_lines};
-use crate::input::{Cut, json};
+use crate::input::columns::ColumnArgs;
+use crate::input::csv::CsvParser;
+use crate::input::piece::InputError;
+use crate::input::split::DelimiterSplitter;
+use crate::input::text::{LineParser, TextReader, parse_default_format};
+use crate::input::{InputParser, json};
 
 /// Returns the effective input format. An empty delimiter makes the whole input one record.
-pub(super) fn chosen(args: &Produce) -> InputFormat {
+pub(super) fn effective_format(args: &ProduceArgs) -> InputFormat {
     match (args.input.format, &args.delimiter) {
         (None | Some(InputFormat::Lines), Some(delimiter)) if delimiter.is_empty() => InputFormat::Whole,
         (format, _) => format.unwrap_or(InputFormat::Lines),
@@ -28,46 +28,49 @@ pub(super) fn chosen(args: &Produce) -> InputFormat {
 ///
 /// # Errors
 /// Fails if a flag does not apply to the selected format.
-pub(super) fn cut(args: &Produce) -> Result<Cut, Failure> {
-    check(args)?;
-    let (input, first, keep_empty) = (&args.input, args.input.start_at, args.keep_empty);
-    let lines = TextLines::new(first, keep_empty);
-    Ok(match chosen(args) {
+pub(super) fn build_parser(args: &ProduceArgs) -> Result<InputParser, Failure> {
+    validate_flags(args)?;
+    let (input, start_at, keep_empty) = (&args.input, args.input.start_at, args.keep_empty);
+    let lines = LineParser::new(start_at, keep_empty);
+    Ok(match effective_format(args) {
         InputFormat::Lines => {
             let delimiter = args.delimiter.clone().unwrap_or_else(|| b"\n".to_vec());
-            let bytes = Splitter::new(delimiter, keep_empty).starting_at(first);
+            let splitter = DelimiterSplitter::new(delimiter, keep_empty).starting_at(start_at);
             if input.format.is_some() || args.delimiter.is_some() {
-                return Ok(Box::new(|source| bytes.cut(source)));
+                return Ok(Box::new(|source| splitter.parse(source)));
             }
-            Box::new(|source| unnamed_lines(source, bytes, lines))
+            Box::new(|source| parse_default_format(source, splitter, lines))
         }
-        InputFormat::Whole => Box::new(move |source| Splitter::new(Vec::new(), keep_empty).cut(source)),
+        InputFormat::Whole => {
+            Box::new(move |source| DelimiterSplitter::new(Vec::new(), keep_empty).parse(source))
+        }
         InputFormat::Text => {
-            let decoder = decoder(input)?;
-            Box::new(|source| lines.cut(Text::new(source, decoder)))
+            let decoder = build_decoder(input)?;
+            Box::new(|source| lines.parse(TextReader::new(source, decoder)))
         }
         InputFormat::Json => {
-            let decoder = decoder(input)?;
-            Box::new(move |source| json::cut(Text::new(source, decoder), first))
+            let decoder = build_decoder(input)?;
+            Box::new(move |source| json::parse(TextReader::new(source, decoder), start_at))
         }
         InputFormat::Csv => {
-            let csv = Csv::new(input.columns.clone(), separator(input)?, keep_empty).starting_at(first);
-            let decoder = decoder(input)?;
-            Box::new(|source| csv.cut(Text::new(source, decoder)))
+            let csv = CsvParser::new(input.columns.clone(), parse_separator(input)?, keep_empty)
+                .starting_at(start_at);
+            let decoder = build_decoder(input)?;
+            Box::new(|source| csv.parse(TextReader::new(source, decoder)))
         }
     })
 }
 
 /// Rejects flags that would have no effect with the selected format.
-fn check(args: &Produce) -> Result<(), Failure> {
+fn validate_flags(args: &ProduceArgs) -> Result<(), Failure> {
     use InputFormat::{Csv, Json, Lines, Text, Whole};
     let input = &args.input;
-    let of_csv = input.separator.is_some() || input.columns != Columns::default();
+    let has_csv_flags = input.separator.is_some() || input.columns != ColumnArgs::default();
     let rules: [(&str, bool, &[InputFormat]); 6] = [
         ("--delimiter", args.delimiter.as_ref().is_some_and(|delimiter| !delimiter.is_empty()), &[Lines]),
         ("--delimiter ''", args.delimiter.as_ref().is_some_and(Vec::is_empty), &[Lines, Whole]),
         ("--encoding", input.encoding.is_some(), &[Text, Csv, Json]),
-        ("--separator and --…-column", of_csv, &[Csv]),
+        ("--separator and --…-column", has_csv_flags, &[Csv]),
         (
             "--key-separator and --key-field",
             args.key_separator.is_some() || args.key_field.is_some(),
@@ -75,12 +78,12 @@ fn check(args: &Produce) -> Result<(), Failure> {
         ),
         ("--start-at", input.start_at > 1, &[Lines, Text, Csv, Json]),
     ];
-    let format = chosen(args);
+    let format = effective_format(args);
     for (flags, is_used, formats) in rules {
         if is_used && !formats.contains(&format) {
-            let names: Vec<String> = formats.iter().copied().map(word).collect();
+            let names: Vec<String> = formats.iter().copied().map(value_name).collect();
             return Err(Failure::usage(
-                format!("{flags} cannot be used with --format {}", word(format)),
+                format!("{flags} cannot be used with --format {}", value_name(format)),
                 format!("use --format {}", names.join(" or ")),
             ));
         }
@@ -91,9 +94,9 @@ fn check(args: &Produce) -> Result<(), Failure> {
     Ok(())
 }
 
-fn decoder(input: &InputArgs) -> Result<Decoder, Failure> {
-    let Some(name) = &input.encoding else { return Ok(Decoder::new()) };
-    Decoder::named(name).ok_or_else(|| {
+fn build_decoder(input: &InputArgs) -> Result<TextDecoder, Failure> {
+    let Some(name) = &input.encoding else { return Ok(TextDecoder::new()) };
+    TextDecoder::for_label(name).ok_or_else(|| {
         Failure::usage(
             format!("unknown encoding {name:?}"),
             "for example windows-1252, iso-8859-15, utf-16le, shift_jis, gb18030",
@@ -101,11 +104,11 @@ fn decoder(input: &InputArgs) -> Result<Decoder, Failure> {
     })
 }
 
-fn separator(input: &InputArgs) -> Result<Option<char>, Failure> {
+fn parse_separator(input: &InputArgs) -> Result<Option<char>, Failure> {
     let Some(text) = &input.separator else { return Ok(None) };
     let text = if matches!(text.as_str(), "\\t" | "tab") { "\t" } else { text };
-    let mut letters = text.chars();
-    match (letters.next(), letters.next()) {
+    let mut chars = text.chars();
+    match (chars.next(), chars.next()) {
         (Some(separator), None) if !matches!(separator, '"' | '\n' | '\r') => Ok(Some(separator)),
         _ => Err(Failure::usage(
             format!("invalid column separator {text:?}"),
@@ -116,7 +119,7 @@ fn separator(input: &InputArgs) -> Result<Option<char>, Failure> {
 
 /// Formats locations in the input (file, line or record number) for error messages.
 #[derive(Debug, Clone)]
-pub(super) struct Input {
+pub(super) struct InputLocator {
     /// The input file, or `None` for standard input.
     file: Option<String>,
     format: InputFormat,
@@ -124,10 +127,10 @@ pub(super) struct Input {
     is_by_line: bool,
 }
 
-impl Input {
-    pub(super) fn of(args: &Produce) -> Self {
+impl InputLocator {
+    pub(super) fn new(args: &ProduceArgs) -> Self {
         let file = args.file.as_deref().filter(|path| *path != Path::new("-"));
-        let format = chosen(args);
+        let format = effective_format(args);
         let is_by_line = match format {
             InputFormat::Lines => args.delimiter.as_deref().is_none_or(|delimiter| delimiter == b"\n"),
             InputFormat::Whole => false,
@@ -142,7 +145,7 @@ impl Input {
     }
 
     /// Prefixes `message` with the location of record `number`.
-    pub(super) fn about(&self, number: u64, message: impl Display) -> String {
+    pub(super) fn locate_message(&self, number: u64, message: impl Display) -> String {
         match &self.file {
             Some(file) if self.is_by_line => format!("{file}:{number}: {message}"),
             Some(file) if self.format == InputFormat::Whole => format!("{file}: {message}"),
@@ -152,12 +155,12 @@ impl Input {
     }
 
     /// Formats an input error with its line and, if known, its column.
-    pub(super) fn told(&self, fault: &Fault) -> String {
-        let message = &fault.error.message;
-        match (&self.file, fault.column) {
-            (_, 0) => self.about(fault.line, message),
-            (Some(file), column) => format!("{file}:{}:{column}: {message}", fault.line),
-            (None, column) => format!("line {}, column {column}: {message}", fault.line),
+    pub(super) fn format_error(&self, input_error: &InputError) -> String {
+        let message = &input_error.error.message;
+        match (&self.file, input_error.column) {
+            (_, 0) => self.locate_message(input_error.line, message),
+            (Some(file), column) => format!("{file}:{}:{column}: {message}", input_error.line),
+            (None, column) => format!("line {}, column {column}: {message}", input_error.line),
         }
     }
 }

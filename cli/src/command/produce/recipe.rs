@@ -9,39 +9,39 @@ use wire::error_code::ErrorCode;
 use wire::record::Compression;
 
 use super::size;
-use crate::args::Produce;
-use crate::input::key::KeyRule;
-use crate::input::piece::{Content, Parts};
+use crate::args::ProduceArgs;
+use crate::input::key::KeyExtractor;
+use crate::input::piece::{RecordContent, RecordFields};
 
 /// The settings for turning raw input records into producer records.
-pub(super) struct Recipe {
+pub(super) struct RecordTemplate {
     /// The fields that all records share.
     pub(super) template: ProducerRecord,
     /// How to extract the key from the text of a record.
-    pub(super) keys: KeyRule,
+    pub(super) keys: KeyExtractor,
     /// The compression codec for batches.
     pub(super) compression: Compression,
     /// The maximum batch size that the topic accepts, in bytes.
-    pub(super) largest: usize,
+    pub(super) max_batch_bytes: usize,
     /// The partition count of the topic.
     pub(super) partitions: u32,
 }
 
-impl Recipe {
+impl RecordTemplate {
     /// Builds a producer record from `content`. Fails if the record is invalid or too large for the topic.
-    pub(super) fn record(&self, content: Content) -> Result<ProducerRecord, ApiError> {
+    pub(super) fn build_record(&self, content: RecordContent) -> Result<ProducerRecord, ApiError> {
         let record = match content {
-            Content::Plain(record) => self.plain(record)?,
-            Content::Parts(parts) => self.whole(*parts)?,
+            RecordContent::Raw(record) => self.build_plain(record)?,
+            RecordContent::Fields(fields) => self.build_structured(*fields)?,
         };
-        size::check(&record, self.compression, self.largest)?;
+        size::check(&record, self.compression, self.max_batch_bytes)?;
         Ok(record)
     }
 
     /// Builds a record from unstructured bytes, extracting the key according to `keys`.
-    fn plain(&self, record: Bytes) -> Result<ProducerRecord, ApiError> {
-        let (key, value) = self.keys.apply(record).map_err(|what| {
-            ApiError::new(ErrorCode::InvalidRecord, format!("the record {what}"))
+    fn build_plain(&self, record: Bytes) -> Result<ProducerRecord, ApiError> {
+        let (key, value) = self.keys.extract(record).map_err(|problem| {
+            ApiError::new(ErrorCode::InvalidRecord, format!("the record {problem}"))
                 .hint("check --delimiter, --key-separator and --key-field")
         })?;
         let template = self.template.clone();
@@ -50,12 +50,12 @@ impl Recipe {
 
     /// Builds a record from structured input (CSV or JSON). Command-line flags override the record's own key
     /// and partition.
-    fn whole(&self, parts: Parts) -> Result<ProducerRecord, ApiError> {
+    fn build_structured(&self, fields: RecordFields) -> Result<ProducerRecord, ApiError> {
         let Self { template, partitions, .. } = self;
         // Keep the original partition only if the source topic had the same partition count. Otherwise new
         // records with the same key could go to a different partition than this one.
-        let is_at_home = parts.partitions.is_none_or(|count| count == *partitions);
-        let partition = template.partition.or(parts.partition.filter(|_| is_at_home));
+        let same_partition_count = fields.source_partition_count.is_none_or(|count| count == *partitions);
+        let partition = template.partition.or(fields.partition.filter(|_| same_partition_count));
         if let Some(partition) = partition.filter(|partition| partition >= partitions) {
             let message = format!(
                 "partition {partition} does not exist: the topic's partition count is {partitions}, \
@@ -66,26 +66,26 @@ impl Recipe {
         Ok(ProducerRecord {
             topic: Arc::clone(&template.topic),
             partition,
-            key: template.key.clone().or(parts.key),
-            value: parts.value,
-            headers: parts.headers.into_iter().chain(template.headers.iter().cloned()).collect(),
-            timestamp_ms: parts.timestamp_ms,
+            key: template.key.clone().or(fields.key),
+            value: fields.value,
+            headers: fields.headers.into_iter().chain(template.headers.iter().cloned()).collect(),
+            timestamp_ms: fields.timestamp_ms,
         })
     }
 }
 
 /// Returns the key extraction rule selected by `--key-separator` or `--key-field`.
-pub(super) fn key_rule(args: &Produce) -> KeyRule {
+pub(super) fn key_rule(args: &ProduceArgs) -> KeyExtractor {
     if let Some(separator) = &args.key_separator {
-        KeyRule::Separator(separator.clone())
+        KeyExtractor::Separator(separator.clone())
     } else if let Some(name) = &args.key_field {
-        KeyRule::Field(name.clone())
+        KeyExtractor::Field(name.clone())
     } else {
-        KeyRule::None
+        KeyExtractor::None
     }
 }
 
 /// Returns the combined size of a record's key and value.
-pub(super) fn bytes_of(record: &ProducerRecord) -> usize {
+pub(super) fn payload_bytes(record: &ProducerRecord) -> usize {
     [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum()
 }

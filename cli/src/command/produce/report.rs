@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::super::shown::optional;
-use crate::convert::{count_text, counted};
+use super::super::shown::or_dash;
+use crate::convert::{format_count, pluralize};
 use crate::exit::{ERROR, Failure};
-use crate::output::{Row, kind, most};
+use crate::output::{Row, display_limit, kind};
 use crate::terminal;
 
 /// Maximum number of partitions whose offset ranges are listed in the summary table.
-const PARTITIONS_SHOWN: usize = 4;
+const MAX_PARTITIONS_SHOWN: usize = 4;
 
 /// Converts a delivery error into the command's failure.
-pub(super) fn undelivered(error: DeliveryError) -> Failure {
+pub(super) fn delivery_failure(error: DeliveryError) -> Failure {
     match error {
         DeliveryError::Failed(error) => Failure::Api(error),
         // Whatever the underlying error, the user must be told that the outcome is unknown.
@@ -31,12 +31,12 @@ pub(super) fn undelivered(error: DeliveryError) -> Failure {
 }
 
 /// The result of delivering one record.
-pub(super) type Outcome = Result<RecordMetadata, DeliveryError>;
+pub(super) type DeliveryResult = Result<RecordMetadata, DeliveryError>;
 
 kind! {
     pub(super) RECEIPT = "receipts" [
         topic "TOPIC", partition "PARTITION" Number, offset "OFFSET" Number,
-        "LEVEL" = format!("{}{}", level(written.level), if written.provisional { " (provisional)" } else { "" }),
+        "LEVEL" = format!("{}{}", acks_name(written.level), if written.provisional { " (provisional)" } else { "" }),
         on_disk_brokers "PERSISTED ON", leader_epoch "EPOCH" Number + wide, raft_index "RAFT INDEX" Number + wide,
         duplicate "DUPLICATE" + wide
     ] plain_receipt(written: &RecordMetadata)
@@ -44,7 +44,7 @@ kind! {
     partition: "number or null", "partition that the record was written to" = written.partition;
     offset: "number or null", "offset of the record; known only with acks=all" = written.offset;
     level: "string", "all (on disk on a majority of replicas), leader (on the leader's disk) or none"
-        = level(written.level);
+        = acks_name(written.level);
     provisional: "boolean", "true if the record was not yet replicated to a majority of replicas" = written.provisional;
     duplicate: "boolean", "true if an earlier attempt had already written the record" = written.duplicate;
     leader_epoch: "number", "epoch of the leader that accepted the record" = written.leader_epoch;
@@ -73,8 +73,8 @@ kind! {
     partitions: "array of object", "partition, records, first_offset, last_offset";
 }
 
-fn level(level: Acks) -> &'static str {
-    match level {
+fn acks_name(acks_name: Acks) -> &'static str {
+    match acks_name {
         Acks::None => "none",
         Acks::Leader => "leader",
         Acks::All => "all",
@@ -82,12 +82,12 @@ fn level(level: Acks) -> &'static str {
 }
 
 pub(super) fn receipt(written: &RecordMetadata) -> Row {
-    let name = format!("{}/{}@{}", written.topic, written.partition, optional(written.offset));
+    let name = format!("{}/{}@{}", written.topic, written.partition, or_dash(written.offset));
     Row { name, ..plain_receipt(written) }
 }
 
 /// Builds the receipt of a delayed record.
-pub(super) fn later(written: &RecordMetadata, id: &str) -> Row {
+pub(super) fn delayed_receipt(written: &RecordMetadata, id: &str) -> Row {
     let mut row = Row { name: id.to_owned(), ..receipt(written) };
     row.add("schedule_id", json!(id));
     row.add("partition", Value::Null);
@@ -104,18 +104,18 @@ struct PartitionReport {
 
 /// The position of a record in the input and in the send order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct InputPosition {
     /// The line or record number in the input, starting at 1.
     number: u64,
     /// Number of records sent before this one.
-    before: u64,
+    sent_before: u64,
     /// Number of earlier records with the same `number`. One line can contain several records.
-    beside: u64,
+    earlier_on_line: u64,
 }
 
 /// Accumulates the delivery results of a stream of records.
 #[derive(Debug, Default)]
-pub(super) struct Report {
+pub(super) struct ProduceReport {
     topic: String,
     /// The unit of input positions: "line" or "record".
     unit: &'static str,
@@ -127,60 +127,64 @@ pub(super) struct Report {
     duplicates: u64,
     partitions: BTreeMap<u32, PartitionReport>,
     /// Input position of the last record sent.
-    last: u64,
+    last_number: u64,
     /// Number of records sent before the first record at `last_number`.
-    before_last: u64,
+    sent_before_last: u64,
     /// The first record that was not sent or not acknowledged.
-    unwritten: Option<Place>,
+    first_unwritten: Option<InputPosition>,
     cause: Option<DeliveryError>,
     /// The error that prevented a record from being sent.
-    refusal: Option<ApiError>,
+    rejection: Option<ApiError>,
     elapsed: Duration,
 }
 
-impl Report {
+impl ProduceReport {
     pub(super) fn new(topic: &str, unit: &'static str) -> Self {
         Self { topic: topic.to_owned(), unit, ..Self::default() }
     }
 
     /// Records that input record `number` was passed to the producer, and returns its position.
-    pub(super) fn count(&mut self, number: u64, bytes: usize) -> Place {
-        if number != self.last {
-            self.before_last = self.sent;
+    pub(super) fn record_sent(&mut self, number: u64, bytes: usize) -> InputPosition {
+        if number != self.last_number {
+            self.sent_before_last = self.sent;
         }
-        let place = self.place(number);
+        let position = self.next_position(number);
         self.sent += 1;
         self.bytes += bytes as u64;
-        self.last = number;
-        place
+        self.last_number = number;
+        position
     }
 
     /// Records that input record `number` was rejected. Neither it nor any later record is sent.
-    pub(super) fn refuse(&mut self, number: u64, why: ApiError) {
-        self.miss(self.place(number));
-        self.refusal = Some(why);
+    pub(super) fn record_rejected(&mut self, number: u64, error: ApiError) {
+        self.mark_unwritten(self.next_position(number));
+        self.rejection = Some(error);
     }
 
     /// Records that the user interrupted the command before the end of the input.
     pub(super) fn interrupt(&mut self) {
         // If the last line had several records, more may remain on it. Resume at that line: duplicates are
         // better than a lost record.
-        let has_several = self.sent - self.before_last > 1;
-        self.miss(self.place(if has_several { self.last } else { self.last + 1 }));
+        let has_several = self.sent - self.sent_before_last > 1;
+        self.mark_unwritten(self.next_position(if has_several {
+            self.last_number
+        } else {
+            self.last_number + 1
+        }));
     }
 
     /// Returns the position of the next record to send, which has the input position `number`.
-    fn place(&self, number: u64) -> Place {
-        let beside = if number == self.last { self.sent - self.before_last } else { 0 };
-        Place { number, before: self.sent, beside }
+    fn next_position(&self, number: u64) -> InputPosition {
+        let earlier_on_line = if number == self.last_number { self.sent - self.sent_before_last } else { 0 };
+        InputPosition { number, sent_before: self.sent, earlier_on_line }
     }
 
-    fn miss(&mut self, place: Place) {
-        self.unwritten = Some(self.unwritten.map_or(place, |first| first.min(place)));
+    fn mark_unwritten(&mut self, position: InputPosition) {
+        self.first_unwritten = Some(self.first_unwritten.map_or(position, |first| first.min(position)));
     }
 
     /// Records the delivery result of the record at `position`.
-    pub(super) fn add(&mut self, place: Place, outcome: Outcome) {
+    pub(super) fn record_result(&mut self, position: InputPosition, outcome: DeliveryResult) {
         match outcome {
             Ok(written) => {
                 self.written += 1;
@@ -197,17 +201,17 @@ impl Report {
                     DeliveryError::Failed(_) => self.failed += 1,
                     DeliveryError::Unknown(_) => self.unknown += 1,
                 }
-                self.miss(place);
+                self.mark_unwritten(position);
                 // A record that was aborted because another record failed does not reveal the root cause.
-                let is_follower = |error: &DeliveryError| error.api().code == ErrorCode::ClientClosed;
-                if self.cause.as_ref().is_none_or(|known| is_follower(known) && !is_follower(&error)) {
+                let is_secondary = |error: &DeliveryError| error.api().code == ErrorCode::ClientClosed;
+                if self.cause.as_ref().is_none_or(|known| is_secondary(known) && !is_secondary(&error)) {
                     self.cause = Some(error);
                 }
             }
         }
     }
 
-    pub(super) fn took(self, elapsed: Duration) -> Self {
+    pub(super) fn with_elapsed(self, elapsed: Duration) -> Self {
         Self { elapsed, ..self }
     }
 
@@ -216,8 +220,8 @@ impl Report {
     }
 
     /// Returns true if every record that was read has been written.
-    pub(super) fn is_whole(&self) -> bool {
-        self.unwritten.is_none()
+    pub(super) fn is_complete(&self) -> bool {
+        self.first_unwritten.is_none()
     }
 
     pub(super) fn written(&self) -> u64 {
@@ -225,40 +229,42 @@ impl Report {
     }
 
     /// Marks all sent records as written, without offsets. Used after a transaction commits.
-    pub(super) fn wrote_all(&mut self) {
+    pub(super) fn mark_all_written(&mut self) {
         self.written = self.sent;
     }
 
     /// Returns the result of the command. An error reports the first failure, the number of affected records,
     /// and where to resume.
     pub(super) fn outcome(&self) -> Result<(), Failure> {
-        let Some(first) = self.unwritten else { return Ok(()) };
-        let later = match self.written().saturating_sub(first.before) {
+        let Some(first) = self.first_unwritten else { return Ok(()) };
+        let written_after = match self.written().saturating_sub(first.sent_before) {
             0 => "nothing".to_owned(),
-            count => counted(count, "record"),
+            count => pluralize(count, "record"),
         };
         let (unit, number) = (self.unit, first.number);
-        let beside = match first.beside {
+        let earlier_on_line = match first.earlier_on_line {
             0 => String::new(),
-            count => format!(", plus {} from it", counted(count, "record")),
+            count => format!(", plus {} from it", pluralize(count, "record")),
         };
-        let mut standing =
-            format!("everything before {unit} {number} was written{beside}, and {later} after it");
+        let mut progress = format!(
+            "everything before {unit} {number} was written{earlier_on_line}, and {written_after} after \
+                 it"
+        );
         if self.unknown > 0 {
-            standing.push_str(&format!(", and possibly {} more", count_text(self.unknown)));
+            progress.push_str(&format!(", and possibly {} more", format_count(self.unknown)));
         }
         if number > 1 {
-            standing.push_str(&format!("; resume with --start-at {number}"));
-            if first.beside > 0 {
-                standing.push_str(", which duplicates those records");
+            progress.push_str(&format!("; resume with --start-at {number}"));
+            if first.earlier_on_line > 0 {
+                progress.push_str(", which duplicates those records");
             }
         }
         let Some(error) = &self.cause else {
-            return Err(match &self.refusal {
-                Some(refusal) => Failure::Api(refusal.clone().reason(standing)),
+            return Err(match &self.rejection {
+                Some(rejection) => Failure::Api(rejection.clone().reason(progress)),
                 None => {
-                    terminal::note(&format!("interrupted: {standing}"));
-                    Failure::Told(ERROR)
+                    terminal::note(&format!("interrupted: {progress}"));
+                    Failure::Reported(ERROR)
                 }
             });
         };
@@ -266,13 +272,13 @@ impl Report {
         let (code, message) = if self.unknown > 0 {
             (
                 ErrorCode::OutcomeUnknown,
-                format!("{} of {} may not have been written", self.unknown, counted(self.sent, "record")),
+                format!("{} of {} may not have been written", self.unknown, pluralize(self.sent, "record")),
             )
         } else {
-            let failed = count_text(self.failed);
-            (cause.code, format!("{failed} of {} could not be written", counted(self.sent, "record")))
+            let failed = format_count(self.failed);
+            (cause.code, format!("{failed} of {} could not be written", pluralize(self.sent, "record")))
         };
-        let reason = format!("{cause:#}\n  {standing}");
+        let reason = format!("{cause:#}\n  {progress}");
         Err(Failure::Api(ApiError::new(code, message).reason(reason).hint(cause.hint.clone())))
     }
 
@@ -282,12 +288,13 @@ impl Report {
         let mut offsets: Vec<String> = self
             .partitions
             .iter()
-            .take(most(PARTITIONS_SHOWN))
+            .take(display_limit(MAX_PARTITIONS_SHOWN))
             .filter_map(|(index, partition)| {
                 Some(format!("{index}:{}..{}", partition.first?, partition.last? + 1))
             })
             .collect();
-        if let Some(more) = self.partitions.len().checked_sub(most(PARTITIONS_SHOWN)).filter(|more| *more > 0)
+        if let Some(more) =
+            self.partitions.len().checked_sub(display_limit(MAX_PARTITIONS_SHOWN)).filter(|more| *more > 0)
         {
             offsets.push(format!("and {more} more partitions"));
         }
@@ -300,16 +307,16 @@ impl Report {
             .collect();
         let json = json!({
             "topic": self.topic, "sent": self.sent, "written": self.written(), "failed": self.failed,
-            "unknown": self.unknown, "first_unwritten": self.unwritten.map(|first| first.number),
+            "unknown": self.unknown, "first_unwritten": self.first_unwritten.map(|first| first.number),
             "duplicates": self.duplicates, "bytes": self.bytes,
             "elapsed_ms": u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX), "partitions": partitions,
         });
-        let own = [
+        let cell_overrides = [
             ("SECONDS", format!("{seconds:.2}")),
             ("RECORDS/S", format!("{rate:.0}")),
             ("OFFSETS", offsets.join(" ")),
         ];
-        Row::with(&SUMMARY, json, own)
+        Row::from_json_with_cells(&SUMMARY, json, cell_overrides)
     }
 }
 
@@ -319,7 +326,7 @@ mod tests {
 
     use super::*;
 
-    fn written(partition: u32, offset: u64) -> Outcome {
+    fn written(partition: u32, offset: u64) -> DeliveryResult {
         Ok(RecordMetadata {
             topic: Arc::from("orders"),
             partition,
@@ -335,11 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn receipts_come_in_any_order_and_make_one_range_a_partition() {
-        let mut report = Report::new("orders", "record");
+    fn out_of_order_acks_yield_one_offset_range_per_partition() {
+        let mut report = ProduceReport::new("orders", "record");
         for (partition, offset) in [(1, 7), (0, 3), (1, 5), (1, 6)] {
-            let place = report.count(offset, 10);
-            report.add(place, written(partition, offset));
+            let position = report.record_sent(offset, 10);
+            report.record_result(position, written(partition, offset));
         }
         let row = report.row();
         assert_eq!(row.json["written"], 4);
@@ -349,14 +356,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_outweighs_a_failure() {
-        let mut report = Report::new("orders", "record");
+    fn unknown_outcome_takes_precedence_over_failure() {
+        let mut report = ProduceReport::new("orders", "record");
         let error = |code| ApiError::new(code, "x");
-        let place = report.count(1, 10);
-        report.add(place, Err(DeliveryError::Failed(error(ErrorCode::RecordTooLarge))));
+        let position = report.record_sent(1, 10);
+        report.record_result(position, Err(DeliveryError::Failed(error(ErrorCode::RecordTooLarge))));
         let Err(Failure::Api(failed)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(failed.code, ErrorCode::RecordTooLarge);
-        report.add(place, Err(DeliveryError::Unknown(error(ErrorCode::ConnectionLost))));
+        report.record_result(position, Err(DeliveryError::Unknown(error(ErrorCode::ConnectionLost))));
         let Err(Failure::Api(unknown)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(unknown.code, ErrorCode::OutcomeUnknown);
         assert_eq!(
@@ -366,15 +373,15 @@ mod tests {
     }
 
     #[test]
-    fn the_user_is_told_where_the_rest_begins_and_why() {
-        let mut report = Report::new("orders", "record");
+    fn error_reports_root_cause_and_resume_position() {
+        let mut report = ProduceReport::new("orders", "record");
         // Input record 2 is empty and therefore skipped.
-        let places = [1, 3, 4, 5].map(|number| report.count(number, 10));
+        let positions = [1, 3, 4, 5].map(|number| report.record_sent(number, 10));
         let failed = |code| Err(DeliveryError::Failed(ApiError::new(code, "x")));
-        report.add(places[2], failed(ErrorCode::ClientClosed));
-        report.add(places[1], failed(ErrorCode::StorageFull));
-        report.add(places[3], written(1, 8));
-        report.add(places[0], written(0, 7));
+        report.record_result(positions[2], failed(ErrorCode::ClientClosed));
+        report.record_result(positions[1], failed(ErrorCode::StorageFull));
+        report.record_result(positions[3], written(1, 8));
+        report.record_result(positions[0], written(0, 7));
         assert_eq!(report.row().json["first_unwritten"], 3);
         let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(error.code, ErrorCode::StorageFull);
@@ -382,12 +389,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_an_interrupted_line_is_not_passed_over() {
+    fn interrupt_resumes_at_partially_sent_line() {
         for (lines, next) in [([1, 2, 3], 4), ([1, 2, 2], 2)] {
-            let mut report = Report::new("orders", "line");
+            let mut report = ProduceReport::new("orders", "line");
             for line in lines {
-                let place = report.count(line, 10);
-                report.add(place, written(0, line));
+                let position = report.record_sent(line, 10);
+                report.record_result(position, written(0, line));
             }
             report.interrupt();
             assert_eq!(report.row().json["first_unwritten"], next);
@@ -395,19 +402,19 @@ mod tests {
     }
 
     #[test]
-    fn records_that_are_written_of_the_line_where_it_ends_are_told() {
-        let mut report = Report::new("orders", "line");
+    fn error_reports_records_written_from_the_failed_line() {
+        let mut report = ProduceReport::new("orders", "line");
         for (offset, line) in [(0, 1), (1, 2), (2, 2)] {
-            let place = report.count(line, 10);
-            report.add(place, written(0, offset));
+            let position = report.record_sent(line, 10);
+            report.record_result(position, written(0, offset));
         }
-        report.refuse(2, ApiError::new(ErrorCode::InvalidRequest, "x"));
+        report.record_rejected(2, ApiError::new(ErrorCode::InvalidRequest, "x"));
         let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
-        for told in [
+        for expected in [
             "before line 2 was written, plus 2 records from it, and nothing after",
             "duplicates those records",
         ] {
-            assert!(error.reason.contains(told), "{error}");
+            assert!(error.reason.contains(expected), "{error}");
         }
     }
 }

@@ -19,11 +19,11 @@ const HEADER_OVERHEAD: usize = 10;
 pub(super) fn check(
     record: &ProducerRecord,
     compression: Compression,
-    largest: usize,
+    max_batch_bytes: usize,
 ) -> Result<(), ApiError> {
     let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD);
-    if BATCH_OVERHEAD + len(&record.key) + len(&record.value) + headers.sum::<usize>() <= largest {
+    if BATCH_OVERHEAD + len(&record.key) + len(&record.value) + headers.sum::<usize>() <= max_batch_bytes {
         return Ok(());
     }
     let mut batch = RecordBatchBuilder::new(compression);
@@ -31,11 +31,13 @@ pub(super) fn check(
         record.headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
     batch.push(0, record.key.as_deref(), record.value.as_deref(), &headers);
     let bytes = batch.build()?.len();
-    if bytes <= largest {
+    if bytes <= max_batch_bytes {
         return Ok(());
     }
-    let message =
-        format!("the record is {bytes} bytes, but topic {:?} accepts at most {largest}", &*record.topic);
+    let message = format!(
+        "the record is {bytes} bytes, but topic {:?} accepts at most {max_batch_bytes}",
+        &*record.topic
+    );
     let hint = if bytes <= BATCH_BYTES_MAX {
         let (topic, mib) = (&record.topic, bytes.div_ceil(1 << 20));
         format!("raise the topic's limit: altair-cli topic update {topic} --config max_batch_bytes={mib}MiB")
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_is_exact_and_counts_what_is_sent() {
+    fn size_limit_is_exact_and_applies_after_compression() {
         let record = |bytes: usize| ProducerRecord::new("t", vec![b'x'; bytes]);
         let mut batch = RecordBatchBuilder::new(Compression::None);
         batch.push(0, None, Some(&[b'x'; 5_000]), &[]);

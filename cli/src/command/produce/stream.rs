@@ -14,37 +14,38 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
 use super::args::InputFormat;
-use super::format::{self, Input};
-use super::recipe::{Recipe, bytes_of};
-use super::report::{Place, Report, SUMMARY};
+use super::format::{self, InputLocator};
+use super::recipe::{RecordTemplate, payload_bytes};
+use super::report::{InputPosition, ProduceReport, SUMMARY};
 use super::waits;
-use crate::args::Produce;
+use crate::args::ProduceArgs;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::input::piece::Piece;
-use crate::input::{Cut, Records};
+use crate::input::piece::InputRecord;
+use crate::input::{InputParser, RecordReader};
 use crate::interrupt::Interrupts;
 use crate::output::View;
 use crate::terminal;
 
 /// Interval between updates of the progress bar.
-const PROGRESS_EVERY: Duration = Duration::from_millis(100);
-const INTERRUPTED: &str = "interrupted: writing the records read so far; interrupt again to stop immediately";
-const INTERRUPTED_PACED: &str =
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const INTERRUPT_NOTICE: &str =
+    "interrupted: writing the records read so far; interrupt again to stop immediately";
+const RATE_LIMITED_INTERRUPT_NOTICE: &str =
     "interrupted: waiting for in-flight records; interrupt again to stop immediately";
 
 /// Reads the input that `args` selects, splits it into records according to `framing`, and sends them.
 pub(super) async fn run(
     context: &Context,
-    args: &Produce,
-    (producer, recipe): (Producer, Recipe),
-    cut: Cut,
+    args: &ProduceArgs,
+    (producer, template): (Producer, RecordTemplate),
+    framing: InputParser,
 ) -> Result<(), Failure> {
     let mut interrupts = Interrupts::listen()?;
-    let mut records = Records::open(args.file.as_deref(), cut)?;
-    let input = Input::of(args);
-    if records.total.is_none() && std::io::stdin().is_terminal() && context.out.is_for_people() {
-        terminal::note(match format::chosen(args) {
+    let mut records = RecordReader::open(args.file.as_deref(), framing)?;
+    let input = InputLocator::new(args);
+    if records.total_bytes.is_none() && std::io::stdin().is_terminal() && context.out.is_human_readable() {
+        terminal::note(match format::effective_format(args) {
             InputFormat::Whole => "everything up to Ctrl-D becomes one record",
             InputFormat::Csv => {
                 "the first line names the columns, and every other line becomes a record; end with Ctrl-D"
@@ -53,55 +54,55 @@ pub(super) async fn run(
             _ => "every line becomes a record; end with Ctrl-D",
         });
     }
-    let mut stream = Stream {
-        report: Report::new(&args.topic, input.unit()),
+    let mut stream = RecordStream {
+        report: ProduceReport::new(&args.topic, input.unit()),
         input,
-        waiting: FuturesUnordered::new(),
+        in_flight: FuturesUnordered::new(),
         bar: progress_bar(context, args, &records),
-        drawn: Instant::now(),
+        last_drawn: Instant::now(),
         producer,
-        recipe,
-        is_paced: args.rate > 0,
+        template,
+        is_rate_limited: args.rate > 0,
     };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let stop = CancellationToken::new();
     let (producer, bar) = (stream.producer.clone(), stream.bar.clone());
     let work = async {
-        stream.read(&mut records, &stop).await;
-        stream.settle().await
+        stream.send_all(&mut records, &stop).await;
+        stream.flush().await
     };
     // This producer handle is dropped together with `work`. That matters for `abort`: pending deliveries
     // resolve only when the last handle is gone.
-    let work = waits::telling(producer, move |line| bar.suspend(|| terminal::note(line)), work);
-    let told = if args.rate > 0 { INTERRUPTED_PACED } else { INTERRUPTED };
-    let settled = interrupts.over(&stop, told, work).await;
+    let work = waits::with_stall_notices(producer, move |line| bar.suspend(|| terminal::note(line)), work);
+    let notice = if args.rate > 0 { RATE_LIMITED_INTERRUPT_NOTICE } else { INTERRUPT_NOTICE };
+    let settled = interrupts.run_interruptible(&stop, notice, work).await;
     stream.bar.finish_and_clear();
     let (mut report, flushed) = match settled {
         Some(flushed) => (stream.report, flushed),
-        None => (stream.give_up().await, Ok(())),
+        None => (stream.abort().await, Ok(())),
     };
     if stop.is_cancelled() {
         report.interrupt();
     }
-    let report = report.took(begun.elapsed());
-    let view = View::one(&SUMMARY, report.row());
-    let is_later = args.time.delay.is_some() || args.time.at.is_some();
-    let next = match is_later {
+    let report = report.with_elapsed(started_at.elapsed());
+    let view = View::single(&SUMMARY, report.row());
+    let is_delayed = args.time.delay.is_some() || args.time.at.is_some();
+    let next = match is_delayed {
         true => format!("next: altair-cli schedule list --topic {}", args.topic),
         false => format!("next: altair-cli consume {} --from earliest -n 5", args.topic),
     };
-    context.out.show(view.note_if(report.is_whole(), next))?;
+    context.out.show(view.note_if(report.is_complete(), next))?;
     report.outcome().and(flushed)
 }
 
-fn progress_bar(context: &Context, args: &Produce, records: &Records) -> ProgressBar {
-    let wanted = std::io::stderr().is_terminal() && context.out.is_for_people() && !args.no_progress;
+fn progress_bar(context: &Context, args: &ProduceArgs, records: &RecordReader) -> ProgressBar {
+    let enabled = std::io::stderr().is_terminal() && context.out.is_human_readable() && !args.no_progress;
     // A progress bar would overwrite the input that the user is typing on the same terminal.
-    let typing = records.total.is_none() && std::io::stdin().is_terminal();
-    if !wanted || typing {
+    let typing = records.total_bytes.is_none() && std::io::stdin().is_terminal();
+    if !enabled || typing {
         return ProgressBar::hidden();
     }
-    let (bar, template) = match records.total {
+    let (bar, template) = match records.total_bytes {
         Some(total) => (
             ProgressBar::new(total),
             "{bar:30} {percent}% {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {msg} eta {eta}",
@@ -119,51 +120,55 @@ fn progress_bar(context: &Context, args: &Produce, records: &Records) -> Progres
 /// The state of a running `produce` stream.
 ///
 /// **Invariant:** records are sent in input order, and the producer sends nothing after a failed record.
-struct Stream {
-    report: Report,
+struct RecordStream {
+    report: ProduceReport,
     /// Pending deliveries. Bounded by the producer's buffer, because a record that has left the buffer is
     /// resolved.
-    waiting: FuturesUnordered<Join<Ready<Place>, Delivery>>,
+    in_flight: FuturesUnordered<Join<Ready<InputPosition>, Delivery>>,
     bar: ProgressBar,
-    drawn: Instant,
-    input: Input,
+    last_drawn: Instant,
+    input: InputLocator,
     producer: Producer,
-    recipe: Recipe,
-    is_paced: bool,
+    template: RecordTemplate,
+    is_rate_limited: bool,
 }
 
-impl Stream {
+impl RecordStream {
     /// Sends records until the input ends, a record fails, or `stop` is cancelled.
-    async fn read(&mut self, records: &mut Records, stop: &CancellationToken) {
+    async fn send_all(&mut self, records: &mut RecordReader, stop: &CancellationToken) {
         while let Some(batch) = self.next_batch(records, stop).await {
             for record in batch {
                 // With a low rate limit, sending the read-ahead records could take hours.
-                if self.is_paced && stop.is_cancelled() {
+                if self.is_rate_limited && stop.is_cancelled() {
                     return;
                 }
                 if !self.send(record).await {
                     return;
                 }
-                self.reap();
+                self.collect_completed();
                 if self.report.has_failed() {
                     return;
                 }
             }
-            self.draw(records.read.load(Ordering::Relaxed));
+            self.draw(records.bytes_read.load(Ordering::Relaxed));
         }
     }
 
     /// Waits for the next batch of input, collecting delivery results in the meantime.
-    async fn next_batch(&mut self, records: &mut Records, stop: &CancellationToken) -> Option<Vec<Piece>> {
+    async fn next_batch(
+        &mut self,
+        records: &mut RecordReader,
+        stop: &CancellationToken,
+    ) -> Option<Vec<InputRecord>> {
         let mut ending = stop.is_cancelled();
         loop {
             if ending {
-                records.end();
+                records.stop();
             }
             tokio::select! {
                 biased;
-                Some((place, outcome)) = self.waiting.next(), if !self.waiting.is_empty() => {
-                    self.report.add(place, outcome);
+                Some((position, outcome)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.report.record_result(position, outcome);
                     if self.report.has_failed() {
                         return None;
                     }
@@ -171,9 +176,9 @@ impl Stream {
                 () = stop.cancelled(), if !ending => ending = true,
                 batch = records.next() => match batch? {
                     Ok(batch) => return Some(batch),
-                    Err(fault) => {
-                        let message = self.input.told(&fault);
-                        self.report.refuse(fault.number, ApiError { message, ..*fault.error });
+                    Err(input_error) => {
+                        let message = self.input.format_error(&input_error);
+                        self.report.record_rejected(input_error.number, ApiError { message, ..*input_error.error });
                         return None;
                     }
                 }
@@ -182,72 +187,72 @@ impl Stream {
     }
 
     /// Passes a record to the producer. Returns false if this record and all later ones will not be written.
-    async fn send(&mut self, Piece { number, content }: Piece) -> bool {
-        let record = match self.recipe.record(content) {
+    async fn send(&mut self, InputRecord { number, content }: InputRecord) -> bool {
+        let record = match self.template.build_record(content) {
             Ok(record) => record,
             Err(error) => {
-                self.refuse(number, error);
+                self.reject(number, error);
                 return false;
             }
         };
-        let bytes = bytes_of(&record);
+        let bytes = payload_bytes(&record);
         match self.producer.send(record).await {
             Ok(delivery) => {
-                let place = self.report.count(number, bytes);
-                self.waiting.push(join(ready(place), delivery));
+                let position = self.report.record_sent(number, bytes);
+                self.in_flight.push(join(ready(position), delivery));
                 true
             }
             // An earlier record failed, and its delivery result carries the error.
             Err(SendError::Closed) => false,
             Err(error) => {
-                self.refuse(number, error.into_api());
+                self.reject(number, error.into_api());
                 false
             }
         }
     }
 
-    fn refuse(&mut self, number: u64, error: ApiError) {
-        let message = self.input.about(number, &error.message);
-        self.report.refuse(number, ApiError { message, ..error });
+    fn reject(&mut self, number: u64, error: ApiError) {
+        let message = self.input.locate_message(number, &error.message);
+        self.report.record_rejected(number, ApiError { message, ..error });
     }
 
     /// Collects the delivery results that are ready, without waiting.
-    fn reap(&mut self) {
-        while let Some(Some((place, outcome))) = self.waiting.next().now_or_never() {
-            self.report.add(place, outcome);
+    fn collect_completed(&mut self) {
+        while let Some(Some((position, outcome))) = self.in_flight.next().now_or_never() {
+            self.report.record_result(position, outcome);
         }
     }
 
     /// Flushes the producer and waits for all delivery results.
-    async fn settle(&mut self) -> Result<(), Failure> {
+    async fn flush(&mut self) -> Result<(), Failure> {
         let producer = self.producer.clone();
         let (flushed, ()) = tokio::join!(producer.flush(), self.drain());
         Ok(flushed?)
     }
 
     async fn drain(&mut self) {
-        while let Some((place, outcome)) = self.waiting.next().await {
-            self.report.add(place, outcome);
+        while let Some((position, outcome)) = self.in_flight.next().await {
+            self.report.record_result(position, outcome);
         }
     }
 
     /// Stops without waiting for the cluster. Unacknowledged records are reported as unknown, or as failed if
     /// they were never sent.
-    async fn give_up(self) -> Report {
-        let Self { mut report, mut waiting, producer, .. } = self;
+    async fn abort(self) -> ProduceReport {
+        let Self { mut report, mut in_flight, producer, .. } = self;
         // Dropping the last producer handle resolves all pending deliveries immediately.
         drop(producer);
-        while let Some((place, outcome)) = waiting.next().await {
-            report.add(place, outcome);
+        while let Some((position, outcome)) = in_flight.next().await {
+            report.record_result(position, outcome);
         }
         report
     }
 
-    fn draw(&mut self, read: u64) {
-        if self.drawn.elapsed() >= PROGRESS_EVERY {
-            self.drawn = Instant::now();
-            self.bar.set_position(read);
-            self.bar.set_message(format!("{} records", crate::convert::count_text(self.report.written())));
+    fn draw(&mut self, bytes_read: u64) {
+        if self.last_drawn.elapsed() >= PROGRESS_INTERVAL {
+            self.last_drawn = Instant::now();
+            self.bar.set_position(bytes_read);
+            self.bar.set_message(format!("{} records", crate::convert::format_count(self.report.written())));
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::convert;
 
 /// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Start {
+pub(crate) enum StartPosition {
     /// Start at the oldest retained record
     Earliest,
     /// Start after the newest record
@@ -31,7 +31,7 @@ pub(crate) enum Queue {
              json\n  altair-cli queue receive billing -n 100 --lease 5m -o json | ./work | altair-cli queue \
              ack billing -"
     )]
-    Receive(Receive),
+    Receive(ReceiveArgs),
     /// Acknowledge records so that they are not delivered again
     #[command(
         after_help = "A LEASE is the token returned with a record, for example orders/3@4711:1f000000025e6c1a2b. \
@@ -42,7 +42,7 @@ pub(crate) enum Queue {
     )]
     Ack {
         #[command(flatten)]
-        leases: Leases,
+        leases: LeaseArgs,
     },
     /// Release records back to the queue for redelivery
     #[command(
@@ -50,9 +50,9 @@ pub(crate) enum Queue {
     )]
     Release {
         #[command(flatten)]
-        leases: Leases,
+        leases: LeaseArgs,
         /// Delay the redelivery by this duration
-        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = convert::duration)]
+        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = convert::parse_duration)]
         after: Duration,
     },
     /// Negatively acknowledge (nack) records: retry after the backoff, or dead-letter them after
@@ -62,7 +62,7 @@ pub(crate) enum Queue {
     )]
     Fail {
         #[command(flatten)]
-        leases: Leases,
+        leases: LeaseArgs,
         /// Error message; stored with the dead letter if this was the last attempt
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
@@ -73,7 +73,7 @@ pub(crate) enum Queue {
     )]
     Reject {
         #[command(flatten)]
-        leases: Leases,
+        leases: LeaseArgs,
         /// Reason for the rejection; stored with the dead letter
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
@@ -84,15 +84,15 @@ pub(crate) enum Queue {
     )]
     Extend {
         #[command(flatten)]
-        leases: Leases,
+        leases: LeaseArgs,
         /// New lease duration, measured from now
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = convert::duration)]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = convert::parse_duration)]
         lease: Duration,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Receive {
+pub(crate) struct ReceiveArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
@@ -100,16 +100,16 @@ pub(crate) struct Receive {
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
     /// Lease duration (visibility timeout) [default: the queue's setting]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) lease: Option<Duration>,
     /// How long to wait if no record is available
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::parse_duration)]
     pub(crate) wait: Duration,
 }
 
 /// A queue, and the leases of the records to settle.
 #[derive(Debug, Args)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,

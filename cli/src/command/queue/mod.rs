@@ -18,7 +18,7 @@ use crate::exit::Failure;
 
 /// Maximum number of concurrent `DescribeQueue` requests. Each one queries the leaders of the queue's
 /// partitions.
-const ASKED_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
 pub(crate) async fn run(context: &Context, command: Queue) -> Result<(), Failure> {
     let (leases, outcome) = match command {
@@ -34,15 +34,16 @@ pub(crate) async fn run(context: &Context, command: Queue) -> Result<(), Failure
 
 /// Returns a note that lists the topics that do not exist yet. A queue may be created before its topics, but
 /// the name could also be a typo.
-pub(crate) async fn missing(context: &Context, topics: &[String]) -> Option<String> {
-    let named: Vec<String> = topics.iter().filter(|name| !TopicPattern::is_pattern(name)).cloned().collect();
-    if named.is_empty() {
+pub(crate) async fn missing_topics_note(context: &Context, topics: &[String]) -> Option<String> {
+    let literal_names: Vec<String> =
+        topics.iter().filter(|name| !TopicPattern::is_pattern(name)).cloned().collect();
+    if literal_names.is_empty() {
         return None;
     }
     // The queue has already been created, so a failed lookup is not an error.
-    let known = context.client().ok()?.admin().metadata(named.clone()).await.ok()?.topics;
+    let known = context.client().ok()?.admin().metadata(literal_names.clone()).await.ok()?.topics;
     let is_missing = |name: &&String| known.iter().all(|topic| topic.name != **name || topic.error.is_some());
-    let missing: Vec<&str> = named.iter().filter(is_missing).map(String::as_str).collect();
+    let missing: Vec<&str> = literal_names.iter().filter(is_missing).map(String::as_str).collect();
     (!missing.is_empty()).then(|| {
         format!(
             "these topics do not exist yet and will be read once they are created: {}",
@@ -55,14 +56,15 @@ pub(crate) async fn missing(context: &Context, topics: &[String]) -> Option<Stri
 ///
 /// # Errors
 /// Fails if a name does not exist or is not a queue.
-pub(crate) async fn described(
+pub(crate) async fn describe_queues(
     context: &Context,
     names: &[String],
 ) -> Result<Vec<pb::QueueDescription>, Failure> {
     let queues = &context.client()?.queues();
     let describe = |name: &String| {
-        let request = context.call("Queues/DescribeQueue", pb::DescribeQueueRequest { name: name.clone() });
+        let request =
+            context.log_request("Queues/DescribeQueue", pb::DescribeQueueRequest { name: name.clone() });
         async move { Ok(queues.describe_queue(request).await?) }
     };
-    futures::stream::iter(names.iter().map(describe)).buffered(ASKED_AT_ONCE).try_collect().await
+    futures::stream::iter(names.iter().map(describe)).buffered(MAX_CONCURRENT_DESCRIBES).try_collect().await
 }

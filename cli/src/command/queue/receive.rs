@@ -10,21 +10,21 @@ use wire::limits::FETCH_WAIT_MS_MAX;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::super::record::{record_json, shown, stored};
-use super::args::Receive;
+use super::super::record::{format_bytes, record_json, to_consumed_record};
+use super::args::ReceiveArgs;
 use crate::context::{Context, millis};
 use crate::exit::Failure;
-use crate::output::{Format, kind};
+use crate::output::{OutputFormat, kind};
 use crate::terminal;
 use crate::visible;
 use crate::yaml::to_yaml;
 
-/// Maximum number of records per `Receive` request.
-const AT_ONCE: u64 = 10_000;
+/// Maximum number of records per `ReceiveArgs` request.
+const MAX_RECORDS_PER_REQUEST: u64 = 10_000;
 /// Upper bound for `--wait`, which keeps the deadline from overflowing.
-const WAIT_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
+const MAX_WAIT: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// Backoff after a request that returned no records.
-const EMPTY_PAUSE: Duration = Duration::from_millis(100);
+const EMPTY_RESPONSE_BACKOFF: Duration = Duration::from_millis(100);
 
 kind! {
     RECORDS = "records" []
@@ -44,47 +44,49 @@ kind! {
 }
 
 /// Receives up to `--count` available records. Waits only for the first record.
-pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure> {
-    context.out.explained(&RECORDS)?;
+pub(super) async fn run(context: &Context, args: &ReceiveArgs) -> Result<(), Failure> {
+    context.out.exit_if_field_help(&RECORDS)?;
     let queues = context.client()?.queues();
-    let format = context.chosen_format().unwrap_or(Format::Table);
-    let until = Instant::now() + args.wait.min(WAIT_MAX);
-    let mut taken = 0;
-    while taken < args.count {
-        let wait = if taken == 0 { until.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
+    let format = context.chosen_format().unwrap_or(OutputFormat::Table);
+    let deadline = Instant::now() + args.wait.min(MAX_WAIT);
+    let mut received = 0;
+    while received < args.count {
+        let wait =
+            if received == 0 { deadline.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
         let request = pb::ReceiveRequest {
             queue: args.name.clone(),
-            max_records: u32::try_from((args.count - taken).min(AT_ONCE)).unwrap_or(u32::MAX),
+            max_records: u32::try_from((args.count - received).min(MAX_RECORDS_PER_REQUEST))
+                .unwrap_or(u32::MAX),
             lease_ms: args.lease.map_or(0, millis),
             wait_ms: millis(wait).min(FETCH_WAIT_MS_MAX),
             in_order: true,
             ..Default::default()
         };
-        let records = match queues.receive(context.call("Queues/Receive", request)).await {
-            Ok(answer) => answer.records,
+        let records = match queues.receive(context.log_request("Queues/Receive", request)).await {
+            Ok(response) => response.records,
             // The records already printed have active leases, so do not fail the whole command: the caller
             // should still process them.
-            Err(error) if taken > 0 => {
+            Err(error) if received > 0 => {
                 terminal::note(&format!("failed to receive more records: {error}"));
                 break;
             }
             Err(error) => return Err(error.into()),
         };
-        if let Err(error) = print(&records, format, taken == 0) {
-            give_back(&queues, &args.name, &records).await;
+        if let Err(error) = print(&records, format, received == 0) {
+            release_records(&queues, &args.name, &records).await;
             return Err(error.into());
         }
         if records.is_empty() {
-            if taken > 0 || Instant::now() >= until {
+            if received > 0 || Instant::now() >= deadline {
                 break;
             }
             // A broker that is shutting down responds before the wait time is over.
-            tokio::time::sleep(EMPTY_PAUSE).await;
+            tokio::time::sleep(EMPTY_RESPONSE_BACKOFF).await;
         }
-        taken += records.len() as u64;
+        received += records.len() as u64;
     }
-    if context.out.is_for_people() {
-        terminal::note(&if taken == 0 {
+    if context.out.is_human_readable() {
+        terminal::note(&if received == 0 {
             format!("no records received within {}", humantime::format_duration(args.wait))
         } else {
             format!("next: altair-cli queue ack {} LEASE, or release, fail, reject, extend", args.name)
@@ -95,7 +97,7 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
 
 /// Releases records that could not be printed. If the release fails, they are redelivered when their leases
 /// expire.
-async fn give_back(queues: &QueueAdmin, queue: &str, records: &[pb::LeasedRecord]) {
+async fn release_records(queues: &QueueAdmin, queue: &str, records: &[pb::LeasedRecord]) {
     let release = |record: &pb::LeasedRecord| pb::Settlement {
         lease: record.lease.clone(),
         outcome: Some(Outcome::ReleaseAfterMs(0)),
@@ -105,42 +107,42 @@ async fn give_back(queues: &QueueAdmin, queue: &str, records: &[pb::LeasedRecord
 }
 
 /// Writes records to standard output and flushes immediately, because their leases are already running.
-fn print(records: &[pb::LeasedRecord], format: Format, is_first: bool) -> io::Result<()> {
+fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());
     }
     let mut out = io::stdout().lock();
     let is_terminal = out.is_terminal();
-    if is_first && matches!(format, Format::Table | Format::Wide) {
+    if is_first && matches!(format, OutputFormat::Table | OutputFormat::Wide) {
         writeln!(out, "{:<32} {:>7}  {:<20}  VALUE", "LEASE", "ATTEMPT", "KEY")?;
     }
     for record in records {
-        let line = line(record, format);
+        let line = format_record(record, format);
         if !is_terminal {
             out.write_all(&line)?;
             continue;
         }
         let line = String::from_utf8_lossy(&line);
-        let is_document = matches!(format, Format::Json | Format::Ndjson | Format::Yaml);
-        let visible = if is_document { visible::json(&line) } else { visible::text(&line) };
+        let is_document = matches!(format, OutputFormat::Json | OutputFormat::Ndjson | OutputFormat::Yaml);
+        let visible = if is_document { visible::escape_json(&line) } else { visible::escape_text(&line) };
         out.write_all(visible.as_bytes())?;
     }
     out.flush()
 }
 
 /// Formats a record for output, including the trailing newline.
-fn line(leased: &pb::LeasedRecord, format: Format) -> Vec<u8> {
+fn format_record(leased: &pb::LeasedRecord, format: OutputFormat) -> Vec<u8> {
     let text = match format {
-        Format::Json | Format::Ndjson => format!("{}\n", leased_json(leased)),
-        Format::Yaml => format!("---\n{}", to_yaml(&leased_json(leased))),
-        Format::Name => format!("{}\n", leased.lease),
-        Format::Value | Format::Help => {
-            let record = stored(&leased.topic, leased.partition, leased.record.clone());
+        OutputFormat::Json | OutputFormat::Ndjson => format!("{}\n", leased_json(leased)),
+        OutputFormat::Yaml => format!("---\n{}", to_yaml(&leased_json(leased))),
+        OutputFormat::Name => format!("{}\n", leased.lease),
+        OutputFormat::Value | OutputFormat::Help => {
+            let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
             return [record.value.as_deref().unwrap_or_default(), b"\n"].concat();
         }
-        Format::Table | Format::Wide => {
-            let record = stored(&leased.topic, leased.partition, leased.record.clone());
-            let (key, value) = (shown(record.key.as_ref()), shown(record.value.as_ref()));
+        OutputFormat::Table | OutputFormat::Wide => {
+            let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
+            let (key, value) = (format_bytes(record.key.as_ref()), format_bytes(record.value.as_ref()));
             format!("{:<32} {:>7}  {key:<20}  {value}\n", leased.lease, leased.attempt)
         }
     };
@@ -148,7 +150,7 @@ fn line(leased: &pb::LeasedRecord, format: Format) -> Vec<u8> {
 }
 
 fn leased_json(leased: &pb::LeasedRecord) -> Value {
-    let record = stored(&leased.topic, leased.partition, leased.record.clone());
+    let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
     let mut json = record_json(&record, None);
     json["lease"] = json!(leased.lease);
     json["attempt"] = json!(leased.attempt);
@@ -179,16 +181,16 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_its_lease_in_every_form_but_the_plain_value() {
-        let line = |format| String::from_utf8(line(&leased(), format)).unwrap();
-        assert_eq!(line(Format::Name), "orders/3@4711:1f\n");
-        assert_eq!(line(Format::Value), "two\ncoffees\n");
+    fn every_output_format_except_value_includes_the_lease() {
+        let line = |format| String::from_utf8(format_record(&leased(), format)).unwrap();
+        assert_eq!(line(OutputFormat::Name), "orders/3@4711:1f\n");
+        assert_eq!(line(OutputFormat::Value), "two\ncoffees\n");
         assert!(
-            line(Format::Table).ends_with(" 2  7                     two\\ncoffees\n"),
+            line(OutputFormat::Table).ends_with(" 2  7                     two\\ncoffees\n"),
             "{}",
-            line(Format::Table)
+            line(OutputFormat::Table)
         );
-        let json: Value = serde_json::from_str(&line(Format::Json)).unwrap();
+        let json: Value = serde_json::from_str(&line(OutputFormat::Json)).unwrap();
         assert_eq!((&json["lease"], &json["offset"]), (&json!("orders/3@4711:1f"), &json!(4_711)));
         let Value::Object(map) = json else { panic!("expected a JSON object") };
         assert!(map.keys().all(|key| RECORDS.fields.iter().any(|(name, ..)| name == key)));

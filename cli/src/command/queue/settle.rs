@@ -7,19 +7,19 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::args::Leases;
+use super::args::LeaseArgs;
 use crate::context::Context;
-use crate::convert::{count_text, counted};
+use crate::convert::{format_count, pluralize};
 use crate::exit::Failure;
-use crate::input::Records;
-use crate::input::piece::{Content, Piece};
-use crate::input::split::Splitter;
+use crate::input::RecordReader;
+use crate::input::piece::{InputRecord, RecordContent};
+use crate::input::split::DelimiterSplitter;
 use crate::output::{Row, View, kind};
 
-/// Maximum number of leases per `Settle` request.
-const AT_ONCE: usize = 10_000;
+/// Maximum number of leases per `LeaseSettler` request.
+const MAX_LEASES_PER_REQUEST: usize = 10_000;
 /// Maximum number of rejected leases that are listed. All of them are counted.
-const REFUSALS_MAX: usize = 1_000;
+const MAX_LISTED_REJECTIONS: usize = 1_000;
 /// The argument that selects standard input.
 const STDIN: &str = "-";
 
@@ -32,66 +32,66 @@ kind! {
     refusals: "array of object", "the first 1,000 rejected leases: lease, code, message";
 }
 
-pub(super) async fn run(context: &Context, args: &Leases, outcome: &Outcome) -> Result<(), Failure> {
-    context.out.explained(&SETTLED)?;
+pub(super) async fn run(context: &Context, args: &LeaseArgs, outcome: &Outcome) -> Result<(), Failure> {
+    context.out.exit_if_field_help(&SETTLED)?;
     let queues = context.client()?.queues();
-    let mut report = Report::default();
-    let settle = Settle { context, queues, queue: &args.name, outcome };
-    let given: Vec<String> = args.leases.iter().filter(|lease| *lease != STDIN).cloned().collect();
-    let mut end = settle.all(given, &mut report).await;
-    if end.is_ok() && args.leases.iter().any(|lease| lease == STDIN) {
-        end = settle.stdin(&mut report).await;
+    let mut report = SettleReport::default();
+    let settler = LeaseSettler { context, queues, queue: &args.name, outcome };
+    let from_args: Vec<String> = args.leases.iter().filter(|lease| *lease != STDIN).cloned().collect();
+    let mut result = settler.settle_all(from_args, &mut report).await;
+    if result.is_ok() && args.leases.iter().any(|lease| lease == STDIN) {
+        result = settler.settle_from_stdin(&mut report).await;
     }
     // Settlements accepted before a failure remain in effect, so report them.
-    if end.is_ok() || report.accepted + report.refused > 0 {
-        context.out.show(View::one(&SETTLED, report.row(&args.name, outcome)))?;
+    if result.is_ok() || report.accepted + report.rejected > 0 {
+        context.out.show(View::single(&SETTLED, report.row(&args.name, outcome)))?;
     }
-    end.and(report.outcome())
+    result.and(report.outcome())
 }
 
-struct Settle<'a> {
+struct LeaseSettler<'a> {
     context: &'a Context,
     queues: QueueAdmin,
     queue: &'a str,
     outcome: &'a Outcome,
 }
 
-impl Settle<'_> {
+impl LeaseSettler<'_> {
     /// Settles leases from standard input as they arrive, because they could expire while waiting for more
     /// input.
-    async fn stdin(&self, report: &mut Report) -> Result<(), Failure> {
-        let lines = Splitter::new(b"\n".to_vec(), false);
-        let mut lines = Records::open(None, Box::new(|source| lines.cut(source)))?;
-        while let Some(pieces) = lines.next().await {
-            let pieces = pieces.map_err(|fault| {
+    async fn settle_from_stdin(&self, report: &mut SettleReport) -> Result<(), Failure> {
+        let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
+        let mut lines = RecordReader::open(None, Box::new(|source| lines.parse(source)))?;
+        while let Some(raw_records) = lines.next().await {
+            let raw_records = raw_records.map_err(|input_error| {
                 let hint = "pass only the leases: altair-cli queue receive billing -o name";
-                Failure::Api(fault.error.hint(hint))
+                Failure::Api(input_error.error.hint(hint))
             })?;
             // An invalid line ends the input, but the leases before it are still settled.
-            let (mut leases, mut wrong) = (Vec::with_capacity(pieces.len()), Ok(()));
-            for piece in &pieces {
-                match lease(piece) {
+            let (mut leases, mut parse_result) = (Vec::with_capacity(raw_records.len()), Ok(()));
+            for raw_record in &raw_records {
+                match parse_lease(raw_record) {
                     Ok(lease) => leases.extend(lease),
                     Err(failure) => {
-                        wrong = Err(failure);
+                        parse_result = Err(failure);
                         break;
                     }
                 }
             }
-            self.all(leases, report).await?;
-            wrong?;
+            self.settle_all(leases, report).await?;
+            parse_result?;
         }
         Ok(())
     }
 
-    async fn all(&self, leases: Vec<String>, report: &mut Report) -> Result<(), Failure> {
-        for part in leases.chunks(AT_ONCE) {
+    async fn settle_all(&self, leases: Vec<String>, report: &mut SettleReport) -> Result<(), Failure> {
+        for chunk in leases.chunks(MAX_LEASES_PER_REQUEST) {
             let settlement =
                 |lease: &String| pb::Settlement { lease: lease.clone(), outcome: Some(self.outcome.clone()) };
-            let settlements = part.iter().map(settlement).collect();
+            let settlements = chunk.iter().map(settlement).collect();
             let request = pb::SettleRequest { queue: self.queue.to_owned(), settlements };
-            let answer = self.queues.settle(self.context.call("Queues/Settle", request)).await?;
-            report.add(part, answer.refused);
+            let response = self.queues.settle(self.context.log_request("Queues/Settle", request)).await?;
+            report.add(chunk, response.refused);
         }
         Ok(())
     }
@@ -99,78 +99,78 @@ impl Settle<'_> {
 
 /// Parses one input line: either a plain lease or a JSON record with a `lease` field. Returns `None` for a
 /// blank line.
-fn lease(piece: &Piece) -> Result<Option<String>, Failure> {
-    let wrong = || {
+fn parse_lease(raw_record: &InputRecord) -> Result<Option<String>, Failure> {
+    let invalid_line = || {
         Failure::usage(
-            format!("line {} of the input does not contain a lease", piece.number),
+            format!("line {} of the input does not contain a lease", raw_record.number),
             "each line must be a lease, or a JSON record with a lease field",
         )
     };
-    let Content::Plain(line) = &piece.content else { return Err(wrong()) };
-    let line = std::str::from_utf8(line).map_err(|_| wrong())?.trim();
+    let RecordContent::Raw(line) = &raw_record.content else { return Err(invalid_line()) };
+    let line = std::str::from_utf8(line).map_err(|_| invalid_line())?.trim();
     if !line.starts_with('{') {
         return Ok(Some(line.to_owned()).filter(|line| !line.is_empty()));
     }
-    let record: Value = serde_json::from_str(line).map_err(|_| wrong())?;
-    let lease = record.get("lease").and_then(Value::as_str).ok_or_else(wrong)?;
+    let record: Value = serde_json::from_str(line).map_err(|_| invalid_line())?;
+    let lease = record.get("lease").and_then(Value::as_str).ok_or_else(invalid_line)?;
     Ok(Some(lease.to_owned()))
 }
 
 /// Counts accepted and rejected leases.
 #[derive(Debug, Default)]
-struct Report {
+struct SettleReport {
     accepted: u64,
-    refused: u64,
+    rejected: u64,
     /// The first `MAX_LISTED_REJECTIONS` rejected leases, with their errors.
-    refusals: Vec<(String, ApiError)>,
+    rejections: Vec<(String, ApiError)>,
 }
 
-impl Report {
-    fn add(&mut self, leases: &[String], refused: Vec<pb::SettleError>) {
-        self.accepted += (leases.len() as u64).saturating_sub(refused.len() as u64);
-        self.refused += refused.len() as u64;
-        for refusal in refused {
-            let lease = usize::try_from(refusal.at).ok().and_then(|at| leases.get(at));
-            if self.refusals.len() < REFUSALS_MAX
-                && let (Some(lease), Some(error)) = (lease, refusal.error)
+impl SettleReport {
+    fn add(&mut self, leases: &[String], rejected: Vec<pb::SettleError>) {
+        self.accepted += (leases.len() as u64).saturating_sub(rejected.len() as u64);
+        self.rejected += rejected.len() as u64;
+        for rejection in rejected {
+            let lease = usize::try_from(rejection.at).ok().and_then(|at| leases.get(at));
+            if self.rejections.len() < MAX_LISTED_REJECTIONS
+                && let (Some(lease), Some(error)) = (lease, rejection.error)
             {
-                self.refusals.push((lease.clone(), error.into()));
+                self.rejections.push((lease.clone(), error.into()));
             }
         }
     }
 
     fn row(&self, queue: &str, outcome: &Outcome) -> Row {
-        let refusal = |(lease, error): &(String, ApiError)| {
+        let rejection = |(lease, error): &(String, ApiError)| {
             let code = error.code.code();
             json!({ "lease": lease, "code": code, "message": error.message })
         };
         let json = json!({
-            "group_id": queue, "outcome": word(outcome), "accepted": self.accepted, "refused": self.refused,
-            "refusals": self.refusals.iter().map(refusal).collect::<Vec<_>>(),
+            "group_id": queue, "outcome": outcome_name(outcome), "accepted": self.accepted, "refused": self.rejected,
+            "refusals": self.rejections.iter().map(rejection).collect::<Vec<_>>(),
         });
-        Row::of(&SETTLED, json)
+        Row::from_json(&SETTLED, json)
     }
 
     /// Returns the result of the command: an error based on the first rejection, if there was one.
     fn outcome(self) -> Result<(), Failure> {
-        if self.refused == 0 {
+        if self.rejected == 0 {
             return Ok(());
         }
-        let of = counted(self.accepted + self.refused, "lease");
-        let Some((lease, error)) = self.refusals.into_iter().next() else {
-            let message = format!("{} of {of} rejected", count_text(self.refused));
+        let total = pluralize(self.accepted + self.rejected, "lease");
+        let Some((lease, error)) = self.rejections.into_iter().next() else {
+            let message = format!("{} of {total} rejected", format_count(self.rejected));
             return Err(Failure::new(ErrorCode::UnknownLease, message));
         };
-        if self.accepted == 0 && self.refused == 1 {
+        if self.accepted == 0 && self.rejected == 1 {
             return Err(Failure::Api(error));
         }
-        let message = format!("{} of {of} rejected, starting with {lease}", count_text(self.refused));
+        let message = format!("{} of {total} rejected, starting with {lease}", format_count(self.rejected));
         let reason = if error.reason.is_empty() { error.message } else { error.reason };
         Err(Failure::Api(ApiError::new(error.code, message).reason(reason).hint(error.hint)))
     }
 }
 
-fn word(outcome: &Outcome) -> &'static str {
+fn outcome_name(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Done(_) => "done",
         Outcome::ReleaseAfterMs(_) => "released",
@@ -187,23 +187,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_lease_or_a_record_with_one() {
+    fn input_line_is_a_plain_lease_or_a_json_record() {
         let lease = |line: &'static str| {
-            let content = Content::Plain(Bytes::from_static(line.as_bytes()));
-            lease(&Piece { number: 3, content }).map_err(|_| ())
+            let content = RecordContent::Raw(Bytes::from_static(line.as_bytes()));
+            parse_lease(&InputRecord { number: 3, content }).map_err(|_| ())
         };
         assert_eq!(lease("orders/3@4711:1f\r"), Ok(Some("orders/3@4711:1f".to_owned())));
         assert_eq!(lease(r#"{"value": "x", "lease": "a/0@1:2"}"#), Ok(Some("a/0@1:2".to_owned())));
         assert_eq!(lease("  "), Ok(None));
-        for wrong in ["{}", "{", r#"{"lease": 1}"#] {
-            assert_eq!(lease(wrong), Err(()), "{wrong}");
+        for invalid in ["{}", "{", r#"{"lease": 1}"#] {
+            assert_eq!(lease(invalid), Err(()), "{invalid}");
         }
     }
 
     #[test]
-    fn the_first_refusal_says_how_the_command_ends() {
+    fn first_rejection_determines_the_error() {
         let leases = ["a/0@1:2".to_owned(), "a/0@2:2".to_owned(), "a/0@3:2".to_owned()];
-        let refusal = |at| pb::SettleError {
+        let rejection = |at| pb::SettleError {
             at,
             error: Some(
                 ApiError::new(ErrorCode::LeaseLost, "the lease is no longer valid")
@@ -211,10 +211,10 @@ mod tests {
                     .into(),
             ),
         };
-        let mut report = Report::default();
+        let mut report = SettleReport::default();
         report.add(&leases, Vec::new());
-        assert!(Report::default().outcome().is_ok());
-        report.add(&leases, vec![refusal(1), refusal(2)]);
+        assert!(SettleReport::default().outcome().is_ok());
+        report.add(&leases, vec![rejection(1), rejection(2)]);
         let row = report.row("billing", &Outcome::Done(true));
         assert_eq!(row.cells, ["billing", "done", "4", "2"]);
         assert_eq!(row.json["refusals"][0]["lease"], "a/0@2:2");

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use super::super::shown::{behind, records, text, time};
-use crate::convert::{counted, duration_text, time_text};
-use crate::output::{Row, extend, kind, most, render};
+use super::super::shown::{format_record_count, format_time_lag, non_empty, nonzero_time};
+use crate::convert::{format_duration_ms, pluralize, time_text};
+use crate::output::{Row, display_limit, kind, merge_json, render};
 use crate::visible;
 
 /// Maximum number of characters of an endpoint's response that are shown in a table.
-const ANSWER_LETTERS: usize = 60;
+const MAX_RESPONSE_CHARS: usize = 60;
 
 /// Returns `active` or `paused`.
 pub(crate) fn state(queue: &pb::QueueDescription) -> &'static str {
@@ -31,14 +31,14 @@ pub(crate) fn topics(queue: &pb::QueueDescription) -> String {
 }
 
 /// Returns the number of dead letters, or `None` if a partition leader did not respond.
-pub(crate) fn dead(queue: &pb::QueueDescription) -> Option<u64> {
-    queue.partitions.iter().all(|at| at.error.is_none()).then_some(queue.dead)
+pub(crate) fn dead_letter_count(queue: &pb::QueueDescription) -> Option<u64> {
+    queue.partitions.iter().all(|partition| partition.error.is_none()).then_some(queue.dead)
 }
 
 /// Returns the backlog in records and the age of the oldest unacknowledged record. Both are `None` if a
 /// partition leader did not respond.
 pub(crate) fn lag(queue: &pb::QueueDescription) -> (Option<u64>, Option<u64>) {
-    let is_known = queue.partitions.iter().all(|at| at.error.is_none());
+    let is_known = queue.partitions.iter().all(|partition| partition.error.is_none());
     (is_known.then_some(queue.open), is_known.then_some(queue.oldest_ms))
 }
 
@@ -48,25 +48,25 @@ pub(crate) fn summary_json(queue: &pb::QueueDescription) -> Value {
     let settings = queue.settings.clone().unwrap_or_default();
     let mut json = json!({
         "group_id": queue.name, "mode": mode(queue), "state": state(queue), "paused": !queue.paused.is_empty(),
-        "paused_reason": text(&queue.paused), "paused_ms": time(queue.paused_ms), "created_ms": time(queue.created_ms),
+        "paused_reason": non_empty(&queue.paused), "paused_ms": nonzero_time(queue.paused_ms), "created_ms": nonzero_time(queue.created_ms),
         "topics": settings.topics, "settings": settings_json(&settings),
         "endpoint": settings.push.as_ref().map(|push| endpoint_json(push, queue.endpoint.as_ref())),
     });
     if !queue.secrets.is_empty() {
-        extend(&mut json, json!({ "secrets": queue.secrets }));
+        merge_json(&mut json, json!({ "secrets": queue.secrets }));
     }
     json
 }
 
 /// Builds the queue's full JSON, including backlog and per-partition state.
 pub(crate) fn queue_json(queue: &pb::QueueDescription) -> Value {
-    let (open, oldest_ms) = lag(queue);
+    let (backlog, oldest_ms) = lag(queue);
     let mut json = summary_json(queue);
-    let standing = json!({
-        "lag_records": open, "lag_ms": oldest_ms, "leased_records": queue.leased, "waiting_records": queue.waiting,
-        "dead_letters": dead(queue), "partitions": queue.partitions.iter().map(partition_json).collect::<Vec<_>>(),
+    let status = json!({
+        "lag_records": backlog, "lag_ms": oldest_ms, "leased_records": queue.leased, "waiting_records": queue.waiting,
+        "dead_letters": dead_letter_count(queue), "partitions": queue.partitions.iter().map(partition_json).collect::<Vec<_>>(),
     });
-    extend(&mut json, standing);
+    merge_json(&mut json, status);
     json
 }
 
@@ -86,31 +86,31 @@ fn endpoint_json(push: &pb::PushSettings, state: Option<&pb::EndpointState>) -> 
     });
     if let Some(state) = state {
         let attempts: Vec<Value> = state.attempts.iter().map(|attempt| plain_attempt(attempt).json).collect();
-        let known = json!({
+        let endpoint_status = json!({
             "circuit": state.circuit, "in_flight": state.in_flight, "window": state.window,
             "delivered": state.delivered, "failed": state.failed, "pause_ms": state.pause_ms,
-            "open_since_ms": time(state.open_since_ms), "last_fault": text(&state.last_fault),
-            "silent_since_ms": time(state.silent_since_ms), "attempts": attempts,
+            "open_since_ms": nonzero_time(state.open_since_ms), "last_fault": non_empty(&state.last_fault),
+            "silent_since_ms": nonzero_time(state.silent_since_ms), "attempts": attempts,
         });
-        extend(&mut json, known);
+        merge_json(&mut json, endpoint_status);
     }
     json
 }
 
-fn partition_json(at: &pb::QueuePartition) -> Value {
-    let known = |value: u64| at.error.is_none().then_some(value);
+fn partition_json(partition: &pb::QueuePartition) -> Value {
+    let if_available = |value: u64| partition.error.is_none().then_some(value);
     json!({
-        "topic": at.topic, "partition": at.partition, "committed_offset": known(at.floor),
-        "high_watermark": known(at.high_watermark), "lag_records": known(at.open), "lag_ms": known(at.oldest_ms),
-        "leased_records": known(at.leased), "waiting_records": known(at.waiting), "lost_records": known(at.lost),
-        "error": at.error.clone().map(|error| format!("{:#}", ApiError::from(error))),
+        "topic": partition.topic, "partition": partition.partition, "committed_offset": if_available(partition.floor),
+        "high_watermark": if_available(partition.high_watermark), "lag_records": if_available(partition.open), "lag_ms": if_available(partition.oldest_ms),
+        "leased_records": if_available(partition.leased), "waiting_records": if_available(partition.waiting), "lost_records": if_available(partition.lost),
+        "error": partition.error.clone().map(|error| format!("{:#}", ApiError::from(error))),
     })
 }
 
 kind! {
     PARTITIONS = "partitions" [
-        partition "PARTITION" Place, committed_offset "COMMITTED" Known, high_watermark "END" Known,
-        lag_records "BACKLOG" Known, leased_records "LEASED" Known, waiting_records "WAITING" Known, lag_ms "OLDEST" Lag
+        partition "PARTITION" TopicPartition, committed_offset "COMMITTED" NumberOrUnknown, high_watermark "END" NumberOrUnknown,
+        lag_records "BACKLOG" NumberOrUnknown, leased_records "LEASED" NumberOrUnknown, waiting_records "WAITING" NumberOrUnknown, lag_ms "OLDEST" Lag
     ]
 }
 
@@ -118,16 +118,16 @@ kind! {
     /// Delivery attempts to a webhook endpoint.
     pub(crate) ATTEMPTS = "attempts" [
         time_ms "TIME" Time, status "STATUS" Number, took_ms "TOOK" Duration, webhook_id "WEBHOOK ID",
-        "RESPONSE" = answer_text(attempt)
+        "RESPONSE" = format_response(attempt)
     ] plain_attempt(attempt: &pb::DeliveryAttempt)
-    time_ms: "number", "send time in milliseconds since the Unix epoch" = time(attempt.time_ms);
+    time_ms: "number", "send time in milliseconds since the Unix epoch" = nonzero_time(attempt.time_ms);
     webhook_id: "string", "value of the webhook-id header; the same for every attempt to deliver these records" = attempt.id;
     status: "number or null", "HTTP status of the response; null if there was no response"
         = Some(attempt.status).filter(|status| *status != 0);
     took_ms: "number", "response time" = attempt.took_ms;
-    error: "string or null", "error message" = text(&attempt.error);
+    error: "string or null", "error message" = non_empty(&attempt.error);
     fault: "string or null",
-        "error category, such as refused, dns, timeout, tls_expired or status_503" = text(&attempt.fault);
+        "error category, such as refused, dns, timeout, tls_expired or status_503" = non_empty(&attempt.fault);
     answer: "string", "start of the response body" = attempt.answer;
 }
 
@@ -135,137 +135,148 @@ pub(crate) fn attempt_row(attempt: &pb::DeliveryAttempt) -> Row {
     Row { name: attempt.id.clone(), ..plain_attempt(attempt) }
 }
 
-fn answer_text(attempt: &pb::DeliveryAttempt) -> String {
-    let said = if attempt.error.is_empty() { &attempt.answer } else { &attempt.error };
-    let line: String = said.chars().take(most(ANSWER_LETTERS)).collect();
-    visible::line(&line).into_owned()
+fn format_response(attempt: &pb::DeliveryAttempt) -> String {
+    let detail = if attempt.error.is_empty() { &attempt.answer } else { &attempt.error };
+    let line: String = detail.chars().take(display_limit(MAX_RESPONSE_CHARS)).collect();
+    visible::escape_line(&line).into_owned()
 }
 
 /// Formats the full description of a queue for `group describe` and `sub describe`.
-pub(crate) fn page(queue: &pb::QueueDescription) -> String {
+pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
     let settings = queue.settings.clone().unwrap_or_default();
-    let mut page = format!("group {}   {}   {}", queue.name, mode(queue), state(queue));
+    let mut output = format!("group {}   {}   {}", queue.name, mode(queue), state(queue));
     // Writing to a String cannot fail.
     if !queue.paused.is_empty() {
-        let since = time(queue.paused_ms).map(|ms| format!(" since {}", time_text(ms))).unwrap_or_default();
-        let _ = write!(page, "{since}: {}", visible::line(&queue.paused));
+        let since =
+            nonzero_time(queue.paused_ms).map(|ms| format!(" since {}", time_text(ms))).unwrap_or_default();
+        let _ = write!(output, "{since}: {}", visible::escape_line(&queue.paused));
     }
-    let (open, oldest_ms) = lag(queue);
-    let _ = write!(page, "\ntopics {}\nbacklog {} records", topics(queue), records(open));
+    let (backlog, oldest_ms) = lag(queue);
+    let _ = write!(output, "\ntopics {}\nbacklog {} records", topics(queue), format_record_count(backlog));
     if oldest_ms.is_some_and(|ms| ms > 0) {
-        let _ = write!(page, ", oldest {}", behind(oldest_ms));
+        let _ = write!(output, ", oldest {}", format_time_lag(oldest_ms));
     }
     let _ = write!(
-        page,
+        output,
         "\n{} in flight, {} awaiting retry, {}",
-        records(Some(queue.leased)),
-        records(Some(queue.waiting)),
-        dead(queue).map_or_else(|| "? dead letters".to_owned(), |dead| counted(dead, "dead letter"))
+        format_record_count(Some(queue.leased)),
+        format_record_count(Some(queue.waiting)),
+        dead_letter_count(queue)
+            .map_or_else(|| "? dead letters".to_owned(), |count| pluralize(count, "dead letter"))
     );
-    put_settings(&mut page, &settings);
+    write_settings(&mut output, &settings);
     if let Some(push) = &settings.push {
-        put_endpoint(&mut page, push, (queue.endpoint.as_ref(), !queue.paused.is_empty()));
+        write_endpoint(&mut output, push, (queue.endpoint.as_ref(), !queue.paused.is_empty()));
     }
     if !queue.partitions.is_empty() {
-        let rows: Vec<Row> =
-            queue.partitions.iter().map(|at| Row::of(&PARTITIONS, partition_json(at))).collect();
-        let _ = write!(page, "\n\n{}", render(&PARTITIONS, &rows, false));
+        let rows: Vec<Row> = queue
+            .partitions
+            .iter()
+            .map(|partition| Row::from_json(&PARTITIONS, partition_json(partition)))
+            .collect();
+        let _ = write!(output, "\n\n{}", render(&PARTITIONS, &rows, false));
     }
-    for at in &queue.partitions {
-        if let Some(error) = at.error.clone() {
-            let _ = write!(page, "\n{}/{}: {:#}", at.topic, at.partition, ApiError::from(error));
+    for partition in &queue.partitions {
+        if let Some(error) = partition.error.clone() {
+            let _ =
+                write!(output, "\n{}/{}: {:#}", partition.topic, partition.partition, ApiError::from(error));
         }
     }
-    page
+    output
 }
 
-fn put_settings(page: &mut String, settings: &pb::QueueSettings) {
-    let lasting = |ms: Option<u64>| ms.filter(|ms| *ms > 0).map(duration_text);
-    let named = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let pauses = match (lasting(settings.backoff_first_ms), lasting(settings.backoff_most_ms)) {
-        (Some(first), Some(longest)) if first != longest => {
-            Some(format!("{first}, increasing up to {longest}"))
-        }
-        (first, longest) => first.or(longest),
-    };
+fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
+    let format_duration = |ms: Option<u64>| ms.filter(|ms| *ms > 0).map(format_duration_ms);
+    let configured = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let backoff =
+        match (format_duration(settings.backoff_first_ms), format_duration(settings.backoff_most_ms)) {
+            (Some(first), Some(longest)) if first != longest => {
+                Some(format!("{first}, increasing up to {longest}"))
+            }
+            (first, longest) => first.or(longest),
+        };
     let lines = [
-        ("lease", lasting(settings.lease_ms.map(u64::from))),
-        ("attempts", settings.max_attempts.filter(|most| *most > 0).map(|most| format!("at most {most}"))),
-        ("retry backoff", pauses),
-        ("time to live", lasting(settings.ttl_ms)),
-        ("dead-letter topic", named(&settings.dead_letters)),
-        ("filter", named(&settings.filter)),
+        ("lease", format_duration(settings.lease_ms.map(u64::from))),
+        (
+            "attempts",
+            settings.max_attempts.filter(|limit| *limit > 0).map(|limit| format!("at most {limit}")),
+        ),
+        ("retry backoff", backoff),
+        ("time to live", format_duration(settings.ttl_ms)),
+        ("dead-letter topic", configured(&settings.dead_letters)),
+        ("filter", configured(&settings.filter)),
     ];
     for (name, value) in lines {
         if let Some(value) = value {
-            let _ = write!(page, "\n  {name}: {}", visible::line(&value));
+            let _ = write!(output, "\n  {name}: {}", visible::escape_line(&value));
         }
     }
 }
 
-fn put_endpoint(
-    page: &mut String,
+fn write_endpoint(
+    output: &mut String,
     push: &pb::PushSettings,
     (state, is_paused): (Option<&pb::EndpointState>, bool),
 ) {
-    let _ = write!(page, "\n\nendpoint {}", visible::line(push.url.as_deref().unwrap_or("-")));
+    let _ = write!(output, "\n\nendpoint {}", visible::escape_line(push.url.as_deref().unwrap_or("-")));
     if !push.headers.is_empty() {
         let names: Vec<&str> = push.headers.keys().map(String::as_str).collect();
-        let _ = write!(page, "\n  headers: {}", names.join(", "));
+        let _ = write!(output, "\n  headers: {}", names.join(", "));
     }
     if let Some(batch) = push.batch.filter(|batch| *batch > 1) {
-        let _ = write!(page, "\n  records per request: up to {batch}");
+        let _ = write!(output, "\n  records per request: up to {batch}");
     }
     if let Some(rate) = push.rate.filter(|rate| *rate > 0) {
-        let _ = write!(page, "\n  rate limit: {rate} requests per second");
+        let _ = write!(output, "\n  rate limit: {rate} requests per second");
     }
     if let Some(ms) = push.timeout_ms {
-        let _ = write!(page, "\n  request timeout: {}", duration_text(u64::from(ms)));
+        let _ = write!(output, "\n  request timeout: {}", format_duration_ms(u64::from(ms)));
     }
     if let Some(ms) = push.connect_timeout_ms {
-        let _ = write!(page, ", connect timeout: {}", duration_text(u64::from(ms)));
+        let _ = write!(output, ", connect timeout: {}", format_duration_ms(u64::from(ms)));
     }
-    if let Some(most) = push.max_in_flight.filter(|most| *most > 0) {
-        let _ = write!(page, "\n  concurrent requests: at most {most}");
+    if let Some(limit) = push.max_in_flight.filter(|limit| *limit > 0) {
+        let _ = write!(output, "\n  concurrent requests: at most {limit}");
     }
     match push.probe_every_ms {
-        Some(0) => page.push_str("\n  idle probe: disabled"),
+        Some(0) => output.push_str("\n  idle probe: disabled"),
         Some(ms) => {
-            let _ = write!(page, "\n  idle probe: every {}", duration_text(u64::from(ms)));
+            let _ = write!(output, "\n  idle probe: every {}", format_duration_ms(u64::from(ms)));
         }
         None => {}
     }
     let Some(state) = state else { return };
-    let circuit = if is_paused { "paused: nothing is sent".to_owned() } else { circuit(state) };
+    let circuit = if is_paused { "paused: nothing is sent".to_owned() } else { format_circuit_state(state) };
     let _ = write!(
-        page,
+        output,
         "\n{}\n{} in flight, concurrency limit {}; {} succeeded, {} failed",
         circuit,
-        counted(u64::from(state.in_flight), "request"),
+        pluralize(u64::from(state.in_flight), "request"),
         state.window,
-        records(Some(state.delivered)),
-        records(Some(state.failed))
+        format_record_count(Some(state.delivered)),
+        format_record_count(Some(state.failed))
     );
     if !state.attempts.is_empty() {
         let rows: Vec<Row> = state.attempts.iter().map(attempt_row).collect();
-        let _ = write!(page, "\n\n{}", render(&ATTEMPTS, &rows, false));
+        let _ = write!(output, "\n\n{}", render(&ATTEMPTS, &rows, false));
     }
 }
 
-fn circuit(state: &pb::EndpointState) -> String {
+fn format_circuit_state(state: &pb::EndpointState) -> String {
     if state.pause_ms > 0 {
         // Round up to whole seconds, the unit in which the endpoint specified the delay.
-        let pause = duration_text(state.pause_ms.div_ceil(1_000) * 1_000);
+        let pause = format_duration_ms(state.pause_ms.div_ceil(1_000) * 1_000);
         return format!("the endpoint requested a delay: nothing is sent for {pause}");
     }
-    let fault = text(&state.last_fault).map(|fault| format!(" ({fault})")).unwrap_or_default();
+    let fault = non_empty(&state.last_fault).map(|fault| format!(" ({fault})")).unwrap_or_default();
     if state.circuit != "open" {
-        return match time(state.silent_since_ms) {
+        return match nonzero_time(state.silent_since_ms) {
             Some(ms) => format!("the endpoint has not responded since {}{fault}", time_text(ms)),
             None => "circuit closed: requests are being sent".to_owned(),
         };
     }
-    let since = time(state.open_since_ms).map(|ms| format!(" since {}", time_text(ms))).unwrap_or_default();
+    let since =
+        nonzero_time(state.open_since_ms).map(|ms| format!(" since {}", time_text(ms))).unwrap_or_default();
     format!("circuit open{since}: the endpoint is failing{fault}, and only occasional probes are sent")
 }
 
@@ -276,7 +287,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns a sample queue with a webhook endpoint and most settings populated.
-    pub(crate) fn described() -> pb::QueueDescription {
+    pub(crate) fn sample_queue() -> pb::QueueDescription {
         let push = pb::PushSettings {
             url: Some("https://shop.example/hook".into()),
             headers: [("authorization".to_owned(), String::new())].into(),
@@ -292,7 +303,7 @@ pub(crate) mod tests {
             answer: "no\nway".into(),
             ..Default::default()
         };
-        let at = |partition, error: Option<pb::ErrorDetail>| pb::QueuePartition {
+        let queue_partition = |partition, error: Option<pb::ErrorDetail>| pb::QueuePartition {
             topic: "orders".into(),
             partition,
             error,
@@ -303,7 +314,7 @@ pub(crate) mod tests {
             oldest_ms: 41_000,
             ..Default::default()
         };
-        let away = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
+        let no_leader = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
         pb::QueueDescription {
             name: "billing".into(),
             settings: Some(pb::QueueSettings {
@@ -322,7 +333,7 @@ pub(crate) mod tests {
             leased: 20,
             waiting: 3,
             oldest_ms: 41_000,
-            partitions: vec![at(0, None), at(1, Some(away.into()))],
+            partitions: vec![queue_partition(0, None), queue_partition(1, Some(no_leader.into()))],
             endpoint: Some(pb::EndpointState {
                 circuit: "open".into(),
                 window: 16,
@@ -335,9 +346,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_page_tells_where_a_queue_stands_and_how_its_endpoint_does() {
-        let mut queue = described();
-        let text = page(&queue);
+    fn describe_shows_queue_status_and_endpoint_health() {
+        let mut queue = sample_queue();
+        let text = format_queue(&queue);
         for part in [
             "group billing   keyed-queue   paused: the endpoint is gone\ntopics orders,pay.>\nbacklog \
                  ? records\n",
@@ -354,25 +365,29 @@ pub(crate) mod tests {
         queue.partitions.pop();
         queue.paused.clear();
         queue.endpoint.as_mut().unwrap().pause_ms = 119_001;
-        assert!(page(&queue).contains("a delay: nothing is sent for 2m\n"), "{}", page(&queue));
+        assert!(
+            format_queue(&queue).contains("a delay: nothing is sent for 2m\n"),
+            "{}",
+            format_queue(&queue)
+        );
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.pause_ms, endpoint.open_since_ms, endpoint.last_fault) = (0, 1_000, "refused".into());
         let failing =
             "circuit open since 1970-01-01T00:00:01.000Z: the endpoint is failing (refused), and only";
-        assert!(page(&queue).contains(failing), "{}", page(&queue));
+        assert!(format_queue(&queue).contains(failing), "{}", format_queue(&queue));
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.circuit, endpoint.silent_since_ms) = ("closed".into(), 2_000);
-        let away = "the endpoint has not responded since 1970-01-01T00:00:02.000Z (refused)\n";
-        assert!(page(&queue).contains(away), "{}", page(&queue));
-        let text = page(&queue);
+        let unresponsive = "the endpoint has not responded since 1970-01-01T00:00:02.000Z (refused)\n";
+        assert!(format_queue(&queue).contains(unresponsive), "{}", format_queue(&queue));
+        let text = format_queue(&queue);
         assert!(text.contains("backlog 1,204 records, oldest 41s") && text.contains(" 1 dead letter\n"));
     }
 
     #[test]
-    fn secrets_are_in_the_answer_that_brings_them_only() {
-        let mut queue = described();
+    fn secrets_are_shown_only_if_the_response_contains_them() {
+        let mut queue = sample_queue();
         assert!(queue_json(&queue).get("secrets").is_none());
-        assert!(!page(&queue).contains("whsec_"));
+        assert!(!format_queue(&queue).contains("whsec_"));
         queue.secrets = vec!["whsec_planted".into()];
         assert_eq!(queue_json(&queue)["secrets"][0], "whsec_planted");
     }

@@ -18,48 +18,52 @@ pub(crate) enum Quota {
     )]
     Set {
         #[command(flatten)]
-        whose: Whose,
+        whose: QuotaEntity,
         /// Produce throughput in bytes per second, such as 10MiB; none removes the limit
-        #[arg(long, value_name = "BYTES", value_parser = bytes)]
-        produce: Option<Limit>,
+        #[arg(long, value_name = "BYTES", value_parser = parse_byte_limit)]
+        produce: Option<QuotaLimit>,
         /// Fetch throughput in bytes per second
-        #[arg(long, value_name = "BYTES", value_parser = bytes)]
-        fetch: Option<Limit>,
+        #[arg(long, value_name = "BYTES", value_parser = parse_byte_limit)]
+        fetch: Option<QuotaLimit>,
         /// Requests per second
-        #[arg(long, value_name = "COUNT", value_parser = count)]
-        requests: Option<Limit>,
+        #[arg(long, value_name = "COUNT", value_parser = parse_count_limit)]
+        requests: Option<QuotaLimit>,
         /// Maximum number of open connections; for users and clients only
-        #[arg(long, value_name = "COUNT", value_parser = count)]
-        connections: Option<Limit>,
+        #[arg(long, value_name = "COUNT", value_parser = parse_count_limit)]
+        connections: Option<QuotaLimit>,
     },
     /// List quotas
     List,
     /// Remove a quota
     Delete {
         #[command(flatten)]
-        whose: Whose,
+        whose: QuotaEntity,
     },
 }
 
 /// The value of a quota flag. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limit(pub(crate) Option<u64>);
+pub(crate) struct QuotaLimit(pub(crate) Option<u64>);
 
-fn bytes(text: &str) -> Result<Limit, String> {
-    if text == "none" { Ok(Limit(None)) } else { crate::convert::size(text).map(|bytes| Limit(Some(bytes))) }
+fn parse_byte_limit(text: &str) -> Result<QuotaLimit, String> {
+    if text == "none" {
+        Ok(QuotaLimit(None))
+    } else {
+        crate::convert::parse_size(text).map(|bytes| QuotaLimit(Some(bytes)))
+    }
 }
 
-fn count(text: &str) -> Result<Limit, String> {
+fn parse_count_limit(text: &str) -> Result<QuotaLimit, String> {
     if text == "none" {
-        return Ok(Limit(None));
+        return Ok(QuotaLimit(None));
     }
-    text.parse().map(|count| Limit(Some(count))).map_err(|_| "expected a number or none".to_owned())
+    text.parse().map(|count| QuotaLimit(Some(count))).map_err(|_| "expected a number or none".to_owned())
 }
 
 /// The user, client or topic that a quota applies to.
 #[derive(Debug, Clone, Default, Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct Whose {
+pub(crate) struct QuotaEntity {
     /// A user name, or '*' for the default per-user quota
     #[arg(long = "principal", value_name = "NAME")]
     pub(crate) user: Option<String>,

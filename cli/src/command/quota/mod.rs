@@ -5,7 +5,7 @@ pub(crate) mod args;
 use serde_json::json;
 use wire::pb;
 
-use self::args::{Limit, Quota, Whose};
+use self::args::{Quota, QuotaEntity, QuotaLimit};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
@@ -25,59 +25,60 @@ kind! {
 }
 
 pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure> {
-    context.out.explained(&QUOTAS)?;
+    context.out.exit_if_field_help(&QUOTAS)?;
     let security = context.client()?.security();
-    let known = async || {
-        let request = context.call("Security/ListQuotas", pb::ListQuotasRequest {});
+    let list_quotas = async || {
+        let request = context.log_request("Security/ListQuotas", pb::ListQuotasRequest {});
         Ok::<_, Failure>(security.list_quotas(request).await?.quotas)
     };
     match command {
-        Quota::Set { whose, produce, fetch, requests, connections } => {
+        Quota::Set { whose: entity, produce, fetch, requests, connections } => {
             if [produce, fetch, requests, connections].iter().all(Option::is_none) {
                 return Err(Failure::usage("no limit specified", "for example --produce 10MiB"));
             }
-            let (kind, name) = whose.named();
-            let known = known().await?.into_iter().find(|quota| quota.kind == kind && quota.name == name);
-            let mut quota = known.unwrap_or_else(|| pb::Quota { kind, name, ..pb::Quota::default() });
-            let put = |field: &mut Option<u64>, limit: Option<Limit>| {
-                if let Some(Limit(limit)) = limit {
+            let (kind, name) = entity.kind_and_name();
+            let existing =
+                list_quotas().await?.into_iter().find(|quota| quota.kind == kind && quota.name == name);
+            let mut quota = existing.unwrap_or_else(|| pb::Quota { kind, name, ..pb::Quota::default() });
+            let apply = |field: &mut Option<u64>, limit: Option<QuotaLimit>| {
+                if let Some(QuotaLimit(limit)) = limit {
                     *field = limit;
                 }
             };
-            put(&mut quota.produce_bytes, produce);
-            put(&mut quota.fetch_bytes, fetch);
-            put(&mut quota.requests, requests);
-            let mut open = quota.connections.map(u64::from);
-            put(&mut open, connections);
-            quota.connections = open.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+            apply(&mut quota.produce_bytes, produce);
+            apply(&mut quota.fetch_bytes, fetch);
+            apply(&mut quota.requests, requests);
+            let mut max_connections = quota.connections.map(u64::from);
+            apply(&mut max_connections, connections);
+            quota.connections = max_connections.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
             let request = pb::SetQuotaRequest { quota: Some(quota.clone()) };
-            security.set_quota(context.call("Security/SetQuota", request)).await?;
-            context.out.show(View::one(&QUOTAS, row(&quota)))
+            security.set_quota(context.log_request("Security/SetQuota", request)).await?;
+            context.out.show(View::single(&QUOTAS, row(&quota)))
         }
         Quota::List => {
-            let rows: Vec<Row> = known().await?.iter().map(row).collect();
+            let rows: Vec<Row> = list_quotas().await?.iter().map(row).collect();
             let note = match rows.is_empty() {
                 true => "no quotas; next: altair-cli quota set --principal alice --produce 10MiB",
                 false => "each broker enforces these limits independently",
             };
             context.out.show(View::list(&QUOTAS, rows).note(note))
         }
-        Quota::Delete { whose } => {
-            let (kind, name) = whose.named();
+        Quota::Delete { whose: entity } => {
+            let (kind, name) = entity.kind_and_name();
             let request = pb::DeleteQuotaRequest { kind: kind.clone(), name: name.clone() };
-            security.delete_quota(context.call("Security/DeleteQuota", request)).await?;
+            security.delete_quota(context.log_request("Security/DeleteQuota", request)).await?;
             let mut row = row(&pb::Quota { kind, name, ..pb::Quota::default() });
             row.add("deleted", json!(true));
-            context.out.show(View::one(&QUOTAS, row))
+            context.out.show(View::single(&QUOTAS, row))
         }
     }
 }
 
-impl Whose {
-    fn named(&self) -> (String, String) {
+impl QuotaEntity {
+    fn kind_and_name(&self) -> (String, String) {
         let Self { user, client, topic } = self;
-        let named = [("user", user), ("client", client), ("topic", topic)];
-        let found = named.into_iter().find_map(|(kind, name)| Some((kind.to_owned(), name.clone()?)));
+        let candidates = [("user", user), ("client", client), ("topic", topic)];
+        let found = candidates.into_iter().find_map(|(kind, name)| Some((kind.to_owned(), name.clone()?)));
         found.unwrap_or_default()
     }
 }

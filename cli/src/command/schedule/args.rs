@@ -4,7 +4,7 @@ use clap::Subcommand;
 use clap_complete::ArgValueCompleter;
 
 use crate::candidates;
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// Subcommands of `schedule`.
 #[derive(Debug, Subcommand)]
@@ -18,7 +18,7 @@ pub(crate) enum Schedule {
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
         count: usize,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Cancel delayed records so that they are never delivered
     Cancel {

@@ -6,11 +6,11 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
-use super::super::queue::args::Start;
-use super::super::queue::rules::Rules;
+use super::super::queue::args::StartPosition;
+use super::super::queue::rules::DeliveryPolicyArgs;
 use crate::candidates;
 use crate::convert;
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// Subcommands of `sub`.
 #[derive(Debug, Subcommand)]
@@ -32,7 +32,7 @@ pub(crate) enum Sub {
         /// Only subscriptions whose name contains this text
         filter: Option<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show the details of subscriptions, including the circuit breaker state and recent delivery attempts
     Describe {
@@ -40,7 +40,7 @@ pub(crate) enum Sub {
         #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
         names: Vec<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Send one test record to the webhook and show the response. Exits with code 1 if the endpoint does not
     /// accept it
@@ -90,7 +90,7 @@ pub(crate) enum Sub {
         #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
         name: String,
         /// How long the old secret stays valid
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = convert::duration)]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = convert::parse_duration)]
         overlap: Duration,
     },
 }
@@ -117,7 +117,7 @@ impl OrderBy {
 
 /// Flags for the HTTP requests of a webhook subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-pub(crate) struct Requests {
+pub(crate) struct WebhookRequestArgs {
     /// Send up to this many records per request, as a JSON array [default: 1, the raw record]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<u32>,
@@ -125,17 +125,17 @@ pub(crate) struct Requests {
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<u32>,
     /// Timeout for the endpoint's response [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) request_timeout: Option<Duration>,
     /// Maximum number of concurrent requests across all brokers; 0 lets the brokers adapt to the endpoint's
     /// backpressure [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_in_flight: Option<u32>,
     /// Timeout for connecting to the endpoint, including DNS lookup and TLS handshake [default: 3s]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) connect_timeout: Option<Duration>,
     /// Interval between connection probes while there is nothing to send, or none [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration_or_none)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration_or_none)]
     pub(crate) probe_every: Option<Duration>,
     /// Header to add to every request, as 'NAME: VALUE', or @FILE with one header per line; can be repeated.
     /// Command lines are visible to other users of this machine, so pass secrets in a file or with
@@ -143,7 +143,7 @@ pub(crate) struct Requests {
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
     /// Header to add to every request, with its value read from an environment variable; can be repeated
-    #[arg(long, value_name = "NAME=VARIABLE", value_parser = convert::header)]
+    #[arg(long, value_name = "NAME=VARIABLE", value_parser = convert::parse_header)]
     pub(crate) header_env: Vec<(String, String)>,
 }
 
@@ -165,11 +165,11 @@ pub(crate) struct SubCreate {
     pub(crate) order_by: Option<OrderBy>,
     /// Initial position [default: latest]
     #[arg(long, value_enum, value_name = "POSITION")]
-    pub(crate) from: Option<Start>,
+    pub(crate) from: Option<StartPosition>,
     #[command(flatten)]
-    pub(crate) rules: Rules,
+    pub(crate) rules: DeliveryPolicyArgs,
     #[command(flatten)]
-    pub(crate) requests: Requests,
+    pub(crate) requests: WebhookRequestArgs,
     /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -190,9 +190,9 @@ pub(crate) struct SubUpdate {
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) to: Option<String>,
     #[command(flatten)]
-    pub(crate) rules: Rules,
+    pub(crate) rules: DeliveryPolicyArgs,
     #[command(flatten)]
-    pub(crate) requests: Requests,
+    pub(crate) requests: WebhookRequestArgs,
     /// Remove all custom headers
     #[arg(long, conflicts_with_all = ["headers", "header_env"])]
     pub(crate) no_headers: bool,

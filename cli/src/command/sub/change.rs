@@ -6,19 +6,19 @@ use std::time::Duration;
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::missing;
-use super::args::{OrderBy, Requests, SubCreate, SubUpdate};
+use super::super::queue::missing_topics_note;
+use super::args::{OrderBy, SubCreate, SubUpdate, WebhookRequestArgs};
 use super::headers;
 use super::rows::{SUBSCRIPTIONS, changed_row};
-use crate::advice::word;
+use crate::advice::shell_quote;
 use crate::context::{Context, millis};
 use crate::convert;
 use crate::exit::Failure;
-use crate::output::{Format, Row, View};
+use crate::output::{OutputFormat, Row, View};
 use crate::terminal;
 
 /// A one-line explanation of how an endpoint verifies the signature of a request.
-const CHECK: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
+const SIGNATURE_HELP: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
      ID.TIMESTAMP.BODY (from the webhook-id and webhook-timestamp headers); the key is the base64-decoded \
      part of the secret after whsec_";
 
@@ -26,31 +26,31 @@ pub(super) async fn create(context: &Context, args: &SubCreate) -> Result<(), Fa
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         mode: args.order_by.map(OrderBy::mode),
-        start: args.from.map(convert::word),
-        push: Some(push(endpoint(&args.url, &args.to), &args.requests)?),
+        start: args.from.map(convert::value_name),
+        push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
         ..args.rules.settings()
     };
     let request =
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    context.call("Queues/CreateQueue", without_values(&request.settings));
-    let found = context.client()?.queues().create_queue(request).await?;
-    note_forgotten(&args.requests, &found);
-    if let Some(missing) = missing(context, &args.topics).await {
+    context.log_request("Queues/CreateQueue", redact_header_values(&request.settings));
+    let subscription = context.client()?.queues().create_queue(request).await?;
+    warn_if_settings_ignored(&args.requests, &subscription);
+    if let Some(missing) = missing_topics_note(context, &args.topics).await {
         terminal::note(&missing);
     }
     if args.dry_run {
-        let mut shown = changed_row(&found);
-        shown.add("dry_run", json!(true));
+        let mut row = changed_row(&subscription);
+        row.add("dry_run", json!(true));
         let note = "nothing was created; run again without --dry-run to apply";
-        return context.out.show(View::one(&SUBSCRIPTIONS, shown).note(note));
+        return context.out.show(View::single(&SUBSCRIPTIONS, row).note(note));
     }
-    show_secrets(context, &found)
+    show_secrets(context, &subscription)
 }
 
 pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Failure> {
     let push = pb::PushSettings {
         only_these_headers: args.no_headers,
-        ..push(endpoint(&args.url, &args.to), &args.requests)?
+        ..push_settings(destination_url(&args.url, &args.to), &args.requests)?
     };
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
@@ -65,24 +65,25 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
     }
     let request =
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
-    context.call("Queues/UpdateQueue", without_values(&request.settings));
-    let found = context.client()?.queues().update_queue(request).await?;
-    note_forgotten(&args.requests, &found);
-    let mut shown = changed_row(&found);
-    shown.add("dry_run", json!(args.dry_run));
+    context.log_request("Queues/UpdateQueue", redact_header_values(&request.settings));
+    let subscription = context.client()?.queues().update_queue(request).await?;
+    warn_if_settings_ignored(&args.requests, &subscription);
+    let mut row = changed_row(&subscription);
+    row.add("dry_run", json!(args.dry_run));
     // Setting a webhook URL for the first time also generates a signing secret.
-    if !found.secrets.is_empty() {
-        return show_secrets(context, &found);
+    if !subscription.secrets.is_empty() {
+        return show_secrets(context, &subscription);
     }
-    let next = format!("altair-cli sub test {}", word(&args.name).unwrap_or_default());
-    context.out.show(View::one(&SUBSCRIPTIONS, shown).next("changed", args.dry_run, next))
+    let next = format!("altair-cli sub test {}", shell_quote(&args.name).unwrap_or_default());
+    context.out.show(View::single(&SUBSCRIPTIONS, row).suggest_next("changed", args.dry_run, next))
 }
 
 /// Warns if the broker ignored settings because it is too old to support them.
-fn note_forgotten(args: &Requests, found: &pb::QueueDescription) {
-    let says = args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
-    let push = found.settings.as_ref().and_then(|settings| settings.push.as_ref());
-    if says && push.is_none_or(|push| push.probe_every_ms.is_none()) {
+fn warn_if_settings_ignored(args: &WebhookRequestArgs, subscription: &pb::QueueDescription) {
+    let uses_newer_flags =
+        args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
+    let push = subscription.settings.as_ref().and_then(|settings| settings.push.as_ref());
+    if uses_newer_flags && push.is_none_or(|push| push.probe_every_ms.is_none()) {
         terminal::note(
             "warning: the broker is too old to support --max-in-flight, --connect-timeout and \
                  --probe-every",
@@ -91,11 +92,11 @@ fn note_forgotten(args: &Requests, found: &pb::QueueDescription) {
 }
 
 /// Returns the destination URL for the request. A route to a topic is encoded as `topic:<name>`.
-fn endpoint(url: &Option<String>, topic: &Option<String>) -> Option<String> {
+fn destination_url(url: &Option<String>, topic: &Option<String>) -> Option<String> {
     url.clone().or_else(|| topic.as_ref().map(|topic| format!("topic:{topic}")))
 }
 
-fn push(url: Option<String>, args: &Requests) -> Result<pb::PushSettings, Failure> {
+fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::PushSettings, Failure> {
     Ok(pb::PushSettings {
         url,
         headers: headers::read(args, |name| std::env::var(name).ok())?,
@@ -105,43 +106,46 @@ fn push(url: Option<String>, args: &Requests) -> Result<pb::PushSettings, Failur
         only_these_headers: false,
         max_in_flight: args.max_in_flight,
         connect_timeout_ms: args.connect_timeout.map(millis),
-        probe_every_ms: args.probe_every.map(|every| if every.is_zero() { 0 } else { millis(every).max(1) }),
+        probe_every_ms: args
+            .probe_every
+            .map(|interval| if interval.is_zero() { 0 } else { millis(interval).max(1) }),
     })
 }
 
 /// Prints a subscription with the signing secrets from the response. With `-o value`, prints only the
 /// secrets, for scripts.
-fn show_secrets(context: &Context, found: &pb::QueueDescription) -> Result<(), Failure> {
-    let name = word(&found.name).unwrap_or_default();
-    if found.secrets.is_empty() {
+fn show_secrets(context: &Context, subscription: &pb::QueueDescription) -> Result<(), Failure> {
+    let name = shell_quote(&subscription.name).unwrap_or_default();
+    if subscription.secrets.is_empty() {
         // A route to a topic has no signing secret.
         let next = format!("next: altair-cli sub describe {name}");
-        return context.out.show(View::one(&SUBSCRIPTIONS, changed_row(found)).note(next));
+        return context.out.show(View::single(&SUBSCRIPTIONS, changed_row(subscription)).note(next));
     }
     match context.chosen_format() {
-        Some(Format::Value) => {
+        Some(OutputFormat::Value) => {
             let mut out = io::stdout().lock();
-            writeln!(out, "{}", found.secrets.join("\n"))?;
+            writeln!(out, "{}", subscription.secrets.join("\n"))?;
             return Ok(out.flush()?);
         }
-        Some(Format::Name) => terminal::note(&format!(
+        Some(OutputFormat::Name) => terminal::note(&format!(
             "the signing secret is not printed in this format; to generate a new one: altair-cli sub \
                  rotate-secret {name}"
         )),
         _ => {}
     }
-    let detail = format!("subscription {}\nsigning secret {}", found.name, found.secrets.join("\n"));
+    let detail =
+        format!("subscription {}\nsigning secret {}", subscription.name, subscription.secrets.join("\n"));
     context.out.show(
-        View::one(&SUBSCRIPTIONS, changed_row(found))
+        View::single(&SUBSCRIPTIONS, changed_row(subscription))
             .detail(detail)
             .note("store the secret where the endpoint can read it: it is not shown again")
-            .note(format!("to verify a request: {CHECK}"))
+            .note(format!("to verify a request: {SIGNATURE_HELP}"))
             .note(format!("next: altair-cli sub test {name}")),
     )
 }
 
 /// Returns the settings with header values redacted for `-v` output, because the values may be secrets.
-fn without_values(settings: &Option<pb::QueueSettings>) -> Option<pb::QueueSettings> {
+fn redact_header_values(settings: &Option<pb::QueueSettings>) -> Option<pb::QueueSettings> {
     let mut settings = settings.clone();
     let push = settings.as_mut().and_then(|settings| settings.push.as_mut());
     for value in push.into_iter().flat_map(|push| push.headers.values_mut()) {
@@ -161,22 +165,22 @@ pub(super) async fn rotate_secret(context: &Context, name: String, overlap: Dura
     let request =
         pb::RotateSecretRequest { name, overlap_ms: u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX) };
     let queues = context.client()?.queues();
-    let found = queues.rotate_secret(context.call("Queues/RotateSecret", request)).await?;
-    show_secrets(context, &found)
+    let subscription = queues.rotate_secret(context.log_request("Queues/RotateSecret", request)).await?;
+    show_secrets(context, &subscription)
 }
 
 pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> Result<(), Failure> {
     let queues = context.client()?.queues();
     let pause = async |name: &str| {
         let request = pb::PauseQueueRequest { name: name.to_owned(), paused };
-        Ok(changed_row(&queues.pause_queue(context.call("Queues/PauseQueue", request)).await?))
+        Ok(changed_row(&queues.pause_queue(context.log_request("Queues/PauseQueue", request)).await?))
     };
-    let (rows, end) = context.each(names, pause).await;
+    let (rows, outcome) = context.for_each_name(names, pause).await;
     if !rows.is_empty() {
         let next = format!("next: altair-cli sub resume {}", names.join(" "));
         context.out.show(View::list(&SUBSCRIPTIONS, rows).note_if(paused, next))?;
     }
-    end
+    outcome
 }
 
 pub(super) async fn delete(
@@ -192,10 +196,10 @@ pub(super) async fn delete(
     let queues = context.client()?.queues();
     let delete = async |name: &str| {
         let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
-        queues.delete_queue(context.call("Queues/DeleteQueue", request)).await?;
+        queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
         let state = if dry_run { "could be deleted" } else { "deleted" };
         let json = json!({ "group_id": name, "state": state, "deleted": !dry_run, "dry_run": dry_run });
-        Ok(Row::of(&SUBSCRIPTIONS, json))
+        Ok(Row::from_json(&SUBSCRIPTIONS, json))
     };
     context.show_each(&SUBSCRIPTIONS, names, delete).await
 }
@@ -205,12 +209,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_is_shown_has_the_names_of_headers_only() {
-        let requests = Requests { headers: vec!["authorization: planted".into()], ..Requests::default() };
-        let push = push(None, &requests).unwrap();
+    fn verbose_output_redacts_header_values() {
+        let requests = WebhookRequestArgs {
+            headers: vec!["authorization: planted".into()],
+            ..WebhookRequestArgs::default()
+        };
+        let push = push_settings(None, &requests).unwrap();
         assert_eq!(push.headers["authorization"], "planted");
         let settings = Some(pb::QueueSettings { push: Some(push), ..Default::default() });
-        let shown = format!("{:?}", without_values(&settings));
-        assert!(shown.contains("authorization") && !shown.contains("planted"), "{shown}");
+        let debug_text = format!("{:?}", redact_header_values(&settings));
+        assert!(debug_text.contains("authorization") && !debug_text.contains("planted"), "{debug_text}");
     }
 }

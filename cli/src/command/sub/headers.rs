@@ -5,40 +5,40 @@ use std::collections::BTreeMap;
 
 use wire::error_code::ErrorCode;
 
-use super::args::Requests;
+use super::args::WebhookRequestArgs;
 use crate::exit::Failure;
 
 /// Collects the headers from `--header` and `--header-env`.
 pub(super) fn read(
-    args: &Requests,
-    variable: impl Fn(&str) -> Option<String>,
+    args: &WebhookRequestArgs,
+    env_var: impl Fn(&str) -> Option<String>,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut headers = BTreeMap::new();
-    for given in &args.headers {
-        let Some(path) = given.strip_prefix('@') else {
-            put(&mut headers, given, "--header")?;
+    for argument in &args.headers {
+        let Some(path) = argument.strip_prefix('@') else {
+            insert_header(&mut headers, argument, "--header")?;
             continue;
         };
         let text = std::fs::read_to_string(path)
             .map_err(|error| Failure::new(ErrorCode::LocalIo, format!("cannot read {path}: {error}")))?;
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-            put(&mut headers, line, &format!("{path}:{number}"))?;
+            insert_header(&mut headers, line, &format!("{path}:{number}"))?;
         }
     }
-    for (name, from) in &args.header_env {
-        let value = variable(from).ok_or_else(|| {
-            Failure::usage(format!("the environment variable {from} is not set"), "set and export it")
+    for (name, env_name) in &args.header_env {
+        let value = env_var(env_name).ok_or_else(|| {
+            Failure::usage(format!("the environment variable {env_name} is not set"), "set and export it")
         })?;
-        put(&mut headers, &format!("{name}: {value}"), from)?;
+        insert_header(&mut headers, &format!("{name}: {value}"), env_name)?;
     }
     Ok(headers)
 }
 
-fn put(headers: &mut BTreeMap<String, String>, line: &str, place: &str) -> Result<(), Failure> {
+fn insert_header(headers: &mut BTreeMap<String, String>, line: &str, source: &str) -> Result<(), Failure> {
     let header = line.split_once(':').map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim()));
     let Some((name, value)) = header.filter(|(name, _)| is_token(name)) else {
         return Err(Failure::usage(
-            format!("invalid header in {place}"),
+            format!("invalid header in {source}"),
             "use the format 'NAME: VALUE', for example 'x-shop: berlin'",
         ));
     };
@@ -59,15 +59,18 @@ mod tests {
 
     use super::*;
 
-    fn requests(headers: &[&str], env: &[(&str, &str)]) -> Requests {
-        Requests {
+    fn requests(headers: &[&str], env: &[(&str, &str)]) -> WebhookRequestArgs {
+        WebhookRequestArgs {
             headers: headers.iter().map(|header| (*header).to_owned()).collect(),
-            header_env: env.iter().map(|(name, from)| ((*name).to_owned(), (*from).to_owned())).collect(),
-            ..Requests::default()
+            header_env: env
+                .iter()
+                .map(|(name, env_name)| ((*name).to_owned(), (*env_name).to_owned()))
+                .collect(),
+            ..WebhookRequestArgs::default()
         }
     }
 
-    fn variable(name: &str) -> Option<String> {
+    fn env_var(name: &str) -> Option<String> {
         (name == "TOKEN").then(|| "Bearer planted\n".to_owned())
     }
 
@@ -77,7 +80,7 @@ mod tests {
         write!(file, "x-a: 1:2\r\n\nX-B:3").unwrap();
         let path = format!("@{}", file.path().display());
         let read =
-            read(&requests(&["x-shop: berlin", &path], &[("authorization", "TOKEN")]), variable).unwrap();
+            read(&requests(&["x-shop: berlin", &path], &[("authorization", "TOKEN")]), env_var).unwrap();
         let read: Vec<(&str, &str)> =
             read.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(
@@ -87,8 +90,8 @@ mod tests {
     }
 
     #[test]
-    fn no_error_shows_a_value() {
-        for wrong in [
+    fn errors_never_contain_header_values() {
+        for invalid in [
             requests(&["planted"], &[]),
             requests(&["a b: planted"], &[]),
             requests(&["a: planted", "A: planted"], &[]),
@@ -96,8 +99,8 @@ mod tests {
             requests(&[], &[("a", "NOT_SET")]),
             requests(&["authorization: x"], &[("authorization", "TOKEN")]),
         ] {
-            let Err(Failure::Api(error)) = read(&wrong, variable) else {
-                panic!("expected {wrong:?} to be rejected")
+            let Err(Failure::Api(error)) = read(&invalid, env_var) else {
+                panic!("expected {invalid:?} to be rejected")
             };
             assert!(!error.to_string().contains("planted"), "{error}");
         }

@@ -11,8 +11,8 @@ use wire::pb;
 use self::args::Sub;
 use self::rows::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
-use super::queue::described;
-use super::queue::shown::{ATTEMPTS, attempt_row, page};
+use super::queue::describe_queues;
+use super::queue::shown::{ATTEMPTS, attempt_row, format_queue};
 use crate::context::Context;
 use crate::exit::{ERROR, Failure};
 use crate::output::{Row, View};
@@ -20,13 +20,13 @@ use crate::output::{Row, View};
 pub(crate) async fn run(context: &Context, command: Sub) -> Result<(), Failure> {
     let kind = if matches!(command, Sub::Test { .. }) { &ATTEMPTS } else { &SUBSCRIPTIONS };
     if !matches!(command, Sub::Replay(_)) {
-        context.out.explained(kind)?;
+        context.out.exit_if_field_help(kind)?;
     }
     match command {
         Sub::Create(args) => change::create(context, &args).await,
         Sub::List { filter, watch } => context.watch(&watch, || list(context, filter.as_deref())).await,
         Sub::Describe { names, watch } => context.watch(&watch, || describe(context, &names)).await,
-        Sub::Test { name } => test(context, name).await,
+        Sub::Test { name } => test_endpoint(context, name).await,
         Sub::Pause { names } => change::pause(context, &names, true).await,
         Sub::Resume { names } => change::pause(context, &names, false).await,
         Sub::Replay(args) => queue_seek::run(context, &args).await,
@@ -37,35 +37,42 @@ pub(crate) async fn run(context: &Context, command: Sub) -> Result<(), Failure> 
 }
 
 /// Returns one row per subscription, including the state of its endpoint.
-pub(super) async fn all(context: &Context) -> Result<Vec<Row>, Failure> {
-    Ok(matching(context, None).await?.iter().map(row).collect())
+pub(super) async fn all_rows(context: &Context) -> Result<Vec<Row>, Failure> {
+    Ok(describe_matching(context, None).await?.iter().map(row).collect())
 }
 
-async fn matching(context: &Context, filter: Option<&str>) -> Result<Vec<pb::QueueDescription>, Failure> {
+async fn describe_matching(
+    context: &Context,
+    filter: Option<&str>,
+) -> Result<Vec<pb::QueueDescription>, Failure> {
     let queues = context.client()?.queues();
     let request = pb::ListQueuesRequest { filter: filter.unwrap_or_default().to_owned(), push_only: true };
-    let listed = queues.list_queues(context.call("Queues/ListQueues", request)).await?.queues;
+    let listed = queues.list_queues(context.log_request("Queues/ListQueues", request)).await?.queues;
     let names: Vec<String> = listed.into_iter().map(|queue| queue.name).collect();
     // Only the partition leaders know the state of the endpoints, so describe each subscription.
-    described(context, &names).await
+    describe_queues(context, &names).await
 }
 
 async fn list(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
-    let found = matching(context, filter).await?;
-    let none = "no subscriptions; next: altair-cli sub create billing --topic orders --url https://shop.example/orders";
-    context.out.show(View::list(&SUBSCRIPTIONS, found.iter().map(row).collect()).if_empty(none))
+    let subscriptions = describe_matching(context, filter).await?;
+    let empty_message = "no subscriptions; next: altair-cli sub create billing --topic orders --url https://shop.example/orders";
+    context.out.show(
+        View::list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect()).note_if_empty(empty_message),
+    )
 }
 
 async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
-    let found = described(context, names).await?;
-    let pages = found.iter().map(page).collect::<Vec<_>>().join("\n\n");
-    context.out.show(View::named(&SUBSCRIPTIONS, found.iter().map(row).collect()).detail(pages))
+    let subscriptions = describe_queues(context, names).await?;
+    let details = subscriptions.iter().map(format_queue).collect::<Vec<_>>().join("\n\n");
+    context
+        .out
+        .show(View::single_or_list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect()).detail(details))
 }
 
-async fn test(context: &Context, name: String) -> Result<(), Failure> {
+async fn test_endpoint(context: &Context, name: String) -> Result<(), Failure> {
     let queues = context.client()?.queues();
     let request = pb::TestEndpointRequest { name };
-    let attempt = queues.test_endpoint(context.call("Queues/TestEndpoint", request)).await?;
-    context.out.show(View::one(&ATTEMPTS, attempt_row(&attempt)))?;
-    if (200..300).contains(&attempt.status) { Ok(()) } else { Err(Failure::Told(ERROR)) }
+    let attempt = queues.test_endpoint(context.log_request("Queues/TestEndpoint", request)).await?;
+    context.out.show(View::single(&ATTEMPTS, attempt_row(&attempt)))?;
+    if (200..300).contains(&attempt.status) { Ok(()) } else { Err(Failure::Reported(ERROR)) }
 }

@@ -38,18 +38,26 @@ kind! {
     dry_run: "boolean", "true if nothing was changed";
 }
 
-pub(super) fn row(found: &pb::QueueDescription) -> Row {
-    let is_failing = found.endpoint.as_ref().is_some_and(|endpoint| endpoint.circuit == "open");
-    let state = if is_failing && found.paused.is_empty() { "failing" } else { state(found) };
-    Row::with(&SUBSCRIPTIONS, queue_json(found), [("STATE", state.to_owned()), ("ENDPOINT", url(found))])
+pub(super) fn row(subscription: &pb::QueueDescription) -> Row {
+    let is_failing = subscription.endpoint.as_ref().is_some_and(|endpoint| endpoint.circuit == "open");
+    let state = if is_failing && subscription.paused.is_empty() { "failing" } else { state(subscription) };
+    Row::from_json_with_cells(
+        &SUBSCRIPTIONS,
+        queue_json(subscription),
+        [("STATE", state.to_owned()), ("ENDPOINT", format_url(subscription))],
+    )
 }
 
-pub(super) fn changed_row(found: &pb::QueueDescription) -> Row {
-    Row::with(&SUBSCRIPTIONS, summary_json(found), [("ENDPOINT", url(found))])
+pub(super) fn changed_row(subscription: &pb::QueueDescription) -> Row {
+    Row::from_json_with_cells(
+        &SUBSCRIPTIONS,
+        summary_json(subscription),
+        [("ENDPOINT", format_url(subscription))],
+    )
 }
 
-fn url(found: &pb::QueueDescription) -> String {
-    let push = found.settings.as_ref().and_then(|settings| settings.push.as_ref());
+fn format_url(subscription: &pb::QueueDescription) -> String {
+    let push = subscription.settings.as_ref().and_then(|settings| settings.push.as_ref());
     push.and_then(|push| push.url.as_deref()).unwrap_or("-").to_owned()
 }
 
@@ -57,20 +65,23 @@ fn url(found: &pb::QueueDescription) -> String {
 mod tests {
     use serde_json::Value;
 
-    use super::super::super::queue::shown::tests::described as example;
+    use super::super::super::queue::shown::tests::sample_queue as example;
     use super::*;
 
     #[test]
-    fn a_row_says_whether_the_endpoint_works() {
-        let mut found = example();
-        found.secrets = vec!["whsec_planted".into()];
-        let shown = row(&found);
-        assert_eq!((shown.cells.len(), shown.cells[2].as_str()), (SUBSCRIPTIONS.columns.len(), "paused"));
-        assert!(!shown.cells.iter().any(|cell| cell.contains("planted")));
-        let Value::Object(json) = shown.json else { panic!("expected a JSON object") };
+    fn state_column_shows_paused_or_failing_endpoint() {
+        let mut subscription = example();
+        subscription.secrets = vec!["whsec_planted".into()];
+        let paused_row = row(&subscription);
+        assert_eq!(
+            (paused_row.cells.len(), paused_row.cells[2].as_str()),
+            (SUBSCRIPTIONS.columns.len(), "paused")
+        );
+        assert!(!paused_row.cells.iter().any(|cell| cell.contains("planted")));
+        let Value::Object(json) = paused_row.json else { panic!("expected a JSON object") };
         assert!(json.keys().all(|key| SUBSCRIPTIONS.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
-        found.paused.clear();
-        assert_eq!(row(&found).cells[2], "failing");
-        assert_eq!(changed_row(&found).cells[2..4], ["active", "-"]);
+        subscription.paused.clear();
+        assert_eq!(row(&subscription).cells[2], "failing");
+        assert_eq!(changed_row(&subscription).cells[2..4], ["active", "-"]);
     }
 }

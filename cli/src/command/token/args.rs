@@ -17,7 +17,7 @@ pub(crate) enum Token {
         /// User that the token authenticates as
         user: String,
         /// Lifetime of the token [default: no expiry]
-        #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+        #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
         expires: Option<Duration>,
         /// Note that describes the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]

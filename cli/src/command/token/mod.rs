@@ -8,10 +8,10 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::Token;
-use super::shown::{text, time};
+use super::shown::{non_empty, nonzero_time};
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::output::{Format, Row, View, kind};
+use crate::output::{OutputFormat, Row, View, kind};
 use crate::terminal;
 
 kind! {
@@ -19,34 +19,34 @@ kind! {
     row(key: &pb::Key)
     id: "string", "token ID, as accepted by token delete" = key.id;
     user: "string", "user that the token authenticates as" = key.user;
-    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = time(key.created_ms);
-    expires_ms: "number or null", "expiry time in milliseconds since the Unix epoch; null if the token never expires" = time(key.expires_ms);
-    note: "string or null", "note added by the token's owner" = text(&key.note);
+    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = nonzero_time(key.created_ms);
+    expires_ms: "number or null", "expiry time in milliseconds since the Unix epoch; null if the token never expires" = nonzero_time(key.expires_ms);
+    note: "string or null", "note added by the token's owner" = non_empty(&key.note);
     token: "string", "create: the secret token value";
     deleted: "boolean", "delete: true if the token was deleted";
 }
 
 pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure> {
-    context.out.explained(&TOKENS)?;
+    context.out.exit_if_field_help(&TOKENS)?;
     let security = context.client()?.security();
     match command {
         Token::Create { user, expires, note } => {
-            let lasts_ms = expires.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-            let request = pb::CreateKeyRequest { user, lasts_ms, note };
-            let answer = security.create_key(context.call("Security/CreateKey", request)).await?;
-            if context.chosen_format() == Some(Format::Value) {
-                return Ok(writeln!(std::io::stdout(), "{}", answer.secret)?);
+            let lifetime_ms = expires.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            let request = pb::CreateKeyRequest { user, lasts_ms: lifetime_ms, note };
+            let response = security.create_key(context.log_request("Security/CreateKey", request)).await?;
+            if context.chosen_format() == Some(OutputFormat::Value) {
+                return Ok(writeln!(std::io::stdout(), "{}", response.secret)?);
             }
-            let mut row = row(&answer.key.unwrap_or_default());
-            row.add("token", json!(answer.secret));
-            let detail = format!("token {}", answer.secret);
-            context.out.show(View::one(&TOKENS, row).detail(detail).note(
+            let mut row = row(&response.key.unwrap_or_default());
+            row.add("token", json!(response.secret));
+            let detail = format!("token {}", response.secret);
+            context.out.show(View::single(&TOKENS, row).detail(detail).note(
                 "the token is not shown again; applications read it from ALTAIR_TOKEN, or send it \
                          as `authorization: Bearer …`",
             ))
         }
         Token::List => {
-            let request = context.call("Security/ListKeys", pb::ListKeysRequest {});
+            let request = context.log_request("Security/ListKeys", pb::ListKeysRequest {});
             let keys = security.list_keys(request).await?.keys;
             context.out.show(View::list(&TOKENS, keys.iter().map(row).collect()))
         }
@@ -54,9 +54,9 @@ pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure
             terminal::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
             let delete = async |id: &str| {
                 let request = pb::DeleteKeyRequest { id: id.to_owned() };
-                security.delete_key(context.call("Security/DeleteKey", request)).await?;
+                security.delete_key(context.log_request("Security/DeleteKey", request)).await?;
                 let json = json!({ "id": id, "deleted": true });
-                Ok(Row::with(&TOKENS, json, [("USER", "deleted".to_owned())]))
+                Ok(Row::from_json_with_cells(&TOKENS, json, [("USER", "deleted".to_owned())]))
             };
             context.show_each(&TOKENS, &ids, delete).await
         }

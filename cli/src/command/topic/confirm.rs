@@ -9,7 +9,7 @@ use crate::exit::Failure;
 use crate::terminal;
 
 /// Prefix of the broker's warnings that an update would delete existing records.
-const DATA_LOSS: &str = "data loss: ";
+const DATA_LOSS_PREFIX: &str = "data loss: ";
 
 /// On a terminal, shows how many records an update would delete and asks for confirmation. Scripts are never asked. Returns true if
 /// the user confirmed a data loss.
@@ -19,7 +19,7 @@ pub(super) async fn update(context: &Context, request: &pb::UpdateTopicRequest) 
         return Ok(false);
     }
     let dry_run =
-        context.call("Admin/UpdateTopic", pb::UpdateTopicRequest { dry_run: true, ..request.clone() });
+        context.log_request("Admin/UpdateTopic", pb::UpdateTopicRequest { dry_run: true, ..request.clone() });
     let mut warnings = context.client()?.admin().update_topic(dry_run).await?.warnings;
     warnings.retain(|warning| is_data_loss(warning));
     if warnings.is_empty() {
@@ -31,7 +31,7 @@ pub(super) async fn update(context: &Context, request: &pb::UpdateTopicRequest) 
 }
 
 pub(super) fn is_data_loss(warning: &str) -> bool {
-    warning.starts_with(DATA_LOSS)
+    warning.starts_with(DATA_LOSS_PREFIX)
 }
 
 /// Asks for confirmation before topics are deleted. On a terminal, first warns about each topic whose
@@ -42,11 +42,12 @@ pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Re
         for name in names {
             let request = pb::DeleteTopicRequest { name: name.clone(), dry_run: true };
             // The deletion itself reports errors.
-            let Ok(response) = admin.delete_topic(context.call("Admin/DeleteTopic", request)).await else {
+            let Ok(response) = admin.delete_topic(context.log_request("Admin/DeleteTopic", request)).await
+            else {
                 break;
             };
             if response.removed_after_ms == 0 {
-                terminal::note(&no_undo(name));
+                terminal::note(&no_undo_warning(name));
             }
         }
     }
@@ -54,7 +55,7 @@ pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Re
     terminal::confirm(&question, yes, "use --dry-run to preview the result")
 }
 
-pub(super) fn no_undo(name: &str) -> String {
+pub(super) fn no_undo_warning(name: &str) -> String {
     format!(
         "there is no undo for {name}: its data is removed immediately, because a disk is nearly full or topics.delete_retention_ms is 0"
     )

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use wire::pb;
 use wire::topic_label::Selector;
 
-use crate::command::shown::{retention, topic_status};
+use crate::command::shown::{format_retention, topic_status};
 use crate::context::Context;
 use crate::output::{Row, kind};
 
@@ -12,7 +12,7 @@ kind! {
     /// The columns and JSON fields of a topic.
     pub(super) TOPICS = "topics" [
         name "TOPIC", partition_count "PARTITIONS" Number, replication_factor "RF" Number,
-        "RETENTION" = retention(topic), status "STATUS", topic_id "ID" + wide, overridden "OVERRIDDEN" + wide,
+        "RETENTION" = format_retention(topic), status "STATUS", topic_id "ID" + wide, overridden "OVERRIDDEN" + wide,
         protected "PROTECTED" + wide, labels "LABELS" + wide, "DESCRIPTION" + wide = description(topic)
     ] topic_row(topic: &pb::TopicInfo)
     name: "string", "topic name" = topic.name;
@@ -55,7 +55,7 @@ pub(super) async fn current_rows(context: &Context, topics: &[pb::TopicInfo], is
     if !is_stale {
         return rows;
     }
-    let request = context.call("Admin/ClusterStatus", pb::ClusterStatusRequest {});
+    let request = context.log_request("Admin/ClusterStatus", pb::ClusterStatusRequest {});
     let cluster = match context.client() {
         Ok(client) => client.admin().cluster_status(request).await.ok(),
         Err(_) => None,
@@ -70,11 +70,12 @@ pub(super) async fn current_rows(context: &Context, topics: &[pb::TopicInfo], is
 /// authorized to see it, or if the request failed.
 fn status_in_outage(topic: &pb::TopicInfo, cluster: Option<&pb::ClusterStatusResponse>) -> String {
     /// The broker truncates each list of partitions to this length.
-    const LISTED_MAX: usize = 1_000;
+    const MAX_LISTED_PARTITIONS: usize = 1_000;
     let Some(cluster) = cluster else { return "unknown".to_owned() };
     let lists = [&cluster.leaderless, &cluster.without_majority];
-    let is_complete = lists.iter().all(|list| list.len() < LISTED_MAX);
-    match (lists.into_iter().flatten().filter(|at| at.topic == topic.name).count(), is_complete) {
+    let is_complete = lists.iter().all(|list| list.len() < MAX_LISTED_PARTITIONS);
+    match (lists.into_iter().flatten().filter(|partition| partition.topic == topic.name).count(), is_complete)
+    {
         (0, true) => topic_status(topic),
         (0, false) => "unknown".to_owned(),
         (unavailable, true) => format!("{unavailable} unavailable"),
@@ -103,7 +104,7 @@ pub(super) fn description(topic: &pb::TopicInfo) -> String {
 }
 
 /// Returns true if the topic's name contains `filter` and its labels match all selectors.
-pub(super) fn is_meant(topic: &pb::TopicInfo, filter: Option<&str>, labels: &[Selector]) -> bool {
+pub(super) fn matches_filter(topic: &pb::TopicInfo, filter: Option<&str>, labels: &[Selector]) -> bool {
     filter.is_none_or(|part| topic.name.contains(part))
         && labels.iter().all(|label| label.matches(&topic.labels))
 }

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
-use crate::watch::Watch;
+use crate::watch::WatchArgs;
 
 /// Inspect and abort the transactions of exactly-once producers.
 #[derive(Debug, Subcommand)]
@@ -14,7 +14,7 @@ pub(crate) enum Transaction {
         #[arg(long)]
         open: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a transactional ID and the consumer groups that its transaction blocks
     Describe {

@@ -15,30 +15,32 @@ kind! {
     TRANSACTIONS = "transactions" [
         id "ID", state "STATE", began_ms "OPEN SINCE" Time, timeout_ms "TIMEOUT" Duration, partitions "PARTITIONS",
         producer "PRODUCER" + wide, changed_ms "CHANGED" Time + wide
-    ] row(one: &pb::TransactionInfo)
-    id: "string", "transactional ID" = one.id;
-    state: "string", "open, committing, aborting, committed, aborted or unused" = one.state;
+    ] row(info: &pb::TransactionInfo)
+    id: "string", "transactional ID" = info.id;
+    state: "string", "open, committing, aborting, committed, aborted or unused" = info.state;
     began_ms: "number or null", "start time of the open transaction in milliseconds since the Unix epoch"
-        = (one.began_ms > 0).then_some(one.began_ms);
-    timeout_ms: "number", "timeout after which the transaction is aborted" = one.timeout_ms;
-    partitions: "array of string", "partitions that the transaction writes to" = one.partitions;
-    producer: "string", "producer ID and epoch" = format!("{}:{}", one.producer_id, one.producer_epoch);
-    changed_ms: "number", "time of the last change in milliseconds since the Unix epoch" = one.changed_ms;
-    waiting: "array of string", "groups and queues that read these partitions and are blocked until the transaction ends" = one.waiting;
+        = (info.began_ms > 0).then_some(info.began_ms);
+    timeout_ms: "number", "timeout after which the transaction is aborted" = info.timeout_ms;
+    partitions: "array of string", "partitions that the transaction writes to" = info.partitions;
+    producer: "string", "producer ID and epoch" = format!("{}:{}", info.producer_id, info.producer_epoch);
+    changed_ms: "number", "time of the last change in milliseconds since the Unix epoch" = info.changed_ms;
+    waiting: "array of string", "groups and queues that read these partitions and are blocked until the transaction ends" = info.waiting;
 }
 
 pub(crate) async fn run(context: &Context, command: Transaction) -> Result<(), Failure> {
-    context.out.explained(&TRANSACTIONS)?;
+    context.out.exit_if_field_help(&TRANSACTIONS)?;
     match command {
         Transaction::List { open, watch } => context.watch(&watch, || list(context, open)).await,
         Transaction::Describe { id } => {
-            let one = find(context, id).await?;
-            let text = described(&one);
-            let next = format!("next: altair-cli transaction abort {}", one.id);
+            let info = find(context, id).await?;
+            let text = format_transaction(&info);
+            let next = format!("next: altair-cli transaction abort {}", info.id);
             // Suggest the command only for IDs that need no quoting, because quoting depends on the shell.
-            let is_plain = one.id.chars().all(|c| c.is_ascii_alphanumeric() || "._:/".contains(c));
+            let is_plain = info.id.chars().all(|c| c.is_ascii_alphanumeric() || "._:/".contains(c));
             context.out.show(
-                View::one(&TRANSACTIONS, row(&one)).detail(text).note_if(one.began_ms > 0 && is_plain, next),
+                View::single(&TRANSACTIONS, row(&info))
+                    .detail(text)
+                    .note_if(info.began_ms > 0 && is_plain, next),
             )
         }
         Transaction::Abort { id } => abort(context, id).await,
@@ -46,23 +48,24 @@ pub(crate) async fn run(context: &Context, command: Transaction) -> Result<(), F
 }
 
 async fn list(context: &Context, open: bool) -> Result<(), Failure> {
-    let request = context.call("Transactions/ListTransactions", pb::ListTransactionsRequest::default());
-    let mut found = context.client()?.transactions().list_transactions(request).await?.transactions;
-    found.retain(|one| !open || one.began_ms > 0);
-    found.sort_by_key(|one| (one.began_ms == 0, one.began_ms, one.id.clone()));
-    context.out.show(View::list(&TRANSACTIONS, found.iter().map(row).collect()))
+    let request =
+        context.log_request("Transactions/ListTransactions", pb::ListTransactionsRequest::default());
+    let mut transactions = context.client()?.transactions().list_transactions(request).await?.transactions;
+    transactions.retain(|info| !open || info.began_ms > 0);
+    transactions.sort_by_key(|info| (info.began_ms == 0, info.began_ms, info.id.clone()));
+    context.out.show(View::list(&TRANSACTIONS, transactions.iter().map(row).collect()))
 }
 
 async fn abort(context: &Context, id: String) -> Result<(), Failure> {
     let transactions = context.client()?.transactions();
     let request = pb::AbortTransactionRequest { id: id.clone() };
-    transactions.abort_transaction(context.call("Transactions/AbortTransaction", request)).await?;
-    let one = find(context, id).await?;
-    context.out.show(View::list(&TRANSACTIONS, vec![row(&one)]))
+    transactions.abort_transaction(context.log_request("Transactions/AbortTransaction", request)).await?;
+    let info = find(context, id).await?;
+    context.out.show(View::list(&TRANSACTIONS, vec![row(&info)]))
 }
 
 async fn find(context: &Context, id: String) -> Result<pb::TransactionInfo, Failure> {
-    let request = context.call("Transactions/ListTransactions", pb::ListTransactionsRequest { id });
+    let request = context.log_request("Transactions/ListTransactions", pb::ListTransactionsRequest { id });
     let found = context.client()?.transactions().list_transactions(request).await?.transactions.pop();
     found.ok_or_else(|| {
         let message = "unknown transactional ID: no producer has used it";
@@ -72,8 +75,8 @@ async fn find(context: &Context, id: String) -> Result<pb::TransactionInfo, Fail
     })
 }
 
-fn described(one: &pb::TransactionInfo) -> String {
-    let table = render(&TRANSACTIONS, &[row(one)], true);
-    let waiting = if one.waiting.is_empty() { "none".to_owned() } else { one.waiting.join(", ") };
-    format!("{table}\nblocked consumer groups: {waiting}")
+fn format_transaction(info: &pb::TransactionInfo) -> String {
+    let table = render(&TRANSACTIONS, &[row(info)], true);
+    let blocked_groups = if info.waiting.is_empty() { "none".to_owned() } else { info.waiting.join(", ") };
+    format!("{table}\nblocked consumer groups: {blocked_groups}")
 }

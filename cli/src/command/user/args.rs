@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-pub(crate) use super::password::Password;
+pub(crate) use super::password::PasswordArgs;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
@@ -22,7 +22,7 @@ pub(crate) enum User {
         #[arg(long, conflicts_with = "password_stdin")]
         no_password: bool,
         #[command(flatten)]
-        password: Password,
+        password: PasswordArgs,
     },
     /// Change the roles of a user
     Update {
@@ -37,7 +37,7 @@ pub(crate) enum User {
         /// Name of the user
         name: String,
         #[command(flatten)]
-        password: Password,
+        password: PasswordArgs,
     },
     /// List users
     List,

@@ -7,8 +7,8 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::User;
-use super::shown::time;
-use crate::advice::word;
+use super::shown::nonzero_time;
+use crate::advice::shell_quote;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
@@ -16,30 +16,30 @@ use crate::terminal;
 
 kind! {
     USERS = "users" [
-        name "USER" Dash, roles "ROLES", "PASSWORD" = if user.has_password { "set" } else { "-" }.to_owned(),
+        name "USER" TextOrDash, roles "ROLES", "PASSWORD" = if user.has_password { "set" } else { "-" }.to_owned(),
         created_ms "CREATED" Time
     ] row(user: &pb::User)
     name: "string", "user name" = user.name;
     roles: "array of string", "roles; ACLs for role:NAME also apply to the user" = user.roles;
     has_password: "boolean", "false if the user authenticates only with tokens or certificates" = user.has_password;
-    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = time(user.created_ms);
+    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = nonzero_time(user.created_ms);
     deleted: "boolean", "delete: true if the user was deleted";
 }
 
 pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure> {
-    context.out.explained(&USERS)?;
+    context.out.exit_if_field_help(&USERS)?;
     match command {
         User::Create { name, roles, no_password, password } => {
             let password = if no_password { String::new() } else { password.read(&name)? };
-            put(context, pb::PutUserRequest { name, password, roles, exists: false }).await
+            put_user(context, pb::PutUserRequest { name, password, roles, exists: false }).await
         }
         User::Update { name, roles } => {
             let roles = roles.into_iter().filter(|role| !role.is_empty()).collect();
-            put(context, pb::PutUserRequest { name, password: String::new(), roles, exists: true }).await
+            put_user(context, pb::PutUserRequest { name, password: String::new(), roles, exists: true }).await
         }
         User::Passwd { name, password } => {
             let password = password.read(&name)?;
-            context.call("Security/ChangePassword", &name);
+            context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
             context.client()?.security().change_password(request).await?;
             terminal::note(&format!(
@@ -54,28 +54,30 @@ pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure>
 }
 
 /// Creates or updates a user. Only the name is shown with `-v`, because the request contains a password.
-async fn put(context: &Context, request: pb::PutUserRequest) -> Result<(), Failure> {
-    context.call("Security/PutUser", &request.name);
+async fn put_user(context: &Context, request: pb::PutUserRequest) -> Result<(), Failure> {
+    context.log_request("Security/PutUser", &request.name);
     let (name, is_new) = (request.name.clone(), !request.exists);
     let user = context.client()?.security().put_user(request).await?;
-    let is_bare = is_new && user.roles.is_empty();
-    let name = word(&name).unwrap_or_default();
+    let has_no_roles = is_new && user.roles.is_empty();
+    let name = shell_quote(&name).unwrap_or_default();
     let next = format!("next: altair-cli acl add --principal {name} --allow read,write --topic orders");
-    context.out.show(View::one(&USERS, row(&user)).note_if(is_bare, next))
+    context.out.show(View::single(&USERS, row(&user)).note_if(has_no_roles, next))
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
     let security = context.client()?.security();
-    let users = security.list_users(context.call("Security/ListUsers", pb::ListUsersRequest {})).await?.users;
+    let users =
+        security.list_users(context.log_request("Security/ListUsers", pb::ListUsersRequest {})).await?.users;
     let view = View::list(&USERS, users.iter().map(row).collect());
-    context.out.show(view.if_empty("no users; next: altair-cli user create alice"))
+    context.out.show(view.note_if_empty("no users; next: altair-cli user create alice"))
 }
 
 async fn who_am_i(context: &Context) -> Result<(), Failure> {
     let security = context.client()?.security();
-    let user = security.who_am_i(context.call("Security/WhoAmI", pb::WhoAmIRequest {})).await?;
-    let nobody = "anonymous: authentication is disabled, or no credentials were given (--user, ALTAIR_TOKEN)";
-    context.out.show(View::one(&USERS, row(&user)).note_if(user.name.is_empty(), nobody))
+    let user = security.who_am_i(context.log_request("Security/WhoAmI", pb::WhoAmIRequest {})).await?;
+    let anonymous_note =
+        "anonymous: authentication is disabled, or no credentials were given (--user, ALTAIR_TOKEN)";
+    context.out.show(View::single(&USERS, row(&user)).note_if(user.name.is_empty(), anonymous_note))
 }
 
 async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
@@ -84,9 +86,9 @@ async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Fa
     let security = context.client()?.security();
     let delete = async |name: &str| {
         let request = pb::DeleteUserRequest { name: name.to_owned() };
-        security.delete_user(context.call("Security/DeleteUser", request)).await?;
+        security.delete_user(context.log_request("Security/DeleteUser", request)).await?;
         let json = json!({ "name": name, "deleted": true });
-        Ok(Row::with(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
+        Ok(Row::from_json_with_cells(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
     };
     context.show_each(&USERS, names, delete).await
 }

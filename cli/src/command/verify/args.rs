@@ -45,7 +45,7 @@ pub(crate) struct VerifyRun {
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(1..=10_080), conflicts_with = "duration")]
     pub(crate) minutes: Option<u32>,
     /// How long to run, for example 90s or 1h
-    #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
     pub(crate) duration: Option<Duration>,
     /// Prefix of the topic name; a timestamp and the process ID are appended
     #[arg(long, value_name = "NAME", default_value = "altair-verify")]

@@ -12,17 +12,17 @@ use wire::error_code::ErrorCode;
 use crate::exit::Failure;
 
 /// File name of the history in the `--keep` directory.
-const HISTORY: &str = "history.jsonl";
+const HISTORY_FILE_NAME: &str = "history.jsonl";
 
 /// The locations of a run's history and report files.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct HistoryFiles {
     /// The `--keep` directory, if one was given.
     dir: Option<PathBuf>,
     pub(super) history: PathBuf,
 }
 
-impl Kept {
+impl HistoryFiles {
     /// Creates the history file, in `dir` or in the temporary directory, and a recorder that writes to it.
     ///
     /// # Errors
@@ -30,20 +30,20 @@ impl Kept {
     pub(super) fn create(dir: Option<&Path>, topic: &str) -> Result<(Self, Recorder), Failure> {
         let history = match dir {
             Some(dir) => {
-                std::fs::create_dir_all(dir).map_err(|error| refused(dir, &error))?;
-                dir.join(HISTORY)
+                std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
+                dir.join(HISTORY_FILE_NAME)
             }
             None => std::env::temp_dir().join(format!("{topic}.jsonl")),
         };
         let file = create_new(&history)?;
-        let begun = Instant::now();
-        let clock = Arc::new(move || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
+        let started_at = Instant::now();
+        let clock = Arc::new(move || u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
         let recorder = Recorder::writer(clock, file);
         Ok((Self { dir: dir.map(Path::to_owned), history }, recorder))
     }
 
     /// Returns true if the user asked to keep the files.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn keep_requested(&self) -> bool {
         self.dir.is_some()
     }
 
@@ -51,13 +51,13 @@ impl Kept {
     ///
     /// # Errors
     /// Fails if a report file cannot be written.
-    pub(super) fn keep_report(&self, report: &Report) -> Result<(), Failure> {
+    pub(super) fn save_report(&self, report: &Report) -> Result<(), Failure> {
         let Some(dir) = &self.dir else { return Ok(()) };
         for (name, text) in
             [("report.txt", report.to_string()), ("report.json", format!("{}\n", report.json_line()))]
         {
             let path = dir.join(name);
-            std::fs::write(&path, text).map_err(|error| refused(&path, &error))?;
+            std::fs::write(&path, text).map_err(|error| write_failure(&path, &error))?;
         }
         Ok(())
     }
@@ -81,11 +81,11 @@ fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, Failure> {
                 .reason("it may be the history of another run, so it is not overwritten")
                 .hint("use another directory with --keep"),
         )),
-        Err(error) => Err(refused(path, &error)),
+        Err(error) => Err(write_failure(path, &error)),
     }
 }
 
-fn refused(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::Api(
         ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()))
             .reason(error.to_string())

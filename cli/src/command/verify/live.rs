@@ -7,51 +7,55 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use verify::workload::{Progress, ProgressWatch};
+use verify::workload::{Progress, ProgressHandle};
 
 use crate::context::Context;
-use crate::convert::{count_text, counted, duration_text};
+use crate::convert::{format_count, format_duration_ms, pluralize};
 use crate::terminal;
 
 /// Interval between progress samples.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress lines when standard error is not a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(10);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// A partition is reported as stalled if it has no new acknowledgement for this long.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
+const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// Shows the workload's progress until `stop` is cancelled: a bar on a terminal, periodic lines otherwise,
 /// and nothing with `-q`.
 pub(super) async fn show(
     context: &Context,
-    progress: &ProgressWatch,
+    progress: &ProgressHandle,
     total: Duration,
     stop: &CancellationToken,
 ) {
-    if !context.out.is_for_people() {
+    if !context.out.is_human_readable() {
         return stop.cancelled().await;
     }
-    let bar = bar(total);
-    let begun = Instant::now();
-    let mut silent = Silent::default();
-    let mut line_at = begun + LINE_EVERY;
+    let bar = progress_bar(total);
+    let started_at = Instant::now();
+    let mut stall_detector = StallDetector::default();
+    let mut next_line_at = started_at + LINE_INTERVAL;
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
         }
-        let now = progress.snapshot();
-        let text = told(&now, &silent.look(&now, Instant::now()));
+        let snapshot = progress.snapshot();
+        let text = format_progress(&snapshot, &stall_detector.update(&snapshot, Instant::now()));
         match &bar {
             Some(bar) => {
-                bar.set_position(begun.elapsed().as_secs().min(total.as_secs()));
+                bar.set_position(started_at.elapsed().as_secs().min(total.as_secs()));
                 bar.set_message(text);
             }
-            None if Instant::now() >= line_at => {
-                line_at += LINE_EVERY;
-                let (at, of) = (begun.elapsed().as_secs(), duration_text(millis(total)));
-                terminal::note(&format!("{} of {of}: {text}", duration_text(at * 1_000)));
+            None if Instant::now() >= next_line_at => {
+                next_line_at += LINE_INTERVAL;
+                let (elapsed_secs, total_text) =
+                    (started_at.elapsed().as_secs(), format_duration_ms(millis(total)));
+                terminal::note(&format!(
+                    "{} of {total_text}: {text}",
+                    format_duration_ms(elapsed_secs * 1_000)
+                ));
             }
             None => {}
         }
@@ -61,7 +65,7 @@ pub(super) async fn show(
     }
 }
 
-fn bar(total: Duration) -> Option<ProgressBar> {
+fn progress_bar(total: Duration) -> Option<ProgressBar> {
     if !std::io::stderr().is_terminal() {
         return None;
     }
@@ -75,28 +79,28 @@ fn millis(duration: Duration) -> u64 {
 
 /// Tracks, per partition, the acknowledgement count and the time when it last increased.
 #[derive(Default)]
-struct Silent(BTreeMap<(String, u32), (u64, Option<Instant>)>);
+struct StallDetector(BTreeMap<(String, u32), (u64, Option<Instant>)>);
 
-impl Silent {
+impl StallDetector {
     /// Updates the counts and returns the partitions that have had no new acknowledgement for
     /// `STALL_THRESHOLD`.
-    fn look(&mut self, now: &Progress, at: Instant) -> Vec<String> {
-        let mut silent = Vec::new();
-        for (place, partition) in &now.partitions {
-            let (acked, since) = self.0.entry(place.clone()).or_default();
-            let since = since.get_or_insert(at);
+    fn update(&mut self, snapshot: &Progress, sampled_at: Instant) -> Vec<String> {
+        let mut stalled = Vec::new();
+        for (key, partition) in &snapshot.partitions {
+            let (acked, since) = self.0.entry(key.clone()).or_default();
+            let since = since.get_or_insert(sampled_at);
             if partition.acked > *acked {
-                (*acked, *since) = (partition.acked, at);
-            } else if at.duration_since(*since) >= SILENT_AFTER {
-                silent.push(place.1.to_string());
+                (*acked, *since) = (partition.acked, sampled_at);
+            } else if sampled_at.duration_since(*since) >= STALL_THRESHOLD {
+                stalled.push(key.1.to_string());
             }
         }
-        silent
+        stalled
     }
 }
 
-fn told(now: &Progress, silent: &[String]) -> String {
-    let total = |counter: fn(&verify::workload::WorkerProgress) -> u64| count_text(now.total(counter));
+fn format_progress(snapshot: &Progress, stalled: &[String]) -> String {
+    let total = |counter: fn(&verify::workload::WorkerProgress) -> u64| format_count(snapshot.total(counter));
     let mut text = format!(
         "{} acked, {} failed, {} unknown, {} read",
         total(|worker| worker.acked),
@@ -104,14 +108,14 @@ fn told(now: &Progress, silent: &[String]) -> String {
         total(|worker| worker.unknown),
         total(|worker| worker.read)
     );
-    match silent.len() {
+    match stalled.len() {
         0 => {}
         few @ 1..=5 => text.push_str(&format!(
             "; no acks from {}: {}",
-            counted(few as u64, "partition"),
-            silent.join(", ")
+            pluralize(few as u64, "partition"),
+            stalled.join(", ")
         )),
-        many => text.push_str(&format!("; no acks from {many} of {} partitions", now.partitions.len())),
+        many => text.push_str(&format!("; no acks from {many} of {} partitions", snapshot.partitions.len())),
     }
     text
 }
@@ -123,17 +127,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_that_take_nothing_for_a_while_are_named() {
-        let mut now = Progress::default();
+    fn partitions_without_new_acks_are_reported_as_stalled() {
+        let mut snapshot = Progress::default();
         for part in [0, 1] {
-            now.partitions.insert(("t".into(), part), PartitionProgress::default());
+            snapshot.partitions.insert(("t".into(), part), PartitionProgress::default());
         }
-        let mut silent = Silent::default();
-        let begun = Instant::now();
-        assert!(silent.look(&now, begun).is_empty());
-        now.partitions.get_mut(&("t".into(), 0)).unwrap().acked = 1;
-        assert_eq!(silent.look(&now, begun + SILENT_AFTER), ["1"]);
-        let both = silent.look(&now, begun + 2 * SILENT_AFTER);
-        assert!(told(&now, &both).ends_with("0 read; no acks from 2 partitions: 0, 1"), "{both:?}");
+        let mut stall_detector = StallDetector::default();
+        let started_at = Instant::now();
+        assert!(stall_detector.update(&snapshot, started_at).is_empty());
+        snapshot.partitions.get_mut(&("t".into(), 0)).unwrap().acked = 1;
+        assert_eq!(stall_detector.update(&snapshot, started_at + STALL_THRESHOLD), ["1"]);
+        let both = stall_detector.update(&snapshot, started_at + 2 * STALL_THRESHOLD);
+        assert!(
+            format_progress(&snapshot, &both).ends_with("0 read; no acks from 2 partitions: 0, 1"),
+            "{both:?}"
+        );
     }
 }

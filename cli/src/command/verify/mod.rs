@@ -14,12 +14,12 @@ use std::path::PathBuf;
 use serde_json::Map;
 
 use self::args::Verify;
-use self::verdict::{VERDICTS, judge, show, verdict};
+use self::verdict::{VERDICTS, check_history, exit_status, show};
 use crate::context::Context;
 use crate::exit::Failure;
 
 pub(crate) async fn run(context: &Context, command: Verify) -> Result<(), Failure> {
-    if context.out.explain(&VERDICTS)? {
+    if context.out.print_field_help(&VERDICTS)? {
         return Ok(());
     }
     match command {
@@ -29,7 +29,7 @@ pub(crate) async fn run(context: &Context, command: Verify) -> Result<(), Failur
 }
 
 fn report(context: &Context, files: &[PathBuf]) -> Result<(), Failure> {
-    let report = judge(files)?;
+    let report = check_history(files)?;
     show(context, &report, Map::new(), None)?;
-    verdict(&report)
+    exit_status(&report)
 }

@@ -9,15 +9,15 @@ use wire::pb;
 
 use super::args::VerifyRun;
 use crate::context::Context;
-use crate::convert::{counted, time_text};
+use crate::convert::{pluralize, time_text};
 use crate::exit::Failure;
 use crate::terminal;
 
 /// Replication factor if `--rf` is not given and the cluster has enough brokers.
-const RF_WANTED: u32 = 3;
+const DEFAULT_RF: u32 = 3;
 
 /// Length of the timestamp in the topic name, such as `20261120t100000`.
-const SECOND_DIGITS: usize = 15;
+const TIMESTAMP_LEN: usize = 15;
 
 /// Builds a unique topic name from the prefix, the current time and the process ID.
 ///
@@ -26,7 +26,7 @@ const SECOND_DIGITS: usize = 15;
 pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
     // Truncate a time like 2026-11-20T10:00:00.123Z to seconds, and drop the punctuation.
     let now = time_text(Clock::system().now_ms());
-    let now: String = now.chars().filter(char::is_ascii_alphanumeric).take(SECOND_DIGITS).collect();
+    let now: String = now.chars().filter(char::is_ascii_alphanumeric).take(TIMESTAMP_LEN).collect();
     let name = format!("{prefix}-{}-{}", now.to_lowercase(), std::process::id());
     wire::topic_name::validate(&name)?;
     Ok(name)
@@ -36,23 +36,23 @@ pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
 ///
 /// # Errors
 /// Fails if the brokers cannot be listed.
-pub(super) async fn replicas(
+pub(super) async fn choose_replication_factor(
     context: &Context,
     client: &Client,
-    wanted: Option<u32>,
+    requested: Option<u32>,
 ) -> Result<u32, Failure> {
-    if let Some(wanted) = wanted {
-        return Ok(wanted);
+    if let Some(requested) = requested {
+        return Ok(requested);
     }
-    let request = context.call("Admin/ListBrokers", pb::ListBrokersRequest {});
+    let request = context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {});
     let brokers = client.admin().list_brokers(request).await?.brokers;
     let alive = brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Alive).count();
-    let rf = u32::try_from(alive).unwrap_or(RF_WANTED).clamp(1, RF_WANTED);
-    if rf < RF_WANTED {
+    let rf = u32::try_from(alive).unwrap_or(DEFAULT_RF).clamp(1, DEFAULT_RF);
+    if rf < DEFAULT_RF {
         terminal::note(&format!(
             "the cluster has only {}, so each partition gets {}; the loss of a broker may stop the run",
-            counted(alive as u64, "running broker"),
-            counted(rf.into(), "replica")
+            pluralize(alive as u64, "running broker"),
+            pluralize(rf.into(), "replica")
         ));
     }
     Ok(rf)
@@ -85,14 +85,14 @@ pub(super) async fn create(
         ..pb::CreateTopicRequest::default()
     };
     may_exist.set(true);
-    let created = client.admin().create_topic(context.call("Admin/CreateTopic", request)).await;
+    let created = client.admin().create_topic(context.log_request("Admin/CreateTopic", request)).await;
     created.map(drop).map_err(|error| {
         may_exist.set(matches!(error, ClientError::Unknown(_)));
-        refused(error.into_api())
+        create_failure(error.into_api())
     })
 }
 
-fn refused(error: ApiError) -> Failure {
+fn create_failure(error: ApiError) -> Failure {
     Failure::Api(match error.code {
         ErrorCode::TopicExists => error
             .reason("the existing topic does not belong to this run")
@@ -107,20 +107,20 @@ fn refused(error: ApiError) -> Failure {
 /// Deletes the topic and returns true on success. A failure is reported but does not affect the verdict.
 pub(super) async fn remove(context: &Context, client: &Client, name: &str) -> bool {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
-    match client.admin().delete_topic(context.call("Admin/DeleteTopic", request)).await {
+    match client.admin().delete_topic(context.log_request("Admin/DeleteTopic", request)).await {
         Ok(_) => true,
         // The run ended before the topic was created.
         Err(error) if error.code() == ErrorCode::UnknownTopic => true,
         Err(error) => {
             terminal::note(&format!("failed to delete the topic: {}", error.into_api()));
-            terminal::note(&format!("next: {}", removal(name)));
+            terminal::note(&format!("next: {}", delete_command(name)));
             false
         }
     }
 }
 
 /// Returns the command that deletes the topic manually.
-pub(super) fn removal(name: &str) -> String {
+pub(super) fn delete_command(name: &str) -> String {
     format!("altair-cli topic delete {name} --yes")
 }
 
@@ -129,27 +129,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_legal_and_begin_as_asked() {
+    fn unique_name_is_valid_and_starts_with_prefix() {
         let name = unique_name("mine").unwrap();
         assert!(name.starts_with("mine-20") && name.len() < 60, "{name}");
         assert!(name.ends_with(&format!("-{}", std::process::id())), "{name}");
-        for wrong in ["a b", "__altair", "é"] {
-            let Err(Failure::Api(error)) = unique_name(wrong) else {
-                panic!("expected {wrong} to be rejected")
+        for invalid in ["a b", "__altair", "é"] {
+            let Err(Failure::Api(error)) = unique_name(invalid) else {
+                panic!("expected {invalid} to be rejected")
             };
             assert_eq!(error.code, ErrorCode::InvalidTopicName);
         }
     }
 
     #[test]
-    fn a_name_that_is_taken_and_too_few_brokers_say_what_to_do() {
-        let of = |code| match refused(ApiError::new(code, "x")) {
+    fn topic_exists_and_not_enough_brokers_errors_have_hints() {
+        let hint_and_exit_code = |code| match create_failure(ApiError::new(code, "x")) {
             Failure::Api(error) => (error.next_step().to_owned(), crate::exit::exit_code(error.code)),
             other => panic!("{other:?}"),
         };
-        let (next, exit) = of(ErrorCode::TopicExists);
+        let (next, exit) = hint_and_exit_code(ErrorCode::TopicExists);
         assert!(next.contains("--topic-prefix") && exit == crate::exit::CONFLICT, "{next}");
-        let (next, exit) = of(ErrorCode::NotEnoughBrokers);
+        let (next, exit) = hint_and_exit_code(ErrorCode::NotEnoughBrokers);
         assert!(next.contains("--rf") && exit == crate::exit::CONFLICT, "{next}");
     }
 }

@@ -11,16 +11,16 @@ use crate::context::Context;
 
 /// Interval between transfers: long enough for writes to resume, and short enough for several transfers per
 /// minute.
-const EVERY: Duration = Duration::from_secs(2);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of one leadership transfer.
-const TIMEOUT_MS: u32 = 5_000;
+const TRANSFER_TIMEOUT_MS: u32 = 5_000;
 
 /// Transfers leadership until the future is dropped, one partition at a time, each to its next in-sync
 /// replica.
-pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, recorder: &Recorder) {
-    for turn in 0_usize.. {
-        tokio::time::sleep(EVERY).await;
-        let Some((partition, to)) = target(client, topic, turn).await else {
+pub(super) async fn transfer_leaders(context: &Context, client: &Client, topic: &str, recorder: &Recorder) {
+    for round in 0_usize.. {
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
+        let Some((partition, to)) = pick_target(client, topic, round).await else {
             recorder.fault(
                 "transfer",
                 topic,
@@ -33,11 +33,12 @@ pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, re
             topic: topic.to_owned(),
             partition,
             to_broker: Some(to),
-            timeout_ms: TIMEOUT_MS,
+            timeout_ms: TRANSFER_TIMEOUT_MS,
         };
-        let moved = client.admin().transfer_leader(context.call("Admin/TransferLeader", request)).await;
+        let moved =
+            client.admin().transfer_leader(context.log_request("Admin/TransferLeader", request)).await;
         let (outcome, detail) = match moved {
-            Ok(answer) => (FaultOutcome::Installed, format!("epoch {}", answer.leader_epoch)),
+            Ok(response) => (FaultOutcome::Installed, format!("epoch {}", response.leader_epoch)),
             Err(client::ClientError::Unknown(error)) => (FaultOutcome::Indeterminate, error.to_string()),
             Err(error) => (FaultOutcome::Skipped, error.into_api().to_string()),
         };
@@ -46,11 +47,11 @@ pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, re
 }
 
 /// Picks the partition for this round, and the in-sync replica that follows its current leader.
-async fn target(client: &Client, topic: &str, turn: usize) -> Option<(u32, u32)> {
+async fn pick_target(client: &Client, topic: &str, round: usize) -> Option<(u32, u32)> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let topics = client.admin().describe_topics(request).await.ok()?.topics;
     let partitions = &topics.first()?.partitions;
-    let partition = partitions.get(turn % partitions.len().max(1))?;
+    let partition = partitions.get(round % partitions.len().max(1))?;
     next_leader(partition).map(|to| (partition.partition, to))
 }
 
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_replica_in_sync_gets_its_turn() {
+    fn leadership_rotates_through_all_in_sync_replicas() {
         let led_by = |leader, isr: &[u32]| {
             next_leader(&pb::PartitionInfo { leader, isr: isr.to_vec(), ..Default::default() })
         };

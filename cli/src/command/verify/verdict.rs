@@ -3,18 +3,18 @@
 use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
-use verify::history::{History, HistoryError, files_of};
+use verify::history::{History, HistoryError, find_history_files};
 use verify::report::Report;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::convert::count_text;
+use crate::convert::format_count;
 use crate::exit::{Failure, UNHEALTHY};
-use crate::output::{Column, Kind, Row, View};
+use crate::output::{Column, OutputSchema, Row, View};
 
-pub(super) const VERDICTS: Kind = Kind {
-    many: "verdicts",
+pub(super) const VERDICTS: OutputSchema = OutputSchema {
+    list_key: "verdicts",
     columns: &[
         Column::text("VERDICT"),
         Column::number("FINDINGS"),
@@ -58,12 +58,13 @@ pub(super) const VERDICTS: Kind = Kind {
 };
 
 /// Reads a history and checks it against the expectations recorded in it.
-pub(super) fn judge(paths: &[PathBuf]) -> Result<Report, Failure> {
-    let history = files_of(paths).and_then(|files| History::read(&files)).map_err(|e| unbelievable(&e))?;
-    Ok(Report::judge(&history, &history.expectations.unwrap_or_default()))
+pub(super) fn check_history(paths: &[PathBuf]) -> Result<Report, Failure> {
+    let history =
+        find_history_files(paths).and_then(|files| History::read(&files)).map_err(|e| invalid_history(&e))?;
+    Ok(Report::from_history(&history, &history.expectations.unwrap_or_default()))
 }
 
-pub(super) fn unbelievable(error: &HistoryError) -> Failure {
+pub(super) fn invalid_history(error: &HistoryError) -> Failure {
     let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
     Failure::Api(ApiError::new(ErrorCode::InvalidHistory, error.to_string()).reason(reason))
 }
@@ -72,21 +73,21 @@ pub(super) fn unbelievable(error: &HistoryError) -> Failure {
 pub(super) fn show(
     context: &Context,
     report: &Report,
-    more: Map<String, Value>,
+    extra_fields: Map<String, Value>,
     next: Option<String>,
 ) -> Result<(), Failure> {
     let mut fields = match json!(report) {
         Value::Object(fields) => fields,
         _ => Map::new(),
     };
-    fields.extend(more);
-    let numbers = [report.violations, report.acked, report.lost, report.duplicated].map(count_text);
+    fields.extend(extra_fields);
+    let numbers = [report.violations, report.acked, report.lost, report.duplicated].map(format_count);
     let row = Row {
         name: report.verdict.to_owned(),
         cells: std::iter::once(report.verdict.to_owned()).chain(numbers).collect(),
         json: Value::Object(fields),
     };
-    let view = View::one(&VERDICTS, row).detail(report.to_string().trim_end().to_owned());
+    let view = View::single(&VERDICTS, row).detail(report.to_string().trim_end().to_owned());
     context.out.show(match next {
         Some(next) => view.note(next),
         None => view,
@@ -94,8 +95,8 @@ pub(super) fn show(
 }
 
 /// Maps a report to the command's result: a failure if it contains violations.
-pub(super) fn verdict(report: &Report) -> Result<(), Failure> {
-    if report.is_clean() { Ok(()) } else { Err(Failure::Told(UNHEALTHY)) }
+pub(super) fn exit_status(report: &Report) -> Result<(), Failure> {
+    if report.is_clean() { Ok(()) } else { Err(Failure::Reported(UNHEALTHY)) }
 }
 
 #[cfg(test)]
@@ -103,8 +104,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_of_a_report_is_explained() {
-        let report = json!(Report::judge(&History::default(), &verify::history::Expectations::default()));
+    fn every_report_field_is_documented() {
+        let report =
+            json!(Report::from_history(&History::default(), &verify::history::Expectations::default()));
         for name in report.as_object().unwrap().keys() {
             assert!(VERDICTS.fields.iter().any(|(known, ..)| known == name), "{name}");
         }

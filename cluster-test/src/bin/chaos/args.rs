@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use cluster_test::chaos::fabric::FabricKind;
-use cluster_test::chaos::plan::families;
+use cluster_test::chaos::plan::fault_family_names;
 
 /// Injects faults into clusters of real `altair` processes and checks the history that the clients recorded.
 ///
@@ -22,10 +22,10 @@ use cluster_test::chaos::plan::families;
 )]
 pub(crate) struct Args {
     /// Network to run on: network namespaces (netns; requires root) or TCP proxies (proxy; unprivileged).
-    #[arg(long, default_value = "netns", value_parser = fabric)]
+    #[arg(long, default_value = "netns", value_parser = parse_fabric)]
     pub(crate) fabric: FabricKind,
     /// Number of brokers in each cluster: 3 or 5.
-    #[arg(long, default_value_t = 3, value_parser = size)]
+    #[arg(long, default_value_t = 3, value_parser = parse_cluster_size)]
     pub(crate) nodes: u32,
     /// Number of rounds to run.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) round: Option<u32>,
     /// Inject only faults of these families; `--faults help` lists them.
-    #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = family)]
+    #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = parse_fault_family)]
     pub(crate) faults: Vec<String>,
     /// Save the histories, logs and reports of all rounds in this directory. Those of failed rounds are
     /// always saved.
@@ -59,22 +59,22 @@ pub(crate) struct Args {
 
 impl Args {
     /// Returns the flags that are needed to replay a round.
-    pub(crate) fn flags(&self) -> Vec<String> {
-        let mut words = vec!["--fabric".to_owned(), self.fabric.name().to_owned()];
+    pub(crate) fn replay_flags(&self) -> Vec<String> {
+        let mut flags = vec!["--fabric".to_owned(), self.fabric.name().to_owned()];
         let numbers = [
             ("--nodes", u64::from(self.nodes)),
             ("--secs", self.secs),
             ("--seed", self.seed.unwrap_or_default()),
         ];
-        words.extend(numbers.into_iter().flat_map(|(name, value)| [name.to_owned(), value.to_string()]));
+        flags.extend(numbers.into_iter().flat_map(|(name, value)| [name.to_owned(), value.to_string()]));
         if !self.faults.is_empty() {
-            words.extend(["--faults".to_owned(), self.faults.join(",")]);
+            flags.extend(["--faults".to_owned(), self.faults.join(",")]);
         }
-        words
+        flags
     }
 }
 
-fn fabric(text: &str) -> Result<FabricKind, String> {
+fn parse_fabric(text: &str) -> Result<FabricKind, String> {
     match text {
         "netns" => Ok(FabricKind::Netns),
         "proxy" => Ok(FabricKind::Proxy),
@@ -82,7 +82,7 @@ fn fabric(text: &str) -> Result<FabricKind, String> {
     }
 }
 
-fn size(text: &str) -> Result<u32, String> {
+fn parse_cluster_size(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
@@ -90,8 +90,8 @@ fn size(text: &str) -> Result<u32, String> {
     }
 }
 
-fn family(text: &str) -> Result<String, String> {
-    let names: Vec<&str> = families().collect();
+fn parse_fault_family(text: &str) -> Result<String, String> {
+    let names: Vec<&str> = fault_family_names().collect();
     match names.contains(&text) {
         true => Ok(text.to_owned()),
         false => Err(format!("valid fault families are {}", names.join(", "))),
@@ -103,8 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_the_reason() {
-        for (line, reason) in [
+    fn invalid_arguments_are_rejected_with_a_reason() {
+        for (argv, reason) in [
             (&["--fabric", "cloud"][..], "fabrics are netns, proxy"),
             (&["--nodes", "4"], "3 or 5 brokers, not 4"),
             (&["--rounds", "0"], "0 is not in"),
@@ -113,18 +113,18 @@ mod tests {
             (&["--seed", "-1"], "unexpected argument"),
             (&["--faults", "kill,flood"], "families are kill, "),
         ] {
-            let line = std::iter::once("chaos").chain(line.iter().copied());
-            let error = Args::try_parse_from(line).unwrap_err();
+            let argv = std::iter::once("chaos").chain(argv.iter().copied());
+            let error = Args::try_parse_from(argv).unwrap_err();
             assert_eq!(error.exit_code(), 2);
             assert!(error.to_string().contains(reason), "{error}");
         }
     }
 
     #[test]
-    fn a_replay_is_told_by_what_decides_its_rounds() {
-        let line = ["chaos", "--fabric", "proxy", "--seed", "7", "--faults", "kill,pause", "--keep", "d"];
-        let args = Args::try_parse_from(line).unwrap();
-        let words = "--fabric proxy --nodes 3 --secs 30 --seed 7 --faults kill,pause";
-        assert_eq!(args.flags().join(" "), words);
+    fn replay_flags_contain_only_options_that_determine_a_round() {
+        let argv = ["chaos", "--fabric", "proxy", "--seed", "7", "--faults", "kill,pause", "--keep", "d"];
+        let args = Args::try_parse_from(argv).unwrap();
+        let expected = "--fabric proxy --nodes 3 --secs 30 --seed 7 --faults kill,pause";
+        assert_eq!(args.replay_flags().join(" "), expected);
     }
 }

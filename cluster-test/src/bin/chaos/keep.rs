@@ -10,31 +10,32 @@ use super::args::Args;
 
 /// Copies the history, logs, plan and report of a round to a directory of their own if the round failed or
 /// `--keep` was given. Returns that directory.
-pub(crate) fn keep(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result<Option<PathBuf>> {
+pub(crate) fn save_artifacts(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result<Option<PathBuf>> {
     if args.keep.is_none() && round.is_clean() {
         return Ok(None);
     }
-    let root = args.keep.clone().unwrap_or_else(default_folder);
+    let root = args.keep.clone().unwrap_or_else(default_artifact_dir);
     let name = format!("{}-{}-round-{}", args.fabric.name(), args.seed.unwrap_or_default(), round.number);
-    let into = root.join(name);
-    copy(spec, round, &into).with_context(|| format!("failed to save artifacts in {}", into.display()))?;
-    Ok(Some(into))
+    let target_dir = root.join(name);
+    copy_artifacts(spec, round, &target_dir)
+        .with_context(|| format!("failed to save artifacts in {}", target_dir.display()))?;
+    Ok(Some(target_dir))
 }
 
 /// Returns the default directory for artifacts: `chaos` in Cargo's target directory.
-fn default_folder() -> PathBuf {
-    let own = std::env::current_exe().unwrap_or_default();
-    own.ancestors().nth(2).map_or_else(std::env::temp_dir, Path::to_owned).join("chaos")
+fn default_artifact_dir() -> PathBuf {
+    let current_exe = std::env::current_exe().unwrap_or_default();
+    current_exe.ancestors().nth(2).map_or_else(std::env::temp_dir, Path::to_owned).join("chaos")
 }
 
-fn copy(spec: &RoundSpec, round: &RoundReport, into: &Path) -> Result<()> {
-    std::fs::create_dir_all(into)?;
-    std::fs::write(into.join("report.json"), serde_json::to_string_pretty(round)?)?;
-    std::fs::write(into.join("plan.txt"), format!("{:#?}\n", spec.plan))?;
-    let logs = std::fs::read_dir(spec.logs()).into_iter().flatten().flatten().map(|entry| entry.path());
-    for file in logs.chain([spec.history()]).filter(|file| file.is_file()) {
+fn copy_artifacts(spec: &RoundSpec, round: &RoundReport, target_dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(target_dir)?;
+    std::fs::write(target_dir.join("report.json"), serde_json::to_string_pretty(round)?)?;
+    std::fs::write(target_dir.join("plan.txt"), format!("{:#?}\n", spec.plan))?;
+    let logs = std::fs::read_dir(spec.log_dir()).into_iter().flatten().flatten().map(|entry| entry.path());
+    for file in logs.chain([spec.history_path()]).filter(|file| file.is_file()) {
         let name = file.file_name().unwrap_or_default();
-        std::fs::copy(&file, into.join(name))?;
+        std::fs::copy(&file, target_dir.join(name))?;
     }
     Ok(())
 }

@@ -9,12 +9,12 @@ mod outside;
 use std::process::ExitCode;
 
 use clap::Parser;
-use cluster_test::harness::say;
+use cluster_test::harness::print_err;
 
 use args::Args;
 
 /// Exit code when a violation was found or the harness itself failed.
-const EXIT_FOUND: u8 = 1;
+const EXIT_FAILED: u8 = 1;
 /// Exit code when the command line is invalid or this machine cannot run the test.
 const EXIT_USAGE: u8 = 2;
 
@@ -25,7 +25,7 @@ fn main() -> ExitCode {
         None => outside::run(&args),
     };
     outcome.unwrap_or_else(|error| {
-        say(&format!("chaos: {error:#}"));
+        print_err(&format!("chaos: {error:#}"));
         ExitCode::from(EXIT_USAGE)
     })
 }

@@ -8,46 +8,50 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, Result, ensure};
 use cluster_test::chaos::fabric::FabricKind;
 use cluster_test::chaos::{sandbox, workdir};
-use cluster_test::harness::{self, say};
+use cluster_test::harness::{self, print_err};
 
-use super::EXIT_FOUND;
+use super::EXIT_FAILED;
 use super::args::Args;
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    for path in workdir::clear_stale(&std::env::temp_dir())? {
-        say(&format!("removed {}, left behind by a killed run", path.display()));
+    for path in workdir::remove_stale(&std::env::temp_dir())? {
+        print_err(&format!("removed {}, left behind by a killed run", path.display()));
     }
     if args.clean {
         return Ok(ExitCode::SUCCESS);
     }
-    let walled = match args.fabric {
-        FabricKind::Netns => sandbox::check().map(|()| true)?,
+    let sandboxed = match args.fabric {
+        FabricKind::Netns => sandbox::check_netns_support().map(|()| true)?,
         // Namespaces are optional for this fabric, but they guarantee cleanup and allow disk images to be
         // mounted.
-        FabricKind::Proxy => sandbox::possible(),
+        FabricKind::Proxy => sandbox::is_supported(),
     };
-    let binary = binary(args.binary.as_deref())?;
+    let binary = resolve_server_binary(args.binary.as_deref())?;
     let seed = match args.seed {
         Some(seed) => seed,
         None => engine::runtime::Random::from_os()?.range(1..1 << 32),
     };
-    let work = workdir::WorkDir::make(&std::env::temp_dir())?;
+    let work_dir = workdir::WorkDir::create(&std::env::temp_dir())?;
     // If a flag is given twice, the last occurrence wins.
-    let more =
-        [("--seed", seed.to_string().into()), ("--binary", binary.into()), ("--inside", work.path().into())];
-    let more = more.into_iter().flat_map(|(name, value)| [name.into(), value]);
-    let status = sandbox::rerun(std::env::args_os().skip(1).chain(more), work.path(), walled)?;
+    let extra_args = [
+        ("--seed", seed.to_string().into()),
+        ("--binary", binary.into()),
+        ("--inside", work_dir.path().into()),
+    ];
+    let extra_args = extra_args.into_iter().flat_map(|(name, value)| [name.into(), value]);
+    let status =
+        sandbox::run_child(std::env::args_os().skip(1).chain(extra_args), work_dir.path(), sandboxed)?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     if code.is_none() {
-        say(&format!("chaos: the process that runs the rounds was killed ({status})"));
+        print_err(&format!("chaos: the process that runs the rounds was killed ({status})"));
     }
-    Ok(ExitCode::from(code.unwrap_or(EXIT_FOUND)))
+    Ok(ExitCode::from(code.unwrap_or(EXIT_FAILED)))
 }
 
 /// Returns the path of the server binary. When run through Cargo, builds the binary first, because it must
 /// come from the same source tree.
-fn binary(given: Option<&Path>) -> Result<PathBuf> {
-    if let Some(path) = given {
+fn resolve_server_binary(explicit_path: Option<&Path>) -> Result<PathBuf> {
+    if let Some(path) = explicit_path {
         ensure!(path.is_file(), "{} is not a file; pass the path of the server binary", path.display());
         return std::path::absolute(path).context("failed to resolve the path of the binary");
     }
@@ -55,7 +59,7 @@ fn binary(given: Option<&Path>) -> Result<PathBuf> {
         && let Some(cargo) = std::env::var_os("CARGO")
     {
         let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
-        let built = Command::new(cargo)
+        let build_status = Command::new(cargo)
             // Select this package too, so that the dependencies that were already built for `chaos` are
             // reused.
             .args(["build", "--quiet", "--locked", "-p", "altair", "-p", "cluster-test", "--bin", "altair"])
@@ -63,7 +67,7 @@ fn binary(given: Option<&Path>) -> Result<PathBuf> {
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .stdin(Stdio::null())
             .status();
-        ensure!(built.context("failed to run cargo build")?.success(), "failed to build altair");
+        ensure!(build_status.context("failed to run cargo build")?.success(), "failed to build altair");
     }
     let path = harness::altair();
     ensure!(path.is_file(), "{} is not a file; build altair, or pass its path with --binary", path.display());

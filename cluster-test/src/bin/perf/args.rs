@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use super::contest::{Contest, Plan};
+use super::contest::{Benchmark, RunOptions};
 use super::{brokers, core, costs, groups, queues, scale};
 
 /// A benchmark suite.
@@ -27,14 +27,14 @@ pub(super) enum Suite {
 }
 
 impl Suite {
-    pub(super) fn contests(self, plan: Plan) -> Vec<Contest> {
+    pub(super) fn benchmarks(self, plan: RunOptions) -> Vec<Benchmark> {
         match self {
-            Self::Core => core::contests(plan),
-            Self::Costs => costs::contests(),
-            Self::Scale => scale::contests(plan),
-            Self::Brokers => brokers::contests(plan),
-            Self::Groups => groups::contests(),
-            Self::Queues => queues::contests(),
+            Self::Core => core::benchmarks(plan),
+            Self::Costs => costs::benchmarks(),
+            Self::Scale => scale::benchmarks(plan),
+            Self::Brokers => brokers::benchmarks(plan),
+            Self::Groups => groups::benchmarks(),
+            Self::Queues => queues::benchmarks(),
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::altair::bench;
-use super::brokers::failover;
-use super::contest::{ALTAIR, Contest, FSYNC_ALL, Plan, Row, Side};
-use super::nats::Sync;
-use super::nats_load::{Load, consume, publish};
-use super::single::{self, Door};
-use super::{kafka, keep_alive, program, queues, raw, scale, secured, slow_links};
+use super::altair::bench_new_cluster;
+use super::brokers::failover_benchmark;
+use super::contest::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, TestedSystem};
+use super::nats::SyncPolicy;
+use super::nats_load::{PublishLoad, consume, publish};
+use super::single::{self, Protocol};
+use super::{find_executable, kafka, keep_alive, queues, raw, scale, secured, slow_links};
 
-const ALTAIR_ALL: &str = "Altair, acks=all";
-const ALTAIR_UNPROBED: &str = "Altair, never probed";
+const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";
+const ALTAIR_NO_KEEP_ALIVE: &str = "Altair, never probed";
 const ALTAIR_SECURED: &str = "Altair, secured";
 const NATS: &str = "NATS";
 const NATS_SYNC: &str = "NATS, sync always";
@@ -19,112 +19,124 @@ const KAFKA: &str = "Kafka";
 const MACHINE: &str = "this machine";
 
 /// Returns all benchmarks of the suite. Benchmarks that write at full speed start measuring after a warm-up
-/// of eight seconds on every system (`nats_load::WARMUP_UNDER_LOAD`).
-pub(super) fn contests(plan: Plan) -> Vec<Contest> {
-    let span = plan.span;
-    let mut all = vec![machine(span), one_broker(span)];
-    all.extend(produce(span));
-    all.push(one_partition(span));
-    all.extend(kafka::is_there().then(kafka_1k));
-    all.extend([consume_1k(), tail_1k(span), e2e_1k(span), acks_leader(span)]);
-    all.extend(singles(span));
+/// of eight seconds on every system (`nats_load::FULL_SPEED_WARMUP`).
+pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
+    let duration = options.duration;
+    let mut all = vec![machine_limits(duration), one_broker(duration)];
+    all.extend(produce_benchmarks(duration));
+    all.push(one_partition(duration));
+    all.extend(kafka::is_available().then(kafka_1k));
+    all.extend([consume_1k(), tail_1k(duration), e2e_1k(duration), acks_leader(duration)]);
+    all.extend(unbatched_benchmarks(duration));
     all.extend([
-        secured_1k(span),
-        logins(span),
-        queues::keyed(),
-        failover(),
-        scale::idle(plan),
-        keep_alive(span),
+        secured_1k(duration),
+        login_rate(duration),
+        queues::keyed_benchmark(),
+        failover_benchmark(),
+        scale::idle_benchmark(options),
+        keep_alive(duration),
     ]);
-    if program("nats-server").is_none() {
-        for contest in &mut all {
-            contest.sides.retain(|side| side.name != NATS && side.name != NATS_SYNC);
+    if find_executable("nats-server").is_none() {
+        for benchmark in &mut all {
+            benchmark.systems.retain(|system| system.name != NATS && system.name != NATS_SYNC);
         }
     }
     all
 }
 
 /// Altair as a system under test, driven by `altair-cli bench`.
-fn ours(durability: &'static str, brokers: u32, args: &'static str, span: Option<Duration>) -> Side {
-    Side::new(ALTAIR, durability, move || bench(brokers, args, span.map(|span| span.as_secs())))
+fn altair_system(
+    durability: &'static str,
+    brokers: u32,
+    args: &'static str,
+    duration: Option<Duration>,
+) -> TestedSystem {
+    TestedSystem::new(ALTAIR, durability, move || {
+        bench_new_cluster(brokers, args, duration.map(|duration| duration.as_secs()))
+    })
 }
 
 /// NATS as a system under test, driven by an equivalent load.
-fn theirs(sync: Sync, load: Load, span: Duration) -> Side {
+fn nats_system(sync: SyncPolicy, load: PublishLoad, duration: Duration) -> TestedSystem {
     let (name, durability) = match sync {
-        Sync::Default => (NATS, "no fsync before the ack"),
-        Sync::Always => (NATS_SYNC, FSYNC_ALL),
+        SyncPolicy::Default => (NATS, "no fsync before the ack"),
+        SyncPolicy::Always => (NATS_SYNC, FSYNC_ALL),
     };
-    Side::new(name, durability, move || publish(sync, load, span))
+    TestedSystem::new(name, durability, move || publish(sync, load, duration))
 }
 
-fn machine(span: Duration) -> Contest {
-    let side = Side::new(MACHINE, "fdatasync", move || async move {
-        let mut figures = raw::syncs(span).await?;
-        figures.extend(raw::loopback(span).await?);
-        Ok(figures)
+fn machine_limits(duration: Duration) -> Benchmark {
+    let system = TestedSystem::new(MACHINE, "fdatasync", move || async move {
+        let mut measurements = raw::measure_sync_rate(duration).await?;
+        measurements.extend(raw::measure_loopback(duration).await?);
+        Ok(measurements)
     });
-    Contest::new(
+    Benchmark::new(
         "machine",
         "4 KiB fsync rate and loopback throughput, without a broker",
-        vec![side],
+        vec![system],
         vec![
-            Row::new("records", "/s", "write of 4 KiB and fdatasync").of(MACHINE),
-            Row::new("mib", "MiB/s", "one connection over loopback").of(MACHINE),
+            MetricRow::new("records", "/s", "write of 4 KiB and fdatasync").for_system(MACHINE),
+            MetricRow::new("mib", "MiB/s", "one connection over loopback").for_system(MACHINE),
         ],
     )
 }
 
-fn one_broker(span: Duration) -> Contest {
-    let ours = ours("fsync before the ack", 1, "produce --partitions 1 --rf 1 --warmup 8s", Some(span));
-    let bare = "one sync per sixteen 64 KiB batches, checksum, segment write";
-    let rate = Row::new("mib", "MiB/s", "produce, one broker RF 1, 1 partition, 64 KiB batches");
-    Contest::new(
+fn one_broker(duration: Duration) -> Benchmark {
+    let altair =
+        altair_system("fsync before the ack", 1, "produce --partitions 1 --rf 1 --warmup 8s", Some(duration));
+    let baseline_durability = "one sync per sixteen 64 KiB batches, checksum, segment write";
+    let rate = MetricRow::new("mib", "MiB/s", "produce, one broker RF 1, 1 partition, 64 KiB batches");
+    Benchmark::new(
         "one-broker",
         "one broker, one partition, 64 KiB batches, compared with the raw disk write path",
-        vec![ours, Side::new(MACHINE, bare, move || raw::pipeline(span))],
-        vec![rate.against(MACHINE).at_least(0.5)],
+        vec![
+            altair,
+            TestedSystem::new(MACHINE, baseline_durability, move || raw::measure_write_path(duration)),
+        ],
+        vec![rate.relative_to(MACHINE).at_least(0.5)],
     )
 }
 
-fn produce(span: Duration) -> [Contest; 3] {
-    let ours = |args| ours(FSYNC_ALL, 3, args, Some(span));
-    let theirs = |sync, size| theirs(sync, Load { size, ..Load::default() }, span);
-    let rate = Row::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, one producer");
-    let small = Row::new("records", "records/s", "produce, 12 partitions, 100 B records, one producer");
-    let cost = |what| Row::new("cpu", "CPU-s/GB", what);
+fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
+    let altair = |args| altair_system(FSYNC_ALL, 3, args, Some(duration));
+    let nats = |sync, size| nats_system(sync, PublishLoad { size, ..PublishLoad::default() }, duration);
+    let rate = MetricRow::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, one producer");
+    let small_record_rate =
+        MetricRow::new("records", "records/s", "produce, 12 partitions, 100 B records, one producer");
+    let cpu_cost = |description| MetricRow::new("cpu", "CPU-s/GB", description);
     [
-        Contest::new(
+        Benchmark::new(
             "produce-1k",
             "three brokers, RF 3, acks=all, 12 partitions, records of 1 KiB, batches of 64 KiB",
             vec![
-                ours("produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s"),
-                theirs(Sync::Default, 1 << 10),
-                theirs(Sync::Always, 1 << 10),
+                altair("produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s"),
+                nats(SyncPolicy::Default, 1 << 10),
+                nats(SyncPolicy::Always, 1 << 10),
             ],
             vec![
-                Row::new("records", "records/s", "… in records per second"),
-                rate.against(NATS).at_least(7.0),
-                rate.against(NATS_SYNC).at_least(4.0),
-                cost("client and cluster, 1 KiB records, 64 KiB batches").at_most(5.0),
+                MetricRow::new("records", "records/s", "… in records per second"),
+                rate.relative_to(NATS).at_least(7.0),
+                rate.relative_to(NATS_SYNC).at_least(4.0),
+                cpu_cost("client and cluster, 1 KiB records, 64 KiB batches").at_most(5.0),
             ],
         ),
-        Contest::new(
+        Benchmark::new(
             "produce-100",
             "three brokers, RF 3, acks=all, 12 partitions, records of 100 bytes",
             vec![
-                ours("produce --partitions 12 --rf 3 --record-size 100 --warmup 8s"),
-                theirs(Sync::Default, 100),
+                altair("produce --partitions 12 --rf 3 --record-size 100 --warmup 8s"),
+                nats(SyncPolicy::Default, 100),
             ],
-            vec![small.against(NATS).at_least(6.0)],
+            vec![small_record_rate.relative_to(NATS).at_least(6.0)],
         ),
-        Contest::new(
+        Benchmark::new(
             "produce-1m",
             "records of 1 KiB in batches of 1 MiB",
-            vec![ours("produce --partitions 12 --rf 3 --record-size 1KiB --batch-size 1MiB --warmup 8s")],
+            vec![altair("produce --partitions 12 --rf 3 --record-size 1KiB --batch-size 1MiB --warmup 8s")],
             vec![
-                Row::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, 1 MiB batches"),
-                cost("client and cluster, 1 KiB records, 1 MiB batches").at_most(5.0),
+                MetricRow::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, 1 MiB batches"),
+                cpu_cost("client and cluster, 1 KiB records, 1 MiB batches").at_most(5.0),
             ],
         ),
     ]
@@ -132,31 +144,37 @@ fn produce(span: Duration) -> [Contest; 3] {
 
 /// Follows the benchmark setup of Apache Iggy. Iggy itself is not measured, because its server is not
 /// available from any package registry.
-fn one_partition(span: Duration) -> Contest {
-    const HUNDRED: &str = "Altair, batches of 100";
-    const READ: &str = "Altair, read";
-    let side = |name, durability, args, span| Side { name, ..ours(durability, 3, args, span) };
-    let rows = |of, what| {
-        [Row::new("mib", "MiB/s", what).of(of), Row::new("cpu", "CPU-s/GB", "… client and cluster").of(of)]
+fn one_partition(duration: Duration) -> Benchmark {
+    const ALTAIR_BATCH_100: &str = "Altair, batches of 100";
+    const ALTAIR_READ: &str = "Altair, read";
+    let system = |name, durability, args, duration| TestedSystem {
+        name,
+        ..altair_system(durability, 3, args, duration)
     };
-    Contest::new(
+    let rows = |system_name, description| {
+        [
+            MetricRow::new("mib", "MiB/s", description).for_system(system_name),
+            MetricRow::new("cpu", "CPU-s/GB", "… client and cluster").for_system(system_name),
+        ]
+    };
+    Benchmark::new(
         "one-partition",
         "one producer, one partition, RF 3, records of 1 KiB in batches of 1,000 and of 100",
         vec![
-            side(
+            system(
                 ALTAIR,
                 FSYNC_ALL,
                 "produce --partitions 1 --rf 3 --batch-size 1012KiB --warmup 8s",
-                Some(span),
+                Some(duration),
             ),
-            side(
-                HUNDRED,
+            system(
+                ALTAIR_BATCH_100,
                 FSYNC_ALL,
                 "produce --partitions 1 --rf 3 --batch-size 101KiB --warmup 8s",
-                Some(span),
+                Some(duration),
             ),
-            side(
-                READ,
+            system(
+                ALTAIR_READ,
                 "page cache",
                 "consume --partitions 1 --rf 3 --batch-size 1012KiB --preload 1GiB",
                 None,
@@ -164,22 +182,24 @@ fn one_partition(span: Duration) -> Contest {
         ],
         [
             rows(ALTAIR, "produce to one partition, batches of 1,000"),
-            rows(HUNDRED, "produce to one partition, batches of 100"),
-            rows(READ, "consume from one partition, batches of 1,000"),
+            rows(ALTAIR_BATCH_100, "produce to one partition, batches of 100"),
+            rows(ALTAIR_READ, "consume from one partition, batches of 1,000"),
         ]
         .concat(),
     )
 }
 
-fn secured_1k(span: Duration) -> Contest {
+fn secured_1k(duration: Duration) -> Benchmark {
     const ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
-    let row = |figure, unit, what| Row::new(figure, unit, what).of(ALTAIR_SECURED).against(ALTAIR);
-    Contest::new(
+    let row = |metric, unit, description| {
+        MetricRow::new(metric, unit, description).for_system(ALTAIR_SECURED).relative_to(ALTAIR)
+    };
+    Benchmark::new(
         "secured-1k",
         "records of 1 KiB with and without TLS, authentication and a quota",
         vec![
-            ours(FSYNC_ALL, 3, ARGS, Some(span)),
-            Side::new(ALTAIR_SECURED, FSYNC_ALL, move || secured::produce(ARGS, span)),
+            altair_system(FSYNC_ALL, 3, ARGS, Some(duration)),
+            TestedSystem::new(ALTAIR_SECURED, FSYNC_ALL, move || secured::measure_produce(ARGS, duration)),
         ],
         vec![
             row("mib", "MiB/s", "produce with TLS, authentication and a quota").at_least(0.75),
@@ -188,30 +208,30 @@ fn secured_1k(span: Duration) -> Contest {
     )
 }
 
-fn logins(span: Duration) -> Contest {
-    Contest::new(
+fn login_rate(duration: Duration) -> Benchmark {
+    Benchmark::new(
         "logins",
         "clients connect over TLS, authenticate with a cached password hash and disconnect, while \
              20,000 records/s are produced",
-        vec![Side::new(ALTAIR, FSYNC_ALL, move || secured::logins(span))],
+        vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || secured::measure_logins(duration))],
         vec![
-            Row::new("logins", "/s", "logins over new TLS connections, with a cached password hash")
+            MetricRow::new("logins", "/s", "logins over new TLS connections, with a cached password hash")
                 .at_least(1_000.0),
-            Row::new("p99_alone", "ms", "… p99 ack latency without logins"),
-            Row::new("p99_beside", "ms", "… p99 ack latency during logins"),
+            MetricRow::new("p99_alone", "ms", "… p99 ack latency without logins"),
+            MetricRow::new("p99_beside", "ms", "… p99 ack latency during logins"),
         ],
     )
 }
 
-fn kafka_1k() -> Contest {
-    let rate = |figure, what| Row::new(figure, "MiB/s", what).against(KAFKA);
-    Contest::new(
+fn kafka_1k() -> Benchmark {
+    let rate = |metric, description| MetricRow::new(metric, "MiB/s", description).relative_to(KAFKA);
+    Benchmark::new(
         "kafka-1k",
         "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
              acks=all",
         vec![
-            Side::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
-            Side::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
+            TestedSystem::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
+            TestedSystem::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
         ],
         vec![
             rate("written", "Kafka Java producer, 1 KiB records").at_least(5.0),
@@ -220,118 +240,135 @@ fn kafka_1k() -> Contest {
     )
 }
 
-fn consume_1k() -> Contest {
+fn consume_1k() -> Benchmark {
     let args = "consume --partitions 12 --rf 3 --record-size 1KiB --preload 256MiB";
-    let rate = Row::new("mib", "MiB/s", "consume from page cache, 1 KiB records, one consumer");
-    Contest::new(
+    let rate = MetricRow::new("mib", "MiB/s", "consume from page cache, 1 KiB records, one consumer");
+    Benchmark::new(
         "consume-1k",
         "one consumer reads 256 MiB of recently written 1 KiB records from start to end",
-        vec![ours("page cache", 3, args, None), Side::new(NATS, "page cache", || consume(1 << 10))],
-        vec![rate.against(NATS).at_least(2.0), Row::new("cpu", "CPU-s/GB", "… client and cluster")],
+        vec![
+            altair_system("page cache", 3, args, None),
+            TestedSystem::new(NATS, "page cache", || consume(1 << 10)),
+        ],
+        vec![rate.relative_to(NATS).at_least(2.0), MetricRow::new("cpu", "CPU-s/GB", "… client and cluster")],
     )
 }
 
-fn tail_1k(span: Duration) -> Contest {
+fn tail_1k(duration: Duration) -> Benchmark {
     let args = "e2e --partitions 12 --rf 3 --record-size 1KiB --rate 0 --warmup 8s";
-    let what = "one consumer tails the log during writes, 1 KiB records";
-    Contest::new(
+    let description = "one consumer tails the log during writes, 1 KiB records";
+    Benchmark::new(
         "tail-1k",
         "records of 1 KiB, produced at full speed while one consumer tails the log",
         vec![
-            ours(FSYNC_ALL, 3, args, Some(span)),
-            theirs(Sync::Default, Load { is_read: true, ..Load::default() }, span),
+            altair_system(FSYNC_ALL, 3, args, Some(duration)),
+            nats_system(
+                SyncPolicy::Default,
+                PublishLoad { with_consumer: true, ..PublishLoad::default() },
+                duration,
+            ),
         ],
-        vec![Row::new("arrived_mib", "MiB/s", what).against(NATS).at_least(2.0)],
+        vec![MetricRow::new("arrived_mib", "MiB/s", description).relative_to(NATS).at_least(2.0)],
     )
 }
 
-fn e2e_1k(span: Duration) -> Contest {
+fn e2e_1k(duration: Duration) -> Benchmark {
     let args = "e2e --partitions 12 --rf 3 --record-size 1KiB --rate 1000 --linger 0ms";
-    let time = |figure, what| Row::new(figure, "ms", what).against(NATS_SYNC).at_most(1.0);
-    Contest::new(
+    let latency_row =
+        |metric, description| MetricRow::new(metric, "ms", description).relative_to(NATS_SYNC).at_most(1.0);
+    Benchmark::new(
         "e2e-1k",
         "latency from producer to consumer at 1,000 records/s, records of 1 KiB",
         vec![
-            ours(FSYNC_ALL, 3, args, Some(span)),
-            theirs(Sync::Always, Load { is_read: true, rate: Some(1_000), ..Load::default() }, span),
+            altair_system(FSYNC_ALL, 3, args, Some(duration)),
+            nats_system(
+                SyncPolicy::Always,
+                PublishLoad { with_consumer: true, rate: Some(1_000), ..PublishLoad::default() },
+                duration,
+            ),
         ],
         vec![
-            time("p50", "end to end at 1,000 records/s, 1 KiB, p50"),
-            time("p99", "end to end at 1,000 records/s, 1 KiB, p99"),
+            latency_row("p50", "end to end at 1,000 records/s, 1 KiB, p50"),
+            latency_row("p99", "end to end at 1,000 records/s, 1 KiB, p99"),
         ],
     )
 }
 
-fn acks_leader(span: Duration) -> Contest {
-    let side =
-        |name, durability, acks| Side::new(name, durability, move || slow_links::acks(acks, span.as_secs()));
-    Contest::new(
+fn acks_leader(duration: Duration) -> Benchmark {
+    let system = |name, durability, acks| {
+        TestedSystem::new(name, durability, move || slow_links::acks(acks, duration.as_secs()))
+    };
+    Benchmark::new(
         "acks-leader",
         "single records of 1 KiB with 5 ms of delay on the links between brokers",
         vec![
-            side(ALTAIR, "fsync on the leader before the ack", "leader"),
-            side(ALTAIR_ALL, FSYNC_ALL, "all"),
+            system(ALTAIR, "fsync on the leader before the ack", "leader"),
+            system(ALTAIR_ACKS_ALL, FSYNC_ALL, "all"),
         ],
         vec![
-            Row::new("p50", "ms", "acks=leader, links with 5 ms of delay, p50")
-                .against(ALTAIR_ALL)
+            MetricRow::new("p50", "ms", "acks=leader, links with 5 ms of delay, p50")
+                .relative_to(ALTAIR_ACKS_ALL)
                 .at_most(0.6),
-            Row::new("p99", "ms", "… p99"),
+            MetricRow::new("p99", "ms", "… p99"),
         ],
     )
 }
 
-fn singles(span: Duration) -> [Contest; 3] {
-    let contest = |name, door, what, rate: Row| {
+fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
+    let benchmark = |name, protocol, description, rate: MetricRow| {
         let rows = vec![
             rate,
-            Row::new("p99", "ms", "… p99 response latency"),
-            Row::new("cpu", "µs", "… CPU time per record, client and cluster"),
-            Row::new("in_entry", "records", "… records per Raft entry"),
-            Row::new("in_sync", "records", "… records per fsync"),
+            MetricRow::new("p99", "ms", "… p99 response latency"),
+            MetricRow::new("cpu", "µs", "… CPU time per record, client and cluster"),
+            MetricRow::new("in_entry", "records", "… records per Raft entry"),
+            MetricRow::new("in_sync", "records", "… records per fsync"),
         ];
-        Contest::new(
+        Benchmark::new(
             name,
-            what,
-            vec![Side::new(ALTAIR, FSYNC_ALL, move || single::measure(door, span))],
+            description,
+            vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || single::measure(protocol, duration))],
             rows,
         )
     };
-    let rate = |what| Row::new("records", "/s", what);
+    let rate = |description| MetricRow::new("records", "/s", description);
     [
-        contest(
+        benchmark(
             "http-single",
-            Door::Http,
+            Protocol::Http,
             "unbatched records over HTTP, on many connections",
             rate("single records of 100 B, 64 connections to one broker's HTTP port").at_least(15_000.0),
         ),
-        contest(
+        benchmark(
             "grpc-single",
-            Door::Grpc,
+            Protocol::Grpc,
             "unbatched records over gRPC, sent to the leader of one partition",
             rate("single records of 100 B, 64 gRPC connections to one partition"),
         ),
-        contest(
+        benchmark(
             "kafka-single",
-            Door::Kafka,
+            Protocol::Kafka,
             "unbatched records over the Kafka protocol, sent to the leader of one partition",
             rate("single records of 100 B, 64 Kafka protocol connections to one partition"),
         ),
     ]
 }
 
-fn keep_alive(span: Duration) -> Contest {
-    let silent =
-        |name, every_ms| Side::new(name, "idle connections", move || keep_alive::silence(every_ms, span));
-    let default = client::ClientConfig::default().keep_alive_ms;
-    let what = "broker CPU with 300 idle clients at the default keep-alive interval";
-    Contest::new(
+fn keep_alive(duration: Duration) -> Benchmark {
+    let idle_system = |name, interval_ms| {
+        TestedSystem::new(name, "idle connections", move || {
+            keep_alive::measure_idle_cpu(interval_ms, duration)
+        })
+    };
+    let default_interval_ms = client::ClientConfig::default().keep_alive_ms;
+    let description = "broker CPU with 300 idle clients at the default keep-alive interval";
+    Benchmark::new(
         "keep-alive",
         "300 idle clients that send keep-alive probes to one broker",
-        vec![silent(ALTAIR, default), silent(ALTAIR_UNPROBED, 600_000)],
+        vec![idle_system(ALTAIR, default_interval_ms), idle_system(ALTAIR_NO_KEEP_ALIVE, 600_000)],
         vec![
-            Row::new("cpu", "% of a core", what),
-            Row::new("cpu", "% of a core", "… without keep-alive probes").of(ALTAIR_UNPROBED),
+            MetricRow::new("cpu", "% of a core", description),
+            MetricRow::new("cpu", "% of a core", "… without keep-alive probes")
+                .for_system(ALTAIR_NO_KEEP_ALIVE),
         ],
     )
 }

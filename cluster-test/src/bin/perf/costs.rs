@@ -14,28 +14,28 @@ use cluster_test::harness::{TestCluster, run};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::altair::bench_at;
-use super::contest::{Contest, Figures, Row};
-use super::secured::Secured;
-use super::single::{Door, Target};
+use super::altair::bench_cluster;
+use super::contest::{Benchmark, Measurements, MetricRow};
+use super::secured::SecuredCluster;
+use super::single::{ProduceTarget, Protocol};
 use super::{kafka, queues};
 
 /// Number of stack samples per second and CPU.
-const RATE: u32 = 199;
+const SAMPLE_RATE_HZ: u32 = 199;
 /// Number of stack bytes recorded per sample.
-const STACK: u32 = 32 << 10;
+const STACK_DUMP_BYTES: u32 = 32 << 10;
 /// Warm-up time in seconds. Until the write-ahead log reuses its files, creating them takes extra time.
-const WARMUP: u64 = 8;
-const SPAN: u64 = 8;
+const WARMUP_SECS: u64 = 8;
+const MEASURE_SECS: u64 = 8;
 const RECORDS: u64 = 300_000;
 const GB: f64 = 1e9;
 const KIB: f64 = 1024.0;
 
 const CLIENT: &str = "client";
 const KERNEL: &str = "kernel";
-const REST: &str = "rest";
+const OTHER: &str = "rest";
 /// The components of a broker, each with the symbol prefixes of its functions.
-const PARTS: [(&str, &[&str]); 10] = [
+const COMPONENT_PREFIXES: [(&str, &[&str]); 10] = [
     ("tls", &["rustls::", "aws_lc_"]),
     ("doors", &["http_server::", "grpc_server::", "kafka_server::", "hyper", "h2::", "tonic::"]),
     ("queues", &["api::queues::task", "api::queues::deliver", "api::queues::steps", "engine::queue::"]),
@@ -47,7 +47,7 @@ const PARTS: [(&str, &[&str]); 10] = [
     ("read", &["engine::partition::read::", "partition_log::"]),
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
-const WHAT: [(&str, &str); 13] = [
+const COMPONENT_LABELS: [(&str, &str); 13] = [
     (CLIENT, "clients and all other processes"),
     ("tls", "encryption, handshakes, hashes"),
     ("doors", "gRPC, HTTP and Kafka protocol frontends"),
@@ -59,142 +59,163 @@ const WHAT: [(&str, &str); 13] = [
     ("log", "write-ahead log"),
     ("apply", "appending records to segments"),
     ("read", "reading records from segments and cache"),
-    (REST, "other broker code"),
+    (OTHER, "other broker code"),
     (KERNEL, "kernel background work, such as page writeback"),
 ];
 
-pub(super) fn contests() -> Vec<Contest> {
+pub(super) fn benchmarks() -> Vec<Benchmark> {
     let mut all = vec![
-        contest("sdk-write", "1 KiB records written by the SDK", "CPU-s/GB", sdk_write),
-        contest(
+        cpu_benchmark("sdk-write", "1 KiB records written by the SDK", "CPU-s/GB", sdk_write),
+        cpu_benchmark(
             "secured-write",
             "1 KiB records written by the SDK with TLS, authentication and a quota",
             "CPU-s/GB",
             secured_write,
         ),
-        contest("sdk-read", "1 KiB records read by the SDK", "CPU-s/GB", sdk_read),
-        contest("http", "unbatched records over HTTP", "µs/record", http),
-        contest("logins", "password logins over new TLS connections", "µs/login", logins),
-        contest("queue", "records acknowledged individually by 50 queue workers", "µs/record", queue),
-        contest("push", "records delivered to a webhook endpoint", "µs/record", push),
+        cpu_benchmark("sdk-read", "1 KiB records read by the SDK", "CPU-s/GB", sdk_read),
+        cpu_benchmark("http", "unbatched records over HTTP", "µs/record", http_write),
+        cpu_benchmark("logins", "password logins over new TLS connections", "µs/login", logins),
+        cpu_benchmark(
+            "queue",
+            "records acknowledged individually by 50 queue workers",
+            "µs/record",
+            queue_consume,
+        ),
+        cpu_benchmark("push", "records delivered to a webhook endpoint", "µs/record", webhook_delivery),
     ];
-    if kafka::is_there() {
+    if kafka::is_available() {
         all.extend([
-            contest(
+            cpu_benchmark(
                 "kafka-write",
                 "1 KiB records written by the Kafka Java producer",
                 "CPU-s/GB",
                 kafka_write,
             ),
-            contest("kafka-read", "1 KiB records read by the Kafka Java consumer", "CPU-s/GB", kafka_read),
+            cpu_benchmark(
+                "kafka-read",
+                "1 KiB records read by the Kafka Java consumer",
+                "CPU-s/GB",
+                kafka_read,
+            ),
         ]);
     }
     all
 }
 
-fn contest<F: Future<Output = Result<Figures>> + 'static>(
+fn cpu_benchmark<F: Future<Output = Result<Measurements>> + 'static>(
     name: &'static str,
-    what: &'static str,
+    description: &'static str,
     unit: &'static str,
-    work: fn() -> F,
-) -> Contest {
-    let rows = WHAT.map(|(part, about)| Row::new(part, unit, about));
-    Contest::alone(name, what, (1, work), rows.into())
+    measure: fn() -> F,
+) -> Benchmark {
+    let rows = COMPONENT_LABELS.map(|(component, label)| MetricRow::new(component, unit, label));
+    Benchmark::altair_only(name, description, (1, measure), rows.into())
 }
 
-async fn sdk_write() -> Result<Figures> {
+async fn sdk_write() -> Result<Measurements> {
     let cluster = TestCluster::start(3).await?;
     let bootstrap = cluster.brokers.bootstrap();
-    cluster.topic(&cluster.client().await?, "speed", 12, 3).await?;
+    cluster.create_topic(&cluster.client().await?, "speed", 12, 3).await?;
     let args = ["produce", "--topic", "speed", "--warmup", "0s"];
-    bench_at(&bootstrap, &args, Some(WARMUP)).await?;
-    let (told, spent) = watched(bench_at(&bootstrap, &args, Some(SPAN))).await?;
-    Ok(each(&spent, told.get("records").context("records")? * SPAN as f64 * KIB / GB))
+    bench_cluster(&bootstrap, &args, Some(WARMUP_SECS)).await?;
+    let (report, cpu_time) = profile(bench_cluster(&bootstrap, &args, Some(MEASURE_SECS))).await?;
+    Ok(per_unit(&cpu_time, report.get("records").context("records")? * MEASURE_SECS as f64 * KIB / GB))
 }
 
-async fn secured_write() -> Result<Figures> {
-    let secured = Secured::start().await?;
+async fn secured_write() -> Result<Measurements> {
+    let secured = SecuredCluster::start().await?;
     secured.set_quota().await?;
-    secured.topic("speed", 12).await?;
+    secured.create_topic("speed", 12).await?;
     let args = ["produce", "--topic", "speed", "--warmup", "0s"];
-    secured.produce(&args, Duration::from_secs(WARMUP)).await?;
-    let (told, spent) = watched(secured.produce(&args, Duration::from_secs(SPAN))).await?;
-    Ok(each(&spent, told.get("records").context("records")? * SPAN as f64 * KIB / GB))
+    secured.produce(&args, Duration::from_secs(WARMUP_SECS)).await?;
+    let (report, cpu_time) = profile(secured.produce(&args, Duration::from_secs(MEASURE_SECS))).await?;
+    Ok(per_unit(&cpu_time, report.get("records").context("records")? * MEASURE_SECS as f64 * KIB / GB))
 }
 
-async fn sdk_read() -> Result<Figures> {
+async fn sdk_read() -> Result<Measurements> {
     let cluster = TestCluster::start(3).await?;
     let (bootstrap, client) = (cluster.brokers.bootstrap(), cluster.client().await?);
-    cluster.topic(&client, "orders", 12, 3).await?;
+    cluster.create_topic(&client, "orders", 12, 3).await?;
     let record = |_| client::ProducerRecord::new("orders", vec![b'x'; 1 << 10]);
-    queues::write(&client, 4 * RECORDS, record).await?;
-    let (_, spent) = watched(bench_at(&bootstrap, &["consume", "--topic", "orders"], None)).await?;
-    Ok(each(&spent, 4.0 * RECORDS as f64 * KIB / GB))
+    queues::produce_records(&client, 4 * RECORDS, record).await?;
+    let (_, cpu_time) = profile(bench_cluster(&bootstrap, &["consume", "--topic", "orders"], None)).await?;
+    Ok(per_unit(&cpu_time, 4.0 * RECORDS as f64 * KIB / GB))
 }
 
-async fn kafka_write() -> Result<Figures> {
-    let cluster = written_by_kafka(RECORDS).await?;
-    let ((), spent) = watched(kafka::write(&cluster, 3 * RECORDS)).await?;
-    Ok(each(&spent, 3.0 * RECORDS as f64 * KIB / GB))
+async fn kafka_write() -> Result<Measurements> {
+    let cluster = preloaded_kafka_cluster(RECORDS).await?;
+    let ((), cpu_time) = profile(kafka::write(&cluster, 3 * RECORDS)).await?;
+    Ok(per_unit(&cpu_time, 3.0 * RECORDS as f64 * KIB / GB))
 }
 
-async fn kafka_read() -> Result<Figures> {
-    let cluster = written_by_kafka(3 * RECORDS).await?;
-    let ((), spent) = watched(kafka::read(&cluster, 3 * RECORDS)).await?;
-    Ok(each(&spent, 3.0 * RECORDS as f64 * KIB / GB))
+async fn kafka_read() -> Result<Measurements> {
+    let cluster = preloaded_kafka_cluster(3 * RECORDS).await?;
+    let ((), cpu_time) = profile(kafka::read(&cluster, 3 * RECORDS)).await?;
+    Ok(per_unit(&cpu_time, 3.0 * RECORDS as f64 * KIB / GB))
 }
 
-async fn written_by_kafka(records: u64) -> Result<TestCluster> {
+async fn preloaded_kafka_cluster(records: u64) -> Result<TestCluster> {
     let cluster = TestCluster::start_with_kafka(3).await?;
-    cluster.topic(&cluster.client().await?, "speed", 6, 3).await?;
+    cluster.create_topic(&cluster.client().await?, "speed", 6, 3).await?;
     kafka::write(&cluster, records).await?;
     Ok(cluster)
 }
 
-async fn http() -> Result<Figures> {
-    let target = Target::start(Door::Http).await?;
-    target.write(Duration::from_secs(SPAN)).await?;
-    let (times, spent) = watched(target.write(Duration::from_secs(SPAN))).await?;
-    Ok(each(&spent, times.len() as f64 / 1e6))
+async fn http_write() -> Result<Measurements> {
+    let target = ProduceTarget::start(Protocol::Http).await?;
+    target.write(Duration::from_secs(MEASURE_SECS)).await?;
+    let (latencies, cpu_time) = profile(target.write(Duration::from_secs(MEASURE_SECS))).await?;
+    Ok(per_unit(&cpu_time, latencies.len() as f64 / 1e6))
 }
 
-async fn logins() -> Result<Figures> {
-    let secured = Secured::start().await?;
-    let span = async {
-        tokio::time::sleep(Duration::from_secs(SPAN)).await;
+async fn logins() -> Result<Measurements> {
+    let secured = SecuredCluster::start().await?;
+    let wait = async {
+        tokio::time::sleep(Duration::from_secs(MEASURE_SECS)).await;
         Ok(())
     };
-    let ((count, ()), spent) = watched(secured.logins_during(span)).await?;
-    Ok(each(&spent, count / 1e6))
+    let ((count, ()), cpu_time) = profile(secured.logins_during(wait)).await?;
+    Ok(per_unit(&cpu_time, count / 1e6))
 }
 
-async fn queue() -> Result<Figures> {
-    let (_cluster, client) = queues::orders().await?;
+async fn queue_consume() -> Result<Measurements> {
+    let (_cluster, client) = queues::start_cluster().await?;
     client.queues().create_queue(client::admin::NewQueue::new("work").topic("orders")).await?;
-    queues::write(&client, RECORDS, queues::order).await?;
-    let ((), spent) = watched(queues::end_all(&client, "work", RECORDS, 50)).await?;
-    Ok(each(&spent, RECORDS as f64 / 1e6))
+    queues::produce_records(&client, RECORDS, queues::order_record).await?;
+    let ((), cpu_time) = profile(queues::ack_individually(&client, "work", RECORDS, 50)).await?;
+    Ok(per_unit(&cpu_time, RECORDS as f64 / 1e6))
 }
 
-async fn push() -> Result<Figures> {
-    let (_cluster, client) = queues::orders().await?;
-    queues::write(&client, RECORDS / 6, queues::order).await?;
-    let ((), spent) = watched(queues::push_all(&client, RECORDS / 6)).await?;
-    Ok(each(&spent, (RECORDS / 6) as f64 / 1e6))
+async fn webhook_delivery() -> Result<Measurements> {
+    let (_cluster, client) = queues::start_cluster().await?;
+    queues::produce_records(&client, RECORDS / 6, queues::order_record).await?;
+    let ((), cpu_time) = profile(queues::deliver_to_webhook(&client, RECORDS / 6)).await?;
+    Ok(per_unit(&cpu_time, (RECORDS / 6) as f64 / 1e6))
 }
 
 /// Divides the CPU time of each component by the number of `units` of work.
-fn each(spent: &Figures, units: f64) -> Figures {
-    WHAT.iter().map(|(part, _)| (*part, spent.get(part).unwrap_or(&0.0) / units)).collect()
+fn per_unit(cpu_time: &Measurements, units: f64) -> Measurements {
+    COMPONENT_LABELS
+        .iter()
+        .map(|(component, _)| (*component, cpu_time.get(component).unwrap_or(&0.0) / units))
+        .collect()
 }
 
 /// Runs `workload` under `perf record`. Returns its result and the CPU seconds that each component used.
-async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures)> {
+async fn profile<T>(workload: impl Future<Output = Result<T>>) -> Result<(T, Measurements)> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("looks");
-    let stack = format!("dwarf,{STACK}");
-    let mut recorder = Command::new("perf")
-        .args(["record", "--all-cpus", "--freq", &RATE.to_string(), "--call-graph", &stack, "--output"])
+    let stack = format!("dwarf,{STACK_DUMP_BYTES}");
+    let mut perf = Command::new("perf")
+        .args([
+            "record",
+            "--all-cpus",
+            "--freq",
+            &SAMPLE_RATE_HZ.to_string(),
+            "--call-graph",
+            &stack,
+            "--output",
+        ])
         .arg(&data)
         // `perf` starts this command once it is recording, and exits when the command's stdin is closed.
         .args(["--mmap-pages", "8M", "--", "sh", "-c", "echo; read line"])
@@ -204,45 +225,48 @@ async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures
         .spawn()
         .context("failed to start perf; install it with apt-get install linux-perf")?;
     let mut output = pipe::Receiver::from_owned_fd(
-        recorder.stdout.take().context("failed to capture the stdout of perf")?.into(),
+        perf.stdout.take().context("failed to capture the stdout of perf")?.into(),
     )?;
-    let done = if output.read_u8().await.is_ok() { Some(work.await) } else { None };
-    let own = i32::try_from(recorder.id())?;
-    let said = tokio::task::spawn_blocking(move || recorder.wait_with_output()).await??.stderr;
-    let said = String::from_utf8_lossy(&said);
-    let done = done
-        .filter(|_| !said.contains(" lost "))
-        .with_context(|| format!("perf failed to start recording or lost samples: {said}"))?;
-    let looks = looks(&data, own).await?;
-    Ok((done?, looks))
+    let result = if output.read_u8().await.is_ok() { Some(workload.await) } else { None };
+    let perf_pid = i32::try_from(perf.id())?;
+    let stderr = tokio::task::spawn_blocking(move || perf.wait_with_output()).await??.stderr;
+    let stderr = String::from_utf8_lossy(&stderr);
+    let result = result
+        .filter(|_| !stderr.contains(" lost "))
+        .with_context(|| format!("perf failed to start recording or lost samples: {stderr}"))?;
+    let cpu_time = cpu_time_by_component(&data, perf_pid).await?;
+    Ok((result?, cpu_time))
 }
 
-async fn looks(data: &Path, recorder: i32) -> Result<Figures> {
+async fn cpu_time_by_component(data: &Path, perf_pid: i32) -> Result<Measurements> {
     let args = ["script", "--no-inline", "--fields", "comm,pid,ip,sym", "--input"];
     let args = args.map(|arg| arg.as_ref()).into_iter().chain([data.as_os_str()]);
     let output = run("perf".into(), args, None).await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut counts: BTreeMap<&'static str, u32> = BTreeMap::new();
-    for look in String::from_utf8_lossy(&output.stdout).split("\n\n") {
-        if let Some(part) = part(look, recorder) {
-            *counts.entry(part).or_default() += 1;
+    for sample in String::from_utf8_lossy(&output.stdout).split("\n\n") {
+        if let Some(component) = attribute_sample(sample, perf_pid) {
+            *counts.entry(component).or_default() += 1;
         }
     }
     ensure!(!counts.is_empty(), "perf recorded no samples; it must run as root");
-    Ok(counts.into_iter().map(|(part, count)| (part, f64::from(count) / f64::from(RATE))).collect())
+    Ok(counts
+        .into_iter()
+        .map(|(component, count)| (component, f64::from(count) / f64::from(SAMPLE_RATE_HZ)))
+        .collect())
 }
 
 /// Returns the component that a stack sample is attributed to, or `None` if the CPU was idle or running
 /// `perf` itself. A sample consists of a line with the thread name and process ID, followed by one line per
 /// stack frame, innermost first.
-fn part(look: &str, recorder: i32) -> Option<&'static str> {
-    let mut lines = look.trim_start_matches('\n').lines();
-    let (thread, process) = lines.next()?.trim().rsplit_once(char::is_whitespace)?;
-    let (thread, process) = (thread.trim(), process.parse::<i32>().ok()?);
-    if process == recorder {
+fn attribute_sample(sample: &str, perf_pid: i32) -> Option<&'static str> {
+    let mut lines = sample.trim_start_matches('\n').lines();
+    let (thread, pid) = lines.next()?.trim().rsplit_once(char::is_whitespace)?;
+    let (thread, pid) = (thread.trim(), pid.parse::<i32>().ok()?);
+    if pid == perf_pid {
         return None;
     }
-    if process <= 0 && thread.starts_with("swapper") {
+    if pid <= 0 && thread.starts_with("swapper") {
         // An otherwise idle CPU still handles interrupts.
         let mut names = lines.filter_map(|line| line.trim().split_once(' '));
         return names
@@ -254,11 +278,11 @@ fn part(look: &str, recorder: i32) -> Option<&'static str> {
         return Some(if is_kernel { KERNEL } else { CLIENT });
     }
     let functions = lines.filter_map(|line| line.trim().split_once(' '));
-    let mut parts = functions.filter_map(|(_, name)| {
+    let mut components = functions.filter_map(|(_, name)| {
         let name = name.trim_start_matches(['<', '&']);
-        PARTS.iter().find(|(_, begins)| begins.iter().any(|begin| name.starts_with(begin)))
+        COMPONENT_PREFIXES.iter().find(|(_, prefixes)| prefixes.iter().any(|prefix| name.starts_with(prefix)))
     });
-    Some(parts.next().map_or(REST, |(part, _)| part))
+    Some(components.next().map_or(OTHER, |(component, _)| component))
 }
 
 #[cfg(test)]
@@ -266,17 +290,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_innermost_function_of_a_part_says_whose_time_it_is() {
-        let of = |look: &str| part(look, 9);
+    fn sample_is_attributed_to_the_innermost_known_component() {
+        let component_of = |sample: &str| attribute_sample(sample, 9);
         let write = "\taltair 12 \n\t ffffffff81 do_writev\n\t 29f <disk::os::OsFile as disk::DiskFile>::write_at\n\t 29e raft_store::wal::writer::WalWriter::step";
-        assert_eq!(of(write), Some("log"));
+        assert_eq!(component_of(write), Some("log"));
         let apply = "altair 12 \n\t 1 <engine::partition::state_machine::PartitionMachine as Apply>::apply\n\t 2 engine::raft::worker";
-        assert_eq!(of(apply), Some("apply"));
-        assert_eq!(of("altair 12 \n\t 1 tokio::runtime::park"), Some(REST));
-        assert_eq!(of("altair-cli 13 \n\t 1 engine::raft"), Some(CLIENT));
-        assert_eq!(of("kworker/1:1 14 \n\t ffffffff81 writeback"), Some(KERNEL));
-        assert_eq!(of("swapper 0 \n\t ffffffff81 idle"), None);
-        assert_eq!(of("swapper 0 \n\t ffffffff81 handle_softirqs\n\t ffffffff82 idle"), Some(KERNEL));
-        assert_eq!(of("perf 9 \n\t 1 record"), None);
+        assert_eq!(component_of(apply), Some("apply"));
+        assert_eq!(component_of("altair 12 \n\t 1 tokio::runtime::park"), Some(OTHER));
+        assert_eq!(component_of("altair-cli 13 \n\t 1 engine::raft"), Some(CLIENT));
+        assert_eq!(component_of("kworker/1:1 14 \n\t ffffffff81 writeback"), Some(KERNEL));
+        assert_eq!(component_of("swapper 0 \n\t ffffffff81 idle"), None);
+        assert_eq!(
+            component_of("swapper 0 \n\t ffffffff81 handle_softirqs\n\t ffffffff82 idle"),
+            Some(KERNEL)
+        );
+        assert_eq!(component_of("perf 9 \n\t 1 record"), None);
     }
 }

@@ -7,39 +7,39 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair, run};
 
-use super::contest::Figures;
-use super::program;
+use super::contest::Measurements;
+use super::find_executable;
 
 /// Directory that holds Kafka and its tools, relative to the directory of the binaries.
-const FOLDER: &str = "../kafka";
+const KAFKA_DIR: &str = "../kafka";
 /// JVM options that enable the optimizing JIT compiler, as the `speed` script does.
 const JAVA_OPTIONS: &str = "JAVA_OPTIONS=-Xms1G -Xmx1G -XX:+UseG1GC";
 
 /// Returns whether Java and Maven, which are needed to run Kafka, are installed.
-pub(super) fn is_there() -> bool {
-    program("java").is_some() && program("mvn").is_some()
+pub(super) fn is_available() -> bool {
+    find_executable("java").is_some() && find_executable("mvn").is_some()
 }
 
 /// Measures the throughput of Kafka's producer and consumer against `system`, in MiB/s.
 ///
 /// # Errors
 /// Fails if the producer or the consumer fails.
-pub(super) async fn measure(side: &'static str) -> Result<Figures> {
+pub(super) async fn measure(system: &'static str) -> Result<Measurements> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/speed");
     let altair = altair();
-    let folder = altair.parent().context("the altair binary has no parent directory")?.join(FOLDER);
-    let args = [folder.into_os_string(), side.into(), altair.into_os_string()];
+    let kafka_dir = altair.parent().context("the altair binary has no parent directory")?.join(KAFKA_DIR);
+    let args = [kafka_dir.into_os_string(), system.into(), altair.into_os_string()];
     let output = run(script, args, None).await?;
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-    let mut figures = text.lines().map(|line| line.trim().parse::<f64>());
+    let mut values = text.lines().map(|line| line.trim().parse::<f64>());
     let mut next = || {
-        figures
+        values
             .next()
             .context("missing result in the output of Kafka's tools")?
             .context("invalid number in the output of Kafka's tools")
     };
-    Ok(Figures::from([("written", next()?), ("read", next()?)]))
+    Ok(Measurements::from([("written", next()?), ("read", next()?)]))
 }
 
 /// Writes the given number of 1 KiB records to the topic `speed` with Kafka's `ProducerPerformance` tool.
@@ -47,7 +47,7 @@ pub(super) async fn measure(side: &'static str) -> Result<Figures> {
 /// # Errors
 /// Fails if the tool fails.
 pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
-    tool(
+    kafka_tool(
         cluster,
         records,
         &["org.apache.kafka.tools.ProducerPerformance", "--record-size", "1024", "--throughput", "-1"],
@@ -60,21 +60,22 @@ pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
 /// # Errors
 /// Fails if the tool fails.
 pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
-    tool(cluster, records, &["org.apache.kafka.tools.ConsumerPerformance"]).await
+    kafka_tool(cluster, records, &["org.apache.kafka.tools.ConsumerPerformance"]).await
 }
 
-async fn tool(cluster: &TestCluster, records: u64, tool: &[&str]) -> Result<()> {
-    let folder = altair()
+async fn kafka_tool(cluster: &TestCluster, records: u64, kafka_tool: &[&str]) -> Result<()> {
+    let kafka_dir = altair()
         .parent()
         .context("the altair binary has no parent directory")?
-        .join(FOLDER)
+        .join(KAFKA_DIR)
         .join("oracle-speed");
     let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
-    let first = cluster.brokers.ids().next().context("the cluster has no brokers")?;
-    let (address, count) = (cluster.brokers.addresses(first)?.kafka.to_string(), records.to_string());
-    let common = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
-    let mut args = vec![JAVA_OPTIONS.into(), oracle.into_os_string(), folder.into_os_string(), "run".into()];
-    args.extend(tool.iter().chain(&common).map(OsString::from));
+    let first_broker = cluster.brokers.ids().next().context("the cluster has no brokers")?;
+    let (address, count) = (cluster.brokers.addresses(first_broker)?.kafka.to_string(), records.to_string());
+    let common_args = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
+    let mut args =
+        vec![JAVA_OPTIONS.into(), oracle.into_os_string(), kafka_dir.into_os_string(), "run".into()];
+    args.extend(kafka_tool.iter().chain(&common_args).map(OsString::from));
     let output = run("env".into(), args, None).await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())

@@ -34,15 +34,15 @@ use anyhow::Result;
 use clap::Parser;
 
 use args::{Args, Suite};
-use contest::Plan;
+use contest::RunOptions;
 
 /// Exit code when a performance target was missed.
-const EXIT_MISSED: u8 = 1;
+const EXIT_TARGET_MISSED: u8 = 1;
 /// Exit code when the command line is invalid or this machine cannot run the benchmark.
 const EXIT_USAGE: u8 = 2;
 
 /// Looks up an executable in `PATH`.
-fn program(name: &str) -> Option<PathBuf> {
+fn find_executable(name: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
@@ -51,9 +51,9 @@ fn main() -> ExitCode {
     let args = Args::parse();
     match run(&args) {
         Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(EXIT_MISSED),
+        Ok(false) => ExitCode::from(EXIT_TARGET_MISSED),
         Err(error) => {
-            table::say(&format!("perf: {error:#}"));
+            table::print_progress(&format!("perf: {error:#}"));
             ExitCode::from(EXIT_USAGE)
         }
     }
@@ -61,21 +61,24 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<bool> {
     anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
-    let plan = Plan { runs: args.runs, span: Duration::from_secs(args.secs) };
-    let contests = contest::chosen(args.suite.contests(plan), &args.only)?;
+    let plan = RunOptions { runs: args.runs, duration: Duration::from_secs(args.secs) };
+    let benchmarks = contest::select_by_name(args.suite.benchmarks(plan), &args.only)?;
     if args.list {
-        contests.iter().for_each(|contest| table::print(&format!("{:<16} {}", contest.name, contest.what)));
+        benchmarks
+            .iter()
+            .for_each(|benchmark| table::print(&format!("{:<16} {}", benchmark.name, benchmark.description)));
         return Ok(true);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let mut results = Vec::new();
-    for contest in contests {
-        results.push(runtime.block_on(contest.run(plan))?);
+    for benchmark in benchmarks {
+        results.push(runtime.block_on(benchmark.run(plan))?);
     }
-    let told = if args.output == "json" { table::json(&results)? } else { table::markdown(&results) };
-    table::print(&told);
+    let output =
+        if args.output == "json" { table::format_json(&results)? } else { table::format_markdown(&results) };
+    table::print(&output);
     if let Some(path) = &args.plot {
         plot::draw(&results, path)?;
     }
-    Ok(results.iter().all(contest::Outcome::holds))
+    Ok(results.iter().all(contest::BenchmarkResult::meets_targets))
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow};
 use plotters::prelude::*;
 
-use super::contest::{ALTAIR, Outcome};
+use super::contest::{ALTAIR, BenchmarkResult};
 
-const SIZE: (u32, u32) = (860, 340);
+const IMAGE_SIZE: (u32, u32) = (860, 340);
 const FONT: &str = "sans-serif";
 
 /// One chart of the plot: its title, its unit, and the metric, label and colour of each line.
@@ -40,37 +40,37 @@ const PANELS: [Panel; 2] = [
 ///
 /// # Errors
 /// Fails if there are fewer than two data points or the file cannot be written.
-pub(super) fn draw(outcomes: &[Outcome], path: &Path) -> Result<()> {
-    let text = svg(outcomes).map_err(|error| anyhow!("failed to draw the plot: {error}"))?;
+pub(super) fn draw(results: &[BenchmarkResult], path: &Path) -> Result<()> {
+    let text = render_svg(results).map_err(|error| anyhow!("failed to draw the plot: {error}"))?;
     std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))
 }
 
-fn svg(outcomes: &[Outcome]) -> Result<String, Box<dyn std::error::Error>> {
+fn render_svg(results: &[BenchmarkResult]) -> Result<String, Box<dyn std::error::Error>> {
     let mut text = String::new();
     {
-        let area = SVGBackend::with_string(&mut text, SIZE).into_drawing_area();
+        let area = SVGBackend::with_string(&mut text, IMAGE_SIZE).into_drawing_area();
         area.fill(&WHITE)?;
-        for (panel, part) in PANELS.iter().zip(area.split_evenly((1, PANELS.len()))) {
+        for (panel, panel_area) in PANELS.iter().zip(area.split_evenly((1, PANELS.len()))) {
             let lines: Vec<_> = panel
                 .lines
                 .iter()
-                .map(|(figure, name, colour)| (points(outcomes, figure), *name, *colour))
+                .map(|(metric, name, colour)| (metric_points(results, metric), *name, *colour))
                 .collect();
-            let all = || lines.iter().flat_map(|(points, ..)| points.iter().copied());
-            if all().count() < 2 {
+            let all_points = || lines.iter().flat_map(|(points, ..)| points.iter().copied());
+            if all_points().count() < 2 {
                 return Err(
                     "the plot needs results for at least two partition counts; run the whole scale suite"
                         .into(),
                 );
             }
-            let (right, top) =
-                all().fold((1.0_f64, 1.0_f64), |(x, y), point| (x.max(point.0), y.max(point.1)));
-            let mut chart = ChartBuilder::on(&part)
+            let (max_x, max_y) =
+                all_points().fold((1.0_f64, 1.0_f64), |(x, y), point| (x.max(point.0), y.max(point.1)));
+            let mut chart = ChartBuilder::on(&panel_area)
                 .caption(panel.title, (FONT, 16))
                 .margin(10)
                 .x_label_area_size(34)
                 .y_label_area_size(46)
-                .build_cartesian_2d(0.0..right * 1.02, 0.0..top * 1.15)?;
+                .build_cartesian_2d(0.0..max_x * 1.02, 0.0..max_y * 1.15)?;
             chart
                 .configure_mesh()
                 .x_desc("partitions")
@@ -97,33 +97,38 @@ fn svg(outcomes: &[Outcome]) -> Result<String, Box<dyn std::error::Error>> {
 
 /// Returns the `(partition count, median)` points of a metric. The partition count is parsed from the
 /// benchmark name.
-fn points(outcomes: &[Outcome], figure: &str) -> Vec<(f64, f64)> {
-    let point = |outcome: &Outcome| {
-        let partitions = outcome.contest.strip_prefix("partitions-")?.parse().ok()?;
-        Some((partitions, outcome.median(ALTAIR, figure)?))
+fn metric_points(results: &[BenchmarkResult], metric: &str) -> Vec<(f64, f64)> {
+    let point = |result: &BenchmarkResult| {
+        let partitions = result.benchmark.strip_prefix("partitions-")?.parse().ok()?;
+        Some((partitions, result.median(ALTAIR, metric)?))
     };
-    outcomes.iter().filter_map(point).collect()
+    results.iter().filter_map(point).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::contest::Figures;
+    use super::super::contest::Measurements;
     use super::*;
 
-    fn outcome(contest: &'static str, cpu: f64) -> Outcome {
-        let figures = Figures::from([("idle_rss", 30.0), ("idle_cpu", cpu), ("trickle_cpu", 2.0 * cpu)]);
-        let runs = BTreeMap::from([(ALTAIR, vec![figures])]);
-        Outcome { contest, durability: BTreeMap::new(), runs, rows: Vec::new() }
+    fn sample_result(benchmark: &'static str, cpu: f64) -> BenchmarkResult {
+        let measurements =
+            Measurements::from([("idle_rss", 30.0), ("idle_cpu", cpu), ("trickle_cpu", 2.0 * cpu)]);
+        let runs = BTreeMap::from([(ALTAIR, vec![measurements])]);
+        BenchmarkResult { benchmark, durability: BTreeMap::new(), runs, rows: Vec::new() }
     }
 
     #[test]
-    fn a_point_for_each_number_of_partitions_is_drawn() {
-        let outcomes = [outcome("partitions-0", 1.0), outcome("partitions-1000", 4.0), outcome("other", 9.0)];
-        assert_eq!(points(&outcomes, "idle_cpu"), [(0.0, 1.0), (1_000.0, 4.0)]);
-        let text = svg(&outcomes).expect("two points are enough for a plot");
+    fn plot_has_one_point_per_partition_count() {
+        let results = [
+            sample_result("partitions-0", 1.0),
+            sample_result("partitions-1000", 4.0),
+            sample_result("other", 9.0),
+        ];
+        assert_eq!(metric_points(&results, "idle_cpu"), [(0.0, 1.0), (1_000.0, 4.0)]);
+        let text = render_svg(&results).expect("two points are enough for a plot");
         assert!(text.starts_with("<svg") && text.contains("CPU") && text.matches("<circle").count() >= 6);
-        assert!(svg(&outcomes[..1]).is_err());
+        assert!(render_svg(&results[..1]).is_err());
     }
 }

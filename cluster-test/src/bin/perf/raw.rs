@@ -10,37 +10,37 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use super::contest::Figures;
-use super::nats_load::WARMUP_UNDER_LOAD;
+use super::contest::Measurements;
+use super::nats_load::FULL_SPEED_WARMUP;
 
 /// Size of the ring file, which is zeroed in advance like the files of the write-ahead log.
-const FILE: u64 = 64 << 20;
+const RING_FILE_BYTES: u64 = 64 << 20;
 /// Size of a batch, and the number of batches that a producer has in flight.
-const BATCH: usize = 64 << 10;
-const IN_FLIGHT: usize = 16;
+const BATCH_BYTES: usize = 64 << 10;
+const BATCHES_IN_FLIGHT: usize = 16;
 /// Size of the segment file, which wraps around when it is full, and the number of bytes after which
 /// writeback is started.
-const SEGMENT: u64 = 1 << 30;
-const WRITTEN_BACK: u64 = 4 << 20;
+const SEGMENT_BYTES: u64 = 1 << 30;
+const WRITEBACK_BYTES: u64 = 4 << 20;
 const MIB: f64 = 1024.0 * 1024.0;
 
 /// Measures the number of synced 4 KiB writes per second.
 ///
 /// # Errors
 /// Fails on a disk I/O error.
-pub(super) async fn syncs(span: Duration) -> Result<Figures> {
+pub(super) async fn measure_sync_rate(duration: Duration) -> Result<Measurements> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
-        let mut log = Ring::open(dir.path(), 4096)?;
-        let begun = Instant::now();
+        let mut log = RingFile::open(dir.path(), 4096)?;
+        let started_at = Instant::now();
         let mut count = 0.0;
-        while begun.elapsed() < span {
+        while started_at.elapsed() < duration {
             log.append()?;
             count += 1.0;
         }
-        Ok(count / begun.elapsed().as_secs_f64())
+        Ok(count / started_at.elapsed().as_secs_f64())
     });
-    Ok(Figures::from([("records", rate.await??)]))
+    Ok(Measurements::from([("records", rate.await??)]))
 }
 
 /// Measures the throughput of the raw write path: all in-flight batches go to the log in one synced write,
@@ -49,51 +49,51 @@ pub(super) async fn syncs(span: Duration) -> Result<Figures> {
 ///
 /// # Errors
 /// Fails on a disk I/O error.
-pub(super) async fn pipeline(span: Duration) -> Result<Figures> {
+pub(super) async fn measure_write_path(duration: Duration) -> Result<Measurements> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
-        let mut log = Ring::open(dir.path(), BATCH * IN_FLIGHT)?;
+        let mut log = RingFile::open(dir.path(), BATCH_BYTES * BATCHES_IN_FLIGHT)?;
         let disk = OsDisk::new();
-        let created = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        let segment = disk.open(&dir.path().join("segment"), created)?;
-        let begun = Instant::now() + WARMUP_UNDER_LOAD;
-        let (mut total, mut end, mut sum) = (0_u64, 0_u64, 0_u32);
-        while begun.elapsed() < span {
+        let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+        let segment = disk.open(&dir.path().join("segment"), options)?;
+        let started_at = Instant::now() + FULL_SPEED_WARMUP;
+        let (mut total, mut end, mut checksum) = (0_u64, 0_u64, 0_u32);
+        while started_at.elapsed() < duration {
             log.append()?;
-            sum ^= crc32c::crc32c(log.bytes());
+            checksum ^= crc32c::crc32c(log.bytes());
             segment.write_at(log.bytes(), end)?;
             end += log.bytes().len() as u64;
-            if end.is_multiple_of(WRITTEN_BACK) {
-                segment.start_writeback(end - WRITTEN_BACK, WRITTEN_BACK)?;
+            if end.is_multiple_of(WRITEBACK_BYTES) {
+                segment.start_writeback(end - WRITEBACK_BYTES, WRITEBACK_BYTES)?;
             }
-            end %= SEGMENT;
-            if Instant::now() >= begun {
+            end %= SEGMENT_BYTES;
+            if Instant::now() >= started_at {
                 total += log.bytes().len() as u64;
             }
         }
-        std::hint::black_box(sum);
-        Ok(total as f64 / begun.elapsed().as_secs_f64() / MIB)
+        std::hint::black_box(checksum);
+        Ok(total as f64 / started_at.elapsed().as_secs_f64() / MIB)
     });
-    Ok(Figures::from([("mib", rate.await??)]))
+    Ok(Measurements::from([("mib", rate.await??)]))
 }
 
 /// A file that is written as a ring buffer, with direct I/O if possible.
-struct Ring {
+struct RingFile {
     file: std::sync::Arc<dyn disk::DiskFile>,
     buf: AlignedBuf,
-    at: u64,
+    position: u64,
 }
 
-impl Ring {
+impl RingFile {
     fn open(dir: &Path, len: usize) -> Result<Self> {
         let disk = OsDisk::new();
         let path = dir.join("ring");
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let file = disk.open(&path, options)?;
-        file.zero(0, FILE)?;
+        file.zero_range(0, RING_FILE_BYTES)?;
         file.sync_data()?;
         let file = disk.open(&path, OpenOptions { direct: true, ..options }).unwrap_or(file);
-        Ok(Self { file, buf: AlignedBuf::zeroed(len), at: 0 })
+        Ok(Self { file, buf: AlignedBuf::zeroed(len), position: 0 })
     }
 
     fn bytes(&self) -> &[u8] {
@@ -103,12 +103,12 @@ impl Ring {
     /// Writes the buffer at the current position and syncs the file.
     fn append(&mut self) -> Result<()> {
         let len = self.buf.as_slice().len() as u64;
-        if self.at + len > FILE {
-            self.at = 0;
+        if self.position + len > RING_FILE_BYTES {
+            self.position = 0;
         }
-        self.file.write_at(self.buf.as_slice(), self.at)?;
+        self.file.write_at(self.buf.as_slice(), self.position)?;
         self.file.sync_data()?;
-        self.at += len;
+        self.position += len;
         Ok(())
     }
 }
@@ -117,12 +117,12 @@ impl Ring {
 ///
 /// # Errors
 /// Fails on a network I/O error.
-pub(super) async fn loopback(span: Duration) -> Result<Figures> {
+pub(super) async fn measure_loopback(duration: Duration) -> Result<Measurements> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
     let address = listener.local_addr()?;
     let read = async {
         let (mut stream, _) = listener.accept().await?;
-        let (mut buf, mut total) = (vec![0; BATCH], 0_u64);
+        let (mut buf, mut total) = (vec![0; BATCH_BYTES], 0_u64);
         loop {
             match stream.read(&mut buf).await? {
                 0 => return Ok::<u64, anyhow::Error>(total),
@@ -132,14 +132,14 @@ pub(super) async fn loopback(span: Duration) -> Result<Figures> {
     };
     let write = async {
         let mut stream = TcpStream::connect(address).await?;
-        let buf = vec![7; BATCH];
-        let begun = Instant::now();
-        while begun.elapsed() < span {
+        let buf = vec![7; BATCH_BYTES];
+        let started_at = Instant::now();
+        while started_at.elapsed() < duration {
             stream.write_all(&buf).await?;
         }
         stream.shutdown().await.context("failed to close the connection")?;
-        Ok(begun.elapsed())
+        Ok(started_at.elapsed())
     };
-    let (total, took) = tokio::try_join!(read, write)?;
-    Ok(Figures::from([("mib", total as f64 / took.as_secs_f64() / MIB)]))
+    let (total, elapsed) = tokio::try_join!(read, write)?;
+    Ok(Measurements::from([("mib", total as f64 / elapsed.as_secs_f64() / MIB)]))
 }

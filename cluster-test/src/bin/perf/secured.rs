@@ -10,32 +10,32 @@ use client::{Client, ClientConfig, Login, Tls};
 use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
 use futures::future::try_join_all;
 
-use super::altair::bench_as;
-use super::contest::Figures;
+use super::altair::bench_with_options;
+use super::contest::Measurements;
 
 const USER: &str = "admin";
 const PASSWORD: &str = "not-a-secret-here";
 /// Produce rate in records per second, low enough to leave spare capacity on the machine.
-const RATE: &str = "20000";
-const LOGINS_AT_ONCE: usize = 16;
-const READY: Duration = Duration::from_secs(30);
+const PRODUCE_RATE: &str = "20000";
+const CONCURRENT_LOGINS: usize = 16;
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster with TLS and authentication enabled, and its certificate files.
-pub(super) struct Secured {
+pub(super) struct SecuredCluster {
     cluster: TestCluster,
     certificates: tempfile::TempDir,
     /// Shared by all logins so that the password is hashed only once. Hashing is client-side work, which in
     /// production runs on other machines.
-    user: Login,
+    credentials: Login,
 }
 
-impl Secured {
+impl SecuredCluster {
     pub(super) async fn start() -> Result<Self> {
         let certificates = tempfile::tempdir()?;
-        let folder = certificates.path().display().to_string();
-        let made = run(altair(), ["certs", "create", "--out", &folder], None).await?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let file = |name| format!("{folder}/{name}");
+        let cert_dir = certificates.path().display().to_string();
+        let output = run(altair(), ["certs", "create", "--out", &cert_dir], None).await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let file = |name| format!("{cert_dir}/{name}");
         let settings = [
             ("tls.mode", "both"),
             ("tls.cert", &file("broker.crt")),
@@ -45,66 +45,76 @@ impl Secured {
             ("security.admin.password", PASSWORD),
         ];
         let cluster = TestCluster::start_with(3, &settings).await?;
-        let secured = Self { cluster, certificates, user: Login::password(USER, PASSWORD) };
-        eventually("the first successful login", READY, || async { secured.log_in().await.ok() }).await?;
+        let secured = Self { cluster, certificates, credentials: Login::password(USER, PASSWORD) };
+        eventually("the first successful login", READY_TIMEOUT, || async { secured.log_in().await.ok() })
+            .await?;
         Ok(secured)
     }
 
-    fn authority(&self) -> std::path::PathBuf {
+    fn ca_path(&self) -> std::path::PathBuf {
         self.certificates.path().join("ca.crt")
     }
 
     /// Returns the arguments and environment variables with which a CLI command authenticates.
-    fn login(&self) -> (Vec<String>, Vec<String>) {
-        let args = ["--user", USER, "--ca", &self.authority().display().to_string()].map(str::to_owned);
+    fn cli_auth_options(&self) -> (Vec<String>, Vec<String>) {
+        let args = ["--user", USER, "--ca", &self.ca_path().display().to_string()].map(str::to_owned);
         (args.into(), vec![format!("ALTAIR_PASSWORD={PASSWORD}")])
     }
 
     async fn log_in(&self) -> Result<Client> {
-        let tls = Tls::trusting(std::fs::read(self.authority())?);
+        let tls = Tls::trusting(std::fs::read(self.ca_path())?);
         let config = ClientConfig::new(self.cluster.brokers.bootstrap()).tls(tls);
-        Ok(Client::connect(config.login(self.user.clone())).await?)
+        Ok(Client::connect(config.login(self.credentials.clone())).await?)
     }
 
     /// Logs in repeatedly at full speed while `workload` runs. Returns the number of logins and the result of
     /// the workload.
-    pub(super) async fn logins_during<T>(&self, beside: impl Future<Output = Result<T>>) -> Result<(f64, T)> {
-        let (ends, count) = (AtomicBool::new(false), AtomicU64::new(0));
-        let one_after_the_other = (0..LOGINS_AT_ONCE).map(|_| async {
-            while !ends.load(Ordering::Relaxed) {
+    pub(super) async fn logins_during<T>(
+        &self,
+        workload: impl Future<Output = Result<T>>,
+    ) -> Result<(f64, T)> {
+        let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
+        let login_loops = (0..CONCURRENT_LOGINS).map(|_| async {
+            while !stop.load(Ordering::Relaxed) {
                 self.log_in().await?;
                 count.fetch_add(1, Ordering::Relaxed);
             }
             anyhow::Ok(())
         });
-        let beside = async {
-            let beside = beside.await;
-            ends.store(true, Ordering::Relaxed);
-            beside
+        let workload = async {
+            let result = workload.await;
+            stop.store(true, Ordering::Relaxed);
+            result
         };
-        let (beside, _) = tokio::try_join!(beside, try_join_all(one_after_the_other))?;
-        Ok((count.load(Ordering::Relaxed) as f64, beside))
+        let (result, _) = tokio::try_join!(workload, try_join_all(login_loops))?;
+        Ok((count.load(Ordering::Relaxed) as f64, result))
     }
 
     /// Sets a produce quota that is too high to be reached.
     pub(super) async fn set_quota(&self) -> Result<()> {
-        let (login, environment) = self.login();
+        let (auth_args, environment) = self.cli_auth_options();
         let address = self.cluster.brokers.bootstrap().join(",");
-        let mut quota = environment;
-        quota.extend([altair_cli().display().to_string(), "--addr".to_owned(), address]);
-        quota.extend(login);
-        quota.extend(["quota", "set", "--principal", USER, "--produce", "100GiB"].map(str::to_owned));
-        let set = run(Path::new("env").to_owned(), quota, None).await?;
-        ensure!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
+        let mut args = environment;
+        args.extend([altair_cli().display().to_string(), "--addr".to_owned(), address]);
+        args.extend(auth_args);
+        args.extend(["quota", "set", "--principal", USER, "--produce", "100GiB"].map(str::to_owned));
+        let output = run(Path::new("env").to_owned(), args, None).await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    pub(super) async fn topic(&self, name: &str, partitions: u32) -> Result<()> {
-        self.cluster.topic(&self.log_in().await?, name, partitions, 3).await
+    pub(super) async fn create_topic(&self, name: &str, partitions: u32) -> Result<()> {
+        self.cluster.create_topic(&self.log_in().await?, name, partitions, 3).await
     }
 
-    pub(super) async fn produce(&self, what: &[&str], span: Duration) -> Result<Figures> {
-        bench_as(self.login(), &self.cluster.brokers.bootstrap(), what, Some(span.as_secs())).await
+    pub(super) async fn produce(&self, bench_args: &[&str], duration: Duration) -> Result<Measurements> {
+        bench_with_options(
+            self.cli_auth_options(),
+            &self.cluster.brokers.bootstrap(),
+            bench_args,
+            Some(duration.as_secs()),
+        )
+        .await
     }
 }
 
@@ -112,26 +122,26 @@ impl Secured {
 ///
 /// # Errors
 /// Fails if the cluster does not start or the benchmark fails.
-pub(super) async fn produce(args: &'static str, span: Duration) -> Result<Figures> {
-    let secured = Secured::start().await?;
+pub(super) async fn measure_produce(args: &'static str, duration: Duration) -> Result<Measurements> {
+    let secured = SecuredCluster::start().await?;
     secured.set_quota().await?;
-    secured.produce(&args.split(' ').collect::<Vec<_>>(), span).await
+    secured.produce(&args.split(' ').collect::<Vec<_>>(), duration).await
 }
 
 /// Measures the maximum login rate while a producer is running, and the effect of logins on its ack latency.
 ///
 /// # Errors
 /// Fails if a login fails.
-pub(super) async fn logins(span: Duration) -> Result<Figures> {
-    let secured = Secured::start().await?;
-    let load = ["produce", "--rate", RATE];
-    let alone = secured.produce(&load, span).await?;
-    let begun = tokio::time::Instant::now();
-    let (count, beside) = secured.logins_during(secured.produce(&load, span)).await?;
-    let p99 = |figures: &Figures| figures.get("p99").copied().unwrap_or(f64::NAN);
-    Ok(Figures::from([
-        ("logins", count / begun.elapsed().as_secs_f64()),
-        ("p99_alone", p99(&alone)),
-        ("p99_beside", p99(&beside)),
+pub(super) async fn measure_logins(duration: Duration) -> Result<Measurements> {
+    let secured = SecuredCluster::start().await?;
+    let load = ["produce", "--rate", PRODUCE_RATE];
+    let baseline = secured.produce(&load, duration).await?;
+    let started_at = tokio::time::Instant::now();
+    let (count, during_logins) = secured.logins_during(secured.produce(&load, duration)).await?;
+    let p99 = |measurements: &Measurements| measurements.get("p99").copied().unwrap_or(f64::NAN);
+    Ok(Measurements::from([
+        ("logins", count / started_at.elapsed().as_secs_f64()),
+        ("p99_alone", p99(&baseline)),
+        ("p99_beside", p99(&during_logins)),
     ]))
 }

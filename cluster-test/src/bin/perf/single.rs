@@ -18,8 +18,8 @@ use wire::pb;
 use wire::pb::broker_client::BrokerClient;
 use wire::record::{Compression, RecordBatchBuilder};
 
-use super::contest::Figures;
-use super::scale::counted;
+use super::contest::Measurements;
+use super::scale::wal_counters;
 
 const CONNECTIONS: usize = 64;
 const REPLICAS: u32 = 3;
@@ -29,7 +29,7 @@ const VALUE: [u8; 100] = [b'x'; 100];
 
 /// The protocol over which records are produced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Door {
+pub(super) enum Protocol {
     /// One broker receives the records for 12 partitions and forwards them to the leaders.
     Http,
     /// The records are sent to the leader of a single partition. The same applies to `Kafka`.
@@ -38,9 +38,9 @@ pub(super) enum Door {
 }
 
 /// A three-broker cluster with the benchmark topic, and the listener to produce to.
-pub(super) struct Target {
+pub(super) struct ProduceTarget {
     cluster: TestCluster,
-    door: Door,
+    protocol: Protocol,
     address: SocketAddr,
 }
 
@@ -48,112 +48,121 @@ pub(super) struct Target {
 ///
 /// # Errors
 /// Fails if a record is rejected.
-pub(super) async fn measure(door: Door, span: Duration) -> Result<Figures> {
-    let target = Target::start(door).await?;
+pub(super) async fn measure(protocol: Protocol, duration: Duration) -> Result<Measurements> {
+    let target = ProduceTarget::start(protocol).await?;
     target.write(WARMUP).await?;
-    let spent = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
-    let ((entries, syncs), before) = (counted(&target.cluster).await?, spent()?);
-    let times = target.write(span).await?;
-    let (count, cost) = (times.len() as f64, spent()? - before);
-    let (copies, after) = (count * f64::from(REPLICAS), counted(&target.cluster).await?);
-    Ok(Figures::from([
-        ("records", count / span.as_secs_f64()),
-        ("p99", times.value_at_quantile(0.99) as f64 / 1e3),
-        ("cpu", cost / count * 1e6),
-        ("in_entry", copies / (after.0 - entries)),
-        ("in_sync", copies / (after.1 - syncs)),
+    let total_cpu = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
+    let ((entries, syncs), before) = (wal_counters(&target.cluster).await?, total_cpu()?);
+    let latencies = target.write(duration).await?;
+    let (count, cpu_used) = (latencies.len() as f64, total_cpu()? - before);
+    let (replicated_records, after) = (count * f64::from(REPLICAS), wal_counters(&target.cluster).await?);
+    Ok(Measurements::from([
+        ("records", count / duration.as_secs_f64()),
+        ("p99", latencies.value_at_quantile(0.99) as f64 / 1e3),
+        ("cpu", cpu_used / count * 1e6),
+        ("in_entry", replicated_records / (after.0 - entries)),
+        ("in_sync", replicated_records / (after.1 - syncs)),
     ]))
 }
 
-impl Target {
-    pub(super) async fn start(door: Door) -> Result<Self> {
+impl ProduceTarget {
+    pub(super) async fn start(protocol: Protocol) -> Result<Self> {
         let cluster = TestCluster::start_with_kafka(REPLICAS).await?;
         let client = cluster.client().await?;
-        cluster.topic(&client, TOPIC, if door == Door::Http { 12 } else { 1 }, REPLICAS).await?;
-        let addresses = cluster.brokers.addresses(cluster.leader(&client, TOPIC, 0, None).await?)?;
-        let address = match door {
-            Door::Http => addresses.http,
-            Door::Grpc => addresses.grpc,
-            Door::Kafka => addresses.kafka,
+        cluster
+            .create_topic(&client, TOPIC, if protocol == Protocol::Http { 12 } else { 1 }, REPLICAS)
+            .await?;
+        let addresses = cluster.brokers.addresses(cluster.wait_for_leader(&client, TOPIC, 0, None).await?)?;
+        let address = match protocol {
+            Protocol::Http => addresses.http,
+            Protocol::Grpc => addresses.grpc,
+            Protocol::Kafka => addresses.kafka,
         };
-        Ok(Self { cluster, door, address })
+        Ok(Self { cluster, protocol, address })
     }
 
     /// Writes on all connections for `duration`. Returns a histogram of the record latencies in microseconds.
-    pub(super) async fn write(&self, span: Duration) -> Result<Histogram<u64>> {
-        let until = Instant::now() + span;
+    pub(super) async fn write(&self, duration: Duration) -> Result<Histogram<u64>> {
+        let deadline = Instant::now() + duration;
         let writers =
-            (0..CONNECTIONS).map(|_| tokio::spawn(write_one_by_one(self.door, self.address, until)));
-        let mut times = Histogram::new(3)?;
-        for one in try_join_all(writers).await? {
-            times.add(one?)?;
+            (0..CONNECTIONS).map(|_| tokio::spawn(write_one_by_one(self.protocol, self.address, deadline)));
+        let mut latencies = Histogram::new(3)?;
+        for result in try_join_all(writers).await? {
+            latencies.add(result?)?;
         }
-        ensure!(!times.is_empty(), "no record was written");
-        Ok(times)
+        ensure!(!latencies.is_empty(), "no record was written");
+        Ok(latencies)
     }
 }
 
-async fn write_one_by_one(door: Door, address: SocketAddr, until: Instant) -> Result<Histogram<u64>> {
-    let (mut connection, mut times) = (Connection::open(door, address).await?, Histogram::new(3)?);
+async fn write_one_by_one(
+    protocol: Protocol,
+    address: SocketAddr,
+    deadline: Instant,
+) -> Result<Histogram<u64>> {
+    let (mut connection, mut latencies) = (Connection::open(protocol, address).await?, Histogram::new(3)?);
     loop {
-        let sent = Instant::now();
-        if sent >= until {
-            return Ok(times);
+        let sent_at = Instant::now();
+        if sent_at >= deadline {
+            return Ok(latencies);
         }
         connection.write().await?;
-        times.record(u64::try_from(sent.elapsed().as_micros())?)?;
+        latencies.record(u64::try_from(sent_at.elapsed().as_micros())?)?;
     }
 }
 
 /// Returns the length of the first response in a buffer, or `None` while it is incomplete. Fails if the
 /// response reports an error.
-type AnswerLength = fn(&[u8]) -> Result<Option<usize>>;
+type ResponseLengthFn = fn(&[u8]) -> Result<Option<usize>>;
 
 enum Connection {
     /// A raw TCP connection that sends the same pre-encoded request every time.
     Plain {
         stream: TcpStream,
         request: Bytes,
-        answer: BytesMut,
-        length: AnswerLength,
+        response: BytesMut,
+        response_length: ResponseLengthFn,
     },
     Grpc(BrokerClient<Channel>),
 }
 
 impl Connection {
-    async fn open(door: Door, address: SocketAddr) -> Result<Self> {
-        let (request, length): (_, AnswerLength) = match door {
-            Door::Http => (http_request(address), http_answer_length),
-            Door::Kafka => (kafka_request()?, kafka_answer_length),
-            Door::Grpc => return Ok(Self::Grpc(BrokerClient::connect(format!("http://{address}")).await?)),
+    async fn open(protocol: Protocol, address: SocketAddr) -> Result<Self> {
+        let (request, response_length): (_, ResponseLengthFn) = match protocol {
+            Protocol::Http => (http_request(address), http_response_length),
+            Protocol::Kafka => (kafka_request()?, kafka_response_length),
+            Protocol::Grpc => {
+                return Ok(Self::Grpc(BrokerClient::connect(format!("http://{address}")).await?));
+            }
         };
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self::Plain { stream, request, answer: BytesMut::with_capacity(4 << 10), length })
+        Ok(Self::Plain { stream, request, response: BytesMut::with_capacity(4 << 10), response_length })
     }
 
     /// Writes a record and waits until it is acknowledged.
     async fn write(&mut self) -> Result<()> {
         match self {
-            Self::Plain { stream, request, answer, length } => {
+            Self::Plain { stream, request, response, response_length } => {
                 stream.write_all(request).await?;
                 loop {
-                    if let Some(length) = length(answer)? {
-                        answer.advance(length);
+                    if let Some(length) = response_length(response)? {
+                        response.advance(length);
                         return Ok(());
                     }
-                    ensure!(stream.read_buf(answer).await? > 0, "the broker closed the connection");
+                    ensure!(stream.read_buf(response).await? > 0, "the broker closed the connection");
                 }
             }
             Self::Grpc(client) => {
                 let records =
                     vec![pb::Record { value: Some(Bytes::from_static(&VALUE)), ..Default::default() }];
-                let one = pb::PartitionProduce { topic: TOPIC.to_owned(), records, ..Default::default() };
-                let answer = client
-                    .produce(pb::ProduceRequest { partitions: vec![one], ..Default::default() })
+                let partition =
+                    pb::PartitionProduce { topic: TOPIC.to_owned(), records, ..Default::default() };
+                let response = client
+                    .produce(pb::ProduceRequest { partitions: vec![partition], ..Default::default() })
                     .await?;
                 let result =
-                    answer.into_inner().results.pop().context("the produce response contains no result")?;
+                    response.into_inner().results.pop().context("the produce response contains no result")?;
                 ensure!(result.error.is_none(), "{:?}", result.error);
                 Ok(())
             }
@@ -186,40 +195,40 @@ fn kafka_request() -> Result<Bytes> {
     Ok([&u32::try_from(request.len())?.to_be_bytes()[..], &request].concat().into())
 }
 
-fn kafka_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
+fn kafka_response_length(buffer: &[u8]) -> Result<Option<usize>> {
     /// Position of the error code, which follows the size, correlation ID, topic count, topic name, partition
     /// count and partition index.
-    const ERROR_AT: usize = 4 + 4 + 4 + 2 + TOPIC.len() + 4 + 4;
+    const ERROR_CODE_POSITION: usize = 4 + 4 + 4 + 2 + TOPIC.len() + 4 + 4;
     let Some(length) = buffer.first_chunk() else { return Ok(None) };
-    let Some(answer) = buffer.get(..4 + usize::try_from(u32::from_be_bytes(*length))?) else {
+    let Some(response) = buffer.get(..4 + usize::try_from(u32::from_be_bytes(*length))?) else {
         return Ok(None);
     };
-    let error = answer.get(ERROR_AT..ERROR_AT + 2);
+    let error = response.get(ERROR_CODE_POSITION..ERROR_CODE_POSITION + 2);
     ensure!(error == Some(&[0, 0]), "the Kafka listener responded with error code {error:?}");
-    Ok(Some(answer.len()))
+    Ok(Some(response.len()))
 }
 
-fn http_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
-    let Some(end) = buffer.windows(4).position(|part| part == b"\r\n\r\n") else { return Ok(None) };
+fn http_response_length(buffer: &[u8]) -> Result<Option<usize>> {
+    let Some(end) = buffer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let head = std::str::from_utf8(&buffer[..end])?;
     ensure!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(buffer));
     let length = head.lines().filter_map(|line| line.split_once(':'));
     let mut length = length.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
     let (_, length) = length.next().context("the response has no content-length header")?;
-    let whole = end + 4 + length.trim().parse::<usize>()?;
-    Ok((buffer.len() >= whole).then_some(whole))
+    let total_length = end + 4 + length.trim().parse::<usize>()?;
+    Ok((buffer.len() >= total_length).then_some(total_length))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::http_answer_length;
+    use super::http_response_length;
 
     #[test]
-    fn an_answer_ends_where_it_says() {
-        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}HTTP/1.1";
-        assert_eq!(http_answer_length(answer).unwrap(), Some(answer.len() - 8));
-        assert_eq!(http_answer_length(&answer[..30]).unwrap(), None);
-        assert_eq!(http_answer_length(&answer[..answer.len() - 9]).unwrap(), None);
-        assert!(http_answer_length(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").is_err());
+    fn http_response_length_follows_content_length() {
+        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}HTTP/1.1";
+        assert_eq!(http_response_length(response).unwrap(), Some(response.len() - 8));
+        assert_eq!(http_response_length(&response[..30]).unwrap(), None);
+        assert_eq!(http_response_length(&response[..response.len() - 9]).unwrap(), None);
+        assert!(http_response_length(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").is_err());
     }
 }

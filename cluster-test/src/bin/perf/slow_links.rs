@@ -5,29 +5,29 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::chaos::fabric::{End, Fabric, FabricKind, FabricSpec, LinkState, Shape};
+use cluster_test::chaos::fabric::{Fabric, FabricKind, FabricSpec, LinkEndpoint, LinkShaping, LinkState};
 use cluster_test::harness::altair;
 
-use super::altair::bench_at;
-use super::contest::Figures;
+use super::altair::bench_cluster;
+use super::contest::Measurements;
 
 const BROKERS: u32 = 3;
 /// One-way delay in milliseconds.
 const DELAY_MS: u32 = 5;
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Measures the ack latency of single records, with `acks` set to `leader` or `all`.
 ///
 /// # Errors
 /// Fails if the cluster does not start or the benchmark fails.
-pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Figures> {
+pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Measurements> {
     let dir = tempfile::tempdir()?;
     let spec = FabricSpec {
         brokers: BROKERS,
         dir: dir.path().to_owned(),
         binary: altair(),
         settings: BTreeMap::new(),
-        clocks: false,
+        adjustable_clocks: false,
         disk_bytes: None,
     };
     let mut fabric = Fabric::prepare(FabricKind::Proxy, &spec, 1).await?;
@@ -35,13 +35,15 @@ pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Figures> {
         fabric.start(id)?;
     }
     for id in 1..=BROKERS {
-        fabric.cluster.wait_ready(id, READY).await?;
+        fabric.cluster.wait_ready(id, READY_TIMEOUT).await?;
     }
-    let slow = LinkState::Shaped(Shape { delay_ms: DELAY_MS, ..Shape::default() });
+    let slow = LinkState::Shaped(LinkShaping { delay_ms: DELAY_MS, ..LinkShaping::default() });
     let pairs = (1..=BROKERS).flat_map(|from| (1..=BROKERS).map(move |to| (from, to)));
-    let links = pairs.filter(|(from, to)| from != to).map(|(from, to)| (End::Broker(from), End::Broker(to)));
+    let links = pairs
+        .filter(|(from, to)| from != to)
+        .map(|(from, to)| (LinkEndpoint::Broker(from), LinkEndpoint::Broker(to)));
     fabric.set_links(links, slow)?;
     let args =
         ["produce", "--acks", acks, "--rate", "200", "--linger", "0ms", "--partitions", "3", "--rf", "3"];
-    bench_at(&fabric.client(|_| true).bootstrap, &args, Some(seconds)).await
+    bench_cluster(&fabric.client_config(|_| true).bootstrap, &args, Some(seconds)).await
 }

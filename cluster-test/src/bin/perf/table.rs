@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::contest::{Bound, Outcome, Row};
+use super::contest::{BenchmarkResult, Bound, MetricRow};
 
 /// Prints a line of results to standard output.
 #[expect(clippy::print_stdout, reason = "the output of a command-line tool")]
@@ -13,59 +13,59 @@ pub(super) fn print(text: &str) {
 
 /// Prints a progress message to standard error.
 #[expect(clippy::print_stderr, reason = "the progress of a command-line tool")]
-pub(super) fn say(text: &str) {
+pub(super) fn print_progress(text: &str) {
     eprintln!("{text}");
 }
 
 /// Formats the results as a Markdown table for the documentation.
-pub(super) fn markdown(outcomes: &[Outcome]) -> String {
+pub(super) fn format_markdown(results: &[BenchmarkResult]) -> String {
     let mut lines = vec![
         "| benchmark | metric | measured | baseline | ratio | target | |".to_owned(),
         "|---|---|---|---|---|---|---|".to_owned(),
     ];
-    for outcome in outcomes {
-        lines.extend(outcome.rows.iter().map(|row| line(outcome, row)));
+    for result in results {
+        lines.extend(result.rows.iter().map(|row| format_row(result, row)));
     }
     lines.join("\n")
 }
 
-fn line(outcome: &Outcome, row: &Row) -> String {
-    let side = |name: &str| {
-        let median = outcome.figure(row, name).map_or_else(|| "?".to_owned(), number);
-        let durability = outcome.durability.get(name).copied().unwrap_or_default();
+fn format_row(result: &BenchmarkResult, row: &MetricRow) -> String {
+    let format_system = |name: &str| {
+        let median = result.aggregate(row, name).map_or_else(|| "?".to_owned(), format_number);
+        let durability = result.durability.get(name).copied().unwrap_or_default();
         format!("{median} {} ({name}, {durability})", row.unit)
     };
-    let against = row.against.map_or_else(|| "–".to_owned(), side);
-    let judged = outcome.judged(row);
-    let ratio = match row.against {
-        Some(_) => judged.map_or_else(|| "?".to_owned(), |ratio| format!("{ratio:.2}")),
+    let baseline = row.baseline.map_or_else(|| "–".to_owned(), format_system);
+    let checked_value = result.checked_value(row);
+    let ratio = match row.baseline {
+        Some(_) => checked_value.map_or_else(|| "?".to_owned(), |ratio| format!("{ratio:.2}")),
         None => "–".to_owned(),
     };
-    let verdict = match (row.asked, judged) {
+    let status = match (row.target, checked_value) {
         (None, _) => "",
-        (Some(bound), Some(value)) if bound.holds(value) => "ok",
+        (Some(bound), Some(value)) if bound.is_met_by(value) => "ok",
         _ => "missed",
     };
     format!(
-        "| {} | {} | {} | {against} | {ratio} | {} | {verdict} |",
-        outcome.contest,
-        row.what,
-        side(row.of),
-        row.asked.map_or_else(|| "–".to_owned(), asked)
+        "| {} | {} | {} | {baseline} | {ratio} | {} | {status} |",
+        result.benchmark,
+        row.description,
+        format_system(row.system),
+        row.target.map_or_else(|| "–".to_owned(), format_target)
     )
 }
 
-fn asked(bound: Bound) -> String {
+fn format_target(bound: Bound) -> String {
     match bound {
-        Bound::AtLeast(value) => format!("≥ {}", number(value)),
-        Bound::AtMost(value) => format!("≤ {}", number(value)),
+        Bound::AtLeast(value) => format!("≥ {}", format_number(value)),
+        Bound::AtMost(value) => format!("≤ {}", format_number(value)),
     }
 }
 
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
-        size if size >= 100.0 => format!("{value:.0}"),
-        size if size >= 10.0 => format!("{value:.1}"),
+        magnitude if magnitude >= 100.0 => format!("{value:.0}"),
+        magnitude if magnitude >= 10.0 => format!("{value:.1}"),
         _ => format!("{value:.2}"),
     }
 }
@@ -74,34 +74,34 @@ fn number(value: f64) -> String {
 ///
 /// # Errors
 /// Serialization cannot fail for these types.
-pub(super) fn json(outcomes: &[Outcome]) -> Result<String> {
-    let all: Vec<Value> = outcomes.iter().map(document).collect();
-    Ok(serde_json::to_string_pretty(&json!({ "contests": all }))?)
+pub(super) fn format_json(results: &[BenchmarkResult]) -> Result<String> {
+    let benchmarks: Vec<Value> = results.iter().map(result_to_json).collect();
+    Ok(serde_json::to_string_pretty(&json!({ "contests": benchmarks }))?)
 }
 
-fn document(outcome: &Outcome) -> Value {
-    let rows: Vec<Value> = outcome
+fn result_to_json(result: &BenchmarkResult) -> Value {
+    let rows: Vec<Value> = result
         .rows
         .iter()
         .map(|row| {
-            let (bound, least) = match row.asked {
+            let (bound, is_minimum) = match row.target {
                 None => (None, false),
                 Some(Bound::AtLeast(value)) => (Some(value), true),
                 Some(Bound::AtMost(value)) => (Some(value), false),
             };
             json!({
-                "what": row.what,
-                "figure": row.figure,
+                "what": row.description,
+                "figure": row.metric,
                 "unit": row.unit,
-                "of": row.of,
-                "against": row.against,
-                "median": outcome.median(row.of, row.figure),
-                "worst_counts": row.worst,
-                "judged": outcome.judged(row),
-                "at_least": bound.filter(|_| least),
-                "at_most": bound.filter(|_| !least),
+                "of": row.system,
+                "against": row.baseline,
+                "median": result.median(row.system, row.metric),
+                "worst_counts": row.use_worst,
+                "judged": result.checked_value(row),
+                "at_least": bound.filter(|_| is_minimum),
+                "at_most": bound.filter(|_| !is_minimum),
             })
         })
         .collect();
-    json!({ "contest": outcome.contest, "durability": outcome.durability, "runs": outcome.runs, "rows": rows })
+    json!({ "contest": result.benchmark, "durability": result.durability, "runs": result.runs, "rows": rows })
 }

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use cluster_test::sim::FaultKind;
-use disk::mutant::Description;
+use disk::mutant::MutantInfo;
 
 use super::mutants;
 
 /// Error message for a build without the `mutants` feature.
-pub(crate) const NO_MUTANTS: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
+pub(crate) const MUTANTS_DISABLED_MESSAGE: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
      cluster-test --features mutants --bin sim -- --mutants all";
 
 /// Runs complete clusters (real brokers and real clients) on simulated time, network and disks, with fault
@@ -30,13 +30,13 @@ pub(crate) const NO_MUTANTS: &str = "this build contains no mutants (deliberate 
 )]
 pub(crate) struct Args {
     /// Runs the seeds A to B-1, each in its own process.
-    #[arg(long, value_name = "A..B", value_parser = range)]
+    #[arg(long, value_name = "A..B", value_parser = parse_seed_range)]
     seeds: Option<Range<u64>>,
     /// Runs one seed and prints its event trace.
-    #[arg(long, value_name = "SEED", value_parser = seed, allow_negative_numbers = true)]
+    #[arg(long, value_name = "SEED", value_parser = parse_seed, allow_negative_numbers = true)]
     replay: Option<u64>,
     /// Runs each of the seeds A to B-1 in two processes and compares their traces.
-    #[arg(long, value_name = "A..B", value_parser = range)]
+    #[arg(long, value_name = "A..B", value_parser = parse_seed_range)]
     determinism: Option<Range<u64>>,
     /// Mutation testing: enables each named mutant (deliberate bug), or all of them, and runs seeds until one
     /// detects it. Requires the `mutants` feature.
@@ -49,19 +49,19 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
     /// Fault kinds to enable in every seed, in addition to the randomly selected ones.
-    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = kind)]
+    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = parse_fault_kind)]
     pub(crate) with: Vec<FaultKind>,
     /// Adds a queue workload to every seed. By default, only some seeds have one.
     #[arg(long)]
     pub(crate) queues: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
-    #[arg(long, value_name = "SEED", hide = true, value_parser = seed)]
+    #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
     one: Option<u64>,
     /// Duration of the fault injection phase, in simulated seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) secs: u64,
     /// Cluster sizes (number of brokers) that a seed can choose from.
-    #[arg(long, default_value = "3,5", value_delimiter = ',', value_parser = size)]
+    #[arg(long, default_value = "3,5", value_delimiter = ',', value_parser = parse_cluster_size)]
     pub(crate) nodes: Vec<u32>,
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=64))]
@@ -82,7 +82,7 @@ pub(crate) struct Args {
 #[derive(Debug)]
 pub(crate) enum Mode {
     /// Runs one seed in this process and prints its report for the parent process.
-    One(u64),
+    ChildProcess(u64),
     /// Runs one seed in this process and prints its trace for the user.
     Replay(u64),
     /// Runs each seed twice and compares the traces.
@@ -90,22 +90,23 @@ pub(crate) enum Mode {
     /// Runs each seed once.
     Sweep(Range<u64>),
     /// Runs seeds with each of these mutants enabled.
-    Mutants(Vec<&'static Description>),
+    Mutants(Vec<&'static MutantInfo>),
 }
 
 impl Args {
     /// Returns the selected mode. Fails unless exactly one mode was given.
     pub(crate) fn mode(&self) -> Result<Mode, String> {
         if let Some(seed) = self.one {
-            return Ok(Mode::One(seed));
+            return Ok(Mode::ChildProcess(seed));
         }
-        let bugged = !self.mutants.is_empty() || self.mutant.is_some();
-        if bugged && !cfg!(feature = "mutants") {
-            return Err(NO_MUTANTS.to_owned());
+        let uses_mutants = !self.mutants.is_empty() || self.mutant.is_some();
+        if uses_mutants && !cfg!(feature = "mutants") {
+            return Err(MUTANTS_DISABLED_MESSAGE.to_owned());
         }
-        let hunted = (!self.mutants.is_empty()).then(|| mutants::named(&self.mutants)).transpose()?;
+        let selected_mutants =
+            (!self.mutants.is_empty()).then(|| mutants::find_by_name(&self.mutants)).transpose()?;
         let modes = [
-            hunted.map(Mode::Mutants),
+            selected_mutants.map(Mode::Mutants),
             self.seeds.clone().map(Mode::Sweep),
             self.replay.map(Mode::Replay),
             self.determinism.clone().map(Mode::Determinism),
@@ -121,26 +122,26 @@ impl Args {
     }
 
     /// Formats the cluster sizes as the value of `--nodes`.
-    pub(crate) fn nodes_text(&self) -> String {
+    pub(crate) fn format_nodes(&self) -> String {
         self.nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
     }
 }
 
 /// Formats fault kinds as the comma-separated value of `--with`.
-pub(crate) fn names(kinds: &[FaultKind]) -> String {
+pub(crate) fn format_fault_kinds(kinds: &[FaultKind]) -> String {
     kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
 }
 
-fn kind(text: &str) -> Result<FaultKind, String> {
+fn parse_fault_kind(text: &str) -> Result<FaultKind, String> {
     let found = FaultKind::ALL.iter().find(|kind| kind.name() == text).copied();
-    found.ok_or_else(|| format!("unknown fault kind; valid kinds are {}", names(FaultKind::ALL)))
+    found.ok_or_else(|| format!("unknown fault kind; valid kinds are {}", format_fault_kinds(FaultKind::ALL)))
 }
 
-fn seed(text: &str) -> Result<u64, String> {
+fn parse_seed(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("invalid seed: must be an integer from 0 to {}", u64::MAX))
 }
 
-fn range(text: &str) -> Result<Range<u64>, String> {
+fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
     let parsed = text.split_once("..").and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
     match parsed {
         Some((from, to)) if from < to => Ok(from..to),
@@ -149,7 +150,7 @@ fn range(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
-fn size(text: &str) -> Result<u32, String> {
+fn parse_cluster_size(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
@@ -161,9 +162,9 @@ fn size(text: &str) -> Result<u32, String> {
 mod tests {
     use super::*;
 
-    fn refused(line: &[&str]) -> String {
-        let line = std::iter::once("sim").chain(line.iter().copied());
-        match Args::try_parse_from(line) {
+    fn parse_error(argv: &[&str]) -> String {
+        let argv = std::iter::once("sim").chain(argv.iter().copied());
+        match Args::try_parse_from(argv) {
             Err(error) => {
                 assert_eq!(error.exit_code(), 2);
                 error.to_string()
@@ -173,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_the_reason() {
-        for (line, reason) in [
+    fn invalid_arguments_are_rejected_with_reason() {
+        for (argv, reason) in [
             (&["--replay", "-1"][..], "invalid seed:"),
             (&["--replay", "18446744073709551616"], "invalid seed:"),
             (&["--replay", "all"], "invalid seed:"),
@@ -189,36 +190,36 @@ mod tests {
             (&["--seeds", "0..1", "--with", "rain"], "unknown fault kind; valid kinds are kill,"),
             (&[], "specify exactly one of"),
         ] {
-            let told = refused(line);
-            assert!(told.contains(reason), "{line:?}: {told}");
+            let message = parse_error(argv);
+            assert!(message.contains(reason), "{argv:?}: {message}");
         }
     }
 
     #[cfg(not(feature = "mutants"))]
     #[test]
-    fn a_build_without_mutants_says_how_to_get_one() {
+    fn mutants_flag_without_feature_explains_how_to_enable_it() {
         assert!(refused(&["--mutants", "all"]).contains("--features mutants"));
     }
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn an_unknown_mutant_is_refused() {
-        assert!(refused(&["--mutants", "skip"]).contains("unknown mutant"));
+    fn unknown_mutant_is_rejected() {
+        assert!(parse_error(&["--mutants", "skip"]).contains("unknown mutant"));
     }
 
     #[test]
-    fn a_process_for_one_seed_is_called_as_its_parent_with_more() {
-        let line = "sim --seeds 0..9 --secs 7 --queues --with kill,wipe --one 5 --queues --with hold";
-        let args = Args::try_parse_from(line.split(' ')).expect("the arguments should be valid");
-        assert!(matches!(args.mode(), Ok(Mode::One(5))));
-        assert_eq!((args.secs, names(&args.with)), (7, "kill,wipe,hold".to_owned()));
+    fn child_process_accepts_parent_arguments_plus_overrides() {
+        let argv = "sim --seeds 0..9 --secs 7 --queues --with kill,wipe --one 5 --queues --with hold";
+        let args = Args::try_parse_from(argv.split(' ')).expect("the arguments should be valid");
+        assert!(matches!(args.mode(), Ok(Mode::ChildProcess(5))));
+        assert_eq!((args.secs, format_fault_kinds(&args.with)), (7, "kill,wipe,hold".to_owned()));
     }
 
     #[test]
-    fn the_largest_seed_can_be_replayed() {
+    fn largest_seed_can_be_replayed() {
         let args = Args::try_parse_from(["sim", "--replay", "18446744073709551615", "--nodes", "5"]);
         let args = args.expect("the arguments should be valid");
         assert!(matches!(args.mode(), Ok(Mode::Replay(u64::MAX))));
-        assert_eq!(args.nodes_text(), "5");
+        assert_eq!(args.format_nodes(), "5");
     }
 }

@@ -4,20 +4,20 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::Result;
-use cluster_test::harness::{print, say};
+use cluster_test::harness::{print, print_err};
 
 use super::args::Args;
-use super::children::{apart, each};
+use super::children::{for_each_parallel, run_in_child};
 
 /// Runs each seed in two separate processes. Returns true if the traces matched for every seed.
 pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
-    let differ = Mutex::new(Vec::new());
+    let mismatched_seeds = Mutex::new(Vec::new());
     let count = seeds.end - seeds.start;
-    each(args, seeds, |seed| {
-        let same = match (apart(seed, &[]), apart(seed, &[])) {
+    for_each_parallel(args, seeds, |seed| {
+        let traces_match = match (run_in_child(seed, &[]), run_in_child(seed, &[])) {
             (Ok(a), Ok(b)) if a.hash == b.hash => true,
             (Ok(a), Ok(b)) => {
-                say(&format!(
+                print_err(&format!(
                     "seed {seed} is not deterministic: trace hash {} ({} events) differs from {} ({} \
                          events)",
                     a.hash, a.events, b.hash, b.events
@@ -25,16 +25,16 @@ pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
                 false
             }
             (Err(error), _) | (_, Err(error)) => {
-                say(&format!("seed {seed}: {error:#}"));
+                print_err(&format!("seed {seed}: {error:#}"));
                 false
             }
         };
-        if !same {
-            differ.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
+        if !traces_match {
+            mismatched_seeds.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
         }
     });
-    let mut differ = differ.into_inner().unwrap_or_else(PoisonError::into_inner);
-    differ.sort_unstable();
-    print(&serde_json::json!({"seeds": count, "differ": differ}).to_string());
-    Ok(differ.is_empty())
+    let mut mismatched_seeds = mismatched_seeds.into_inner().unwrap_or_else(PoisonError::into_inner);
+    mismatched_seeds.sort_unstable();
+    print(&serde_json::json!({"seeds": count, "differ": mismatched_seeds}).to_string());
+    Ok(mismatched_seeds.is_empty())
 }

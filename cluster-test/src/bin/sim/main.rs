@@ -11,7 +11,7 @@ mod tell;
 use std::process::ExitCode;
 
 use clap::Parser;
-use cluster_test::harness::say;
+use cluster_test::harness::print_err;
 
 use args::{Args, Mode};
 
@@ -20,7 +20,7 @@ use args::{Args, Mode};
 static GLOBAL: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Exit code when the simulation found a failure.
-const EXIT_FOUND: u8 = 1;
+const EXIT_FAILED: u8 = 1;
 /// Exit code for invalid command-line arguments.
 const EXIT_USAGE: u8 = 2;
 
@@ -28,24 +28,24 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let mode = match args.mode() {
         Ok(mode) => mode,
-        Err(problem) => {
-            say(&format!("error: {problem}\n\nFor more information, try '--help'."));
+        Err(message) => {
+            print_err(&format!("error: {message}\n\nFor more information, try '--help'."));
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let clean = match mode {
-        Mode::One(seed) => one::run(&args, seed, false),
+    let passed = match mode {
+        Mode::ChildProcess(seed) => one::run(&args, seed, false),
         Mode::Replay(seed) => one::run(&args, seed, true),
         Mode::Determinism(seeds) => determinism::run(&args, seeds),
         Mode::Sweep(seeds) => sweep::run(&args, seeds),
         Mode::Mutants(named) => mutants::run(&args, &named),
     };
-    match clean {
+    match passed {
         Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(EXIT_FOUND),
+        Ok(false) => ExitCode::from(EXIT_FAILED),
         Err(error) => {
-            say(&format!("error: {error:#}"));
-            ExitCode::from(EXIT_FOUND)
+            print_err(&format!("error: {error:#}"));
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }

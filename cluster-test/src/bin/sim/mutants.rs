@@ -7,28 +7,28 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::harness::{print, say};
+use cluster_test::harness::{print, print_err};
 use cluster_test::sim::{FaultKind, SeedReport};
-use disk::mutant::{ALL, Description, Mutant};
+use disk::mutant::{ALL, Mutant, MutantInfo};
 use tokio::time::Instant;
 
-use super::args::{Args, names};
-use super::children::{apart, each};
+use super::args::{Args, format_fault_kinds};
+use super::children::{for_each_parallel, run_in_child};
 
 /// Maximum number of characters of a finding shown in the result table.
-const FINDING_CHARS: usize = 96;
+const MAX_FINDING_CHARS: usize = 96;
 
 /// The result of testing one mutant.
-struct Fate {
-    mutant: &'static Description,
+struct MutantResult {
+    mutant: &'static MutantInfo,
     /// The report of the seed that detected the mutant, and its first finding. `None` if the mutant survived.
-    killed: Option<(SeedReport, String)>,
-    seeds: u64,
-    took: Duration,
+    killed_by: Option<(SeedReport, String)>,
+    seeds_tried: u64,
+    elapsed: Duration,
 }
 
 /// Looks up mutants by name; `all` selects every mutant. Fails on the first unknown name.
-pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Description>, String> {
+pub(crate) fn find_by_name(names: &[String]) -> Result<Vec<&'static MutantInfo>, String> {
     if names.iter().any(|name| name == "all") {
         return Ok(ALL.iter().collect());
     }
@@ -44,33 +44,33 @@ pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Description>, Strin
 
 /// Returns the fault kinds needed to expose a mutant. They are enabled in each of its seeds, in addition to
 /// the randomly selected ones.
-fn occasions(mutant: Mutant) -> Vec<FaultKind> {
+fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
     match mutant {
         Mutant::AckBeforeFsync | Mutant::SkipFsync => {
             vec![FaultKind::PowerOne, FaultKind::PowerAll, FaultKind::AtWrite]
         }
         Mutant::VoteNotPersisted | Mutant::ResumeAsLeader => vec![FaultKind::Kill, FaultKind::AtVote],
         Mutant::TruncateNotPersisted => vec![FaultKind::AtTruncate],
-        Mutant::BadCrcAccepted | Mutant::DamageAsTornTail => vec![FaultKind::WalRot],
+        Mutant::BadCrcAccepted | Mutant::CorruptionAsTornTail => vec![FaultKind::WalRot],
         Mutant::FsyncErrorRetried => vec![FaultKind::FsyncError],
         Mutant::InstallWithoutCheckpoint => vec![FaultKind::Wipe, FaultKind::AtInstall],
         Mutant::ReplicaIdReused => vec![FaultKind::Wipe],
         Mutant::StaleLeaderReads => vec![FaultKind::Isolate, FaultKind::AtVote],
         Mutant::IsrIgnoresLag => vec![FaultKind::Isolate, FaultKind::Hold],
         Mutant::HighWatermarkFromAppend => vec![FaultKind::AtWrite, FaultKind::Isolate],
-        Mutant::UnknownToldAsFailure => vec![FaultKind::OneWay, FaultKind::SlowLink, FaultKind::Hold],
+        Mutant::UnknownReportedAsFailure => vec![FaultKind::OneWay, FaultKind::SlowLink, FaultKind::Hold],
         Mutant::DuplicatesAfterFailover | Mutant::SequenceGapAccepted => {
             vec![FaultKind::AtWrite, FaultKind::Isolate, FaultKind::Kill]
         }
         Mutant::CommitNotAwaited => vec![FaultKind::Isolate, FaultKind::Kill, FaultKind::PowerAll],
-        Mutant::DoneNotAwaited => vec![FaultKind::Isolate, FaultKind::Kill, FaultKind::AtWrite],
-        Mutant::DeskFromOldLedger => vec![FaultKind::Isolate, FaultKind::AtVote],
-        Mutant::LedgersNotInSnapshot => vec![FaultKind::KillMany, FaultKind::Restart],
+        Mutant::AckNotAwaited => vec![FaultKind::Isolate, FaultKind::Kill, FaultKind::AtWrite],
+        Mutant::DispatchFromStaleAckState => vec![FaultKind::Isolate, FaultKind::AtVote],
+        Mutant::AckStateNotInSnapshot => vec![FaultKind::KillMany, FaultKind::Restart],
         Mutant::DeadLettersRepeat => vec![FaultKind::Transfer, FaultKind::Isolate],
         Mutant::OrphanDeleted => vec![FaultKind::AtCreate, FaultKind::CreateTopic],
         Mutant::TombstoneEarly | Mutant::OldestKept => vec![FaultKind::Compact],
-        Mutant::LaterFromLatest => vec![FaultKind::CreateTopic],
-        Mutant::AbortedSeen | Mutant::UndecidedSeen => {
+        Mutant::NewPartitionsFromLatest => vec![FaultKind::CreateTopic],
+        Mutant::AbortedSeen | Mutant::UncommittedSeen => {
             vec![FaultKind::Isolate, FaultKind::Kill, FaultKind::Transfer]
         }
         _ => vec![FaultKind::Kill, FaultKind::PowerOne],
@@ -78,67 +78,72 @@ fn occasions(mutant: Mutant) -> Vec<FaultKind> {
 }
 
 /// Returns true for mutants that only a queue workload can expose.
-const fn is_of_queues(mutant: Mutant) -> bool {
+const fn requires_queue(mutant: Mutant) -> bool {
     matches!(
         mutant,
-        Mutant::KeysOvertake
-            | Mutant::DoneNotAwaited
-            | Mutant::LedgersNotInSnapshot
-            | Mutant::DoneOneTooFar
+        Mutant::KeyOrderIgnored
+            | Mutant::AckNotAwaited
+            | Mutant::AckStateNotInSnapshot
+            | Mutant::AckOneTooFar
             | Mutant::LeasesNeverEnd
-            | Mutant::DeskFromOldLedger
-            | Mutant::PutBackAsDone
+            | Mutant::DispatchFromStaleAckState
+            | Mutant::ReleaseAsAck
             | Mutant::DeadLettersRepeat
-            | Mutant::GoneWorkersServed
+            | Mutant::DisconnectedWorkersServed
     )
 }
 
 /// Tests the given mutants and prints a result table. Returns true if all of them were detected.
-pub(crate) fn run(args: &Args, mutants: &[&'static Description]) -> Result<bool> {
-    let fates = Mutex::new(Vec::new());
-    each(args, 0..mutants.len() as u64, |at| {
-        let Some(mutant) = usize::try_from(at).ok().and_then(|at| mutants.get(at)) else { return };
-        let fate = hunt(args, mutant);
-        say(&row(&fate));
-        fates.lock().unwrap_or_else(PoisonError::into_inner).push(fate);
+pub(crate) fn run(args: &Args, mutants: &[&'static MutantInfo]) -> Result<bool> {
+    let results = Mutex::new(Vec::new());
+    for_each_parallel(args, 0..mutants.len() as u64, |index| {
+        let Some(mutant) = usize::try_from(index).ok().and_then(|index| mutants.get(index)) else { return };
+        let result = test_mutant(args, mutant);
+        print_err(&format_row(&result));
+        results.lock().unwrap_or_else(PoisonError::into_inner).push(result);
     });
-    let mut fates = fates.into_inner().unwrap_or_else(PoisonError::into_inner);
-    fates.sort_by_key(|fate| fate.mutant.mutant);
+    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    results.sort_by_key(|result| result.mutant.mutant);
     print(
         "| mutant | seed | seeds tried | simulated time (s) | wall time | finding \
          |\n|---|---|---|---|---|---|",
     );
-    fates.iter().for_each(|fate| print(&row(fate)));
+    results.iter().for_each(|result| print(&format_row(result)));
     let survived: Vec<&str> =
-        fates.iter().filter(|fate| fate.killed.is_none()).map(|fate| fate.mutant.name).collect();
-    let killed = fates.len() - survived.len();
-    let sum = serde_json::json!({ "mutants": fates.len(), "killed": killed, "survived": survived });
-    print(&sum.to_string());
+        results.iter().filter(|result| result.killed_by.is_none()).map(|result| result.mutant.name).collect();
+    let killed = results.len() - survived.len();
+    let summary = serde_json::json!({ "mutants": results.len(), "killed": killed, "survived": survived });
+    print(&summary.to_string());
     Ok(survived.is_empty())
 }
 
 /// Runs seeds until one detects the mutant, up to `--max-seeds`.
-fn hunt(args: &Args, mutant: &'static Description) -> Fate {
-    let begun = Instant::now();
-    let mut occasion = vec!["--with".to_owned(), names(&occasions(mutant.mutant))];
-    occasion.extend(is_of_queues(mutant.mutant).then(|| "--queues".to_owned()));
-    let bugged = [&occasion[..], &["--mutant".to_owned(), mutant.name.to_owned()]].concat();
-    let mut seeds = 0;
+fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
+    let started_at = Instant::now();
+    let mut baseline_args = vec!["--with".to_owned(), format_fault_kinds(&required_faults(mutant.mutant))];
+    baseline_args.extend(requires_queue(mutant.mutant).then(|| "--queues".to_owned()));
+    let mutant_args = [&baseline_args[..], &["--mutant".to_owned(), mutant.name.to_owned()]].concat();
+    let mut seeds_tried = 0;
     for seed in 0..args.max_seeds {
-        seeds = seed + 1;
-        let Some(killed) = found(seed, &bugged) else { continue };
+        seeds_tried = seed + 1;
+        let Some(failure) = first_failure(seed, &mutant_args) else { continue };
         // The seed must pass without the mutant. Otherwise its failure proves nothing.
-        if found(seed, &occasion).is_none() {
-            return Fate { mutant, killed: Some(killed), seeds, took: begun.elapsed() };
+        if first_failure(seed, &baseline_args).is_none() {
+            return MutantResult {
+                mutant,
+                killed_by: Some(failure),
+                seeds_tried,
+                elapsed: started_at.elapsed(),
+            };
         }
-        say(&format!("{}: seed {seed} also fails without the mutant: {}", mutant.name, killed.1));
+        print_err(&format!("{}: seed {seed} also fails without the mutant: {}", mutant.name, failure.1));
     }
-    Fate { mutant, killed: None, seeds, took: begun.elapsed() }
+    MutantResult { mutant, killed_by: None, seeds_tried, elapsed: started_at.elapsed() }
 }
 
 /// Runs a seed and returns its report and first finding, or `None` if it passes.
-fn found(seed: u64, more: &[String]) -> Option<(SeedReport, String)> {
-    match apart(seed, more) {
+fn first_failure(seed: u64, extra_args: &[String]) -> Option<(SeedReport, String)> {
+    match run_in_child(seed, extra_args) {
         Ok(report) => {
             let first = report.violations.iter().chain(&report.liveness_failures).next().cloned()?;
             Some((report, first))
@@ -147,17 +152,20 @@ fn found(seed: u64, more: &[String]) -> Option<(SeedReport, String)> {
     }
 }
 
-fn row(fate: &Fate) -> String {
-    let Fate { mutant, killed, seeds, took } = fate;
-    let took = took.as_secs();
-    match killed {
-        Some((report, what)) => {
-            let sim = Duration::from_millis(report.sim_ms).as_secs_f64();
-            let what: String =
-                what.chars().take(FINDING_CHARS).map(|c| if c == '|' { '/' } else { c }).collect();
-            format!("| {} | {} | {seeds} | {sim:.1} | {took} s | {what} |", mutant.name, report.seed)
+fn format_row(result: &MutantResult) -> String {
+    let MutantResult { mutant, killed_by, seeds_tried, elapsed } = result;
+    let elapsed = elapsed.as_secs();
+    match killed_by {
+        Some((report, finding)) => {
+            let sim_secs = Duration::from_millis(report.sim_ms).as_secs_f64();
+            let finding: String =
+                finding.chars().take(MAX_FINDING_CHARS).map(|c| if c == '|' { '/' } else { c }).collect();
+            format!(
+                "| {} | {} | {seeds_tried} | {sim_secs:.1} | {elapsed} s | {finding} |",
+                mutant.name, report.seed
+            )
         }
-        None => format!("| {} | none | {seeds} | | {took} s | survived |", mutant.name),
+        None => format!("| {} | none | {seeds_tried} | | {elapsed} s | survived |", mutant.name),
     }
 }
 
@@ -166,14 +174,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked() {
-        assert_eq!(named(&["all".to_owned()]).map(|all| all.len()), Ok(ALL.len()));
-        let two = named(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()])
+    fn mutant_names_are_validated() {
+        assert_eq!(find_by_name(&["all".to_owned()]).map(|all| all.len()), Ok(ALL.len()));
+        let selected = find_by_name(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()])
             .expect("both mutants should exist");
         assert_eq!(
-            two.iter().map(|one| one.mutant).collect::<Vec<_>>(),
+            selected.iter().map(|description| description.mutant).collect::<Vec<_>>(),
             [Mutant::SkipFsync, Mutant::BadCrcAccepted]
         );
-        assert!(named(&["skip".to_owned()]).is_err_and(|told| told.contains("skip-fsync")));
+        assert!(find_by_name(&["skip".to_owned()]).is_err_and(|message| message.contains("skip-fsync")));
     }
 }

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster_test::harness::{print, say};
+use cluster_test::harness::{print, print_err};
 use cluster_test::sim::{SimConfig, run_seed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use verify::history::Event;
 
 use super::args::Args;
-use super::tell::tell;
+use super::tell::print_findings;
 
 /// Exit code for a seed that timed out, the same as that of the `timeout` command.
 const EXIT_HUNG: i32 = 124;
@@ -20,68 +20,68 @@ const EXIT_HUNG: i32 = 124;
 /// process. Returns true if the seed passed.
 pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     if !replay {
-        obey_parent(args.patience);
+        start_watchdog(args.patience);
     }
     if let Some(name) = &args.mutant {
-        carry(name)?;
+        enable_mutant(name)?;
     }
     let config = SimConfig {
-        secs: Duration::from_secs(args.secs),
-        with: args.with.clone(),
-        nodes: args.nodes.clone(),
-        queues: args.queues,
-        faults: !args.no_faults,
+        duration: Duration::from_secs(args.secs),
+        forced_faults: args.with.clone(),
+        cluster_sizes: args.nodes.clone(),
+        force_queue: args.queues,
+        random_faults: !args.no_faults,
         keep_trace: replay,
-        logs: std::env::var("RUST_LOG").ok().filter(|_| replay),
+        log_filter: std::env::var("RUST_LOG").ok().filter(|_| replay),
     };
     let outcome = run_seed(seed, &config)?;
     let report = &outcome.report;
     outcome.trace.lines().iter().for_each(|line| print(line));
     if let Some(directory) = &args.keep
-        && (replay || !report.is_clean())
+        && (replay || !report.passed())
     {
-        let path = keep(directory, seed, &outcome.history)?;
+        let path = write_history(directory, seed, &outcome.history)?;
         if replay {
-            say(&format!("history: {}", path.display()));
+            print_err(&format!("history: {}", path.display()));
         }
     }
     if replay {
-        tell(args, report);
+        print_findings(args, report);
     }
     print(&serde_json::to_string(report)?);
-    Ok(report.is_clean())
+    Ok(report.passed())
 }
 
 /// Enables the named mutant (deliberate bug) in this process.
 #[cfg(feature = "mutants")]
-fn carry(name: &str) -> Result<()> {
-    disk::mutant::choose(name)?;
+fn enable_mutant(name: &str) -> Result<()> {
+    disk::mutant::activate(name)?;
     Ok(())
 }
 
 #[cfg(not(feature = "mutants"))]
 fn carry(_: &str) -> Result<()> {
-    anyhow::bail!(super::args::NO_MUTANTS)
+    anyhow::bail!(super::args::MUTANTS_DISABLED_MESSAGE)
 }
 
 /// Makes this process exit if its parent dies or the seed exceeds the timeout. A simulation that is stuck in
 /// an infinite loop cannot be stopped any other way.
-fn obey_parent(patience_s: u64) {
+fn start_watchdog(timeout_secs: u64) {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        say(&format!(
+        print_err(&format!(
             "failed to set the parent-death signal, so this process may outlive its parent: {error}"
         ));
     }
     std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_secs(patience_s));
-        say(&format!("seed did not finish within {patience_s} s of wall-clock time"));
+        std::thread::sleep(Duration::from_secs(timeout_secs));
+        print_err(&format!("seed did not finish within {timeout_secs} s of wall-clock time"));
         std::process::exit(EXIT_HUNG);
     });
 }
 
 /// Writes a history as JSON Lines.
 #[expect(clippy::disallowed_types, reason = "the history is a test output file, not broker data")]
-fn keep(directory: &Path, seed: u64, history: &[Event]) -> Result<PathBuf> {
+fn write_history(directory: &Path, seed: u64, history: &[Event]) -> Result<PathBuf> {
     let path = directory.join(format!("seed-{seed}.jsonl"));
     let write = || -> Result<()> {
         std::fs::create_dir_all(directory)?;

@@ -5,49 +5,49 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::harness::{print, say};
+use cluster_test::harness::{print, print_err};
 use cluster_test::sim::SeedReport;
 use tokio::time::Instant;
 
 use super::args::Args;
-use super::children::{apart, each};
-use super::tell::tell;
+use super::children::{for_each_parallel, run_in_child};
+use super::tell::print_findings;
 
 /// Minimum interval between progress lines.
-const TELL_EVERY: Duration = Duration::from_secs(15);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The reports of the seeds that have finished so far.
 #[derive(Default)]
-struct Sum(Vec<SeedReport>);
+struct SweepSummary(Vec<SeedReport>);
 
-impl Sum {
-    fn of(&self, count: impl Fn(&SeedReport) -> u64) -> u64 {
+impl SweepSummary {
+    fn total(&self, count: impl Fn(&SeedReport) -> u64) -> u64 {
         self.0.iter().map(count).sum()
     }
 
     /// Returns the total simulated time and the total CPU time, in seconds.
-    fn secs(&self) -> [f64; 2] {
-        [self.of(|report| report.sim_ms), self.of(|report| report.cpu_ms)]
+    fn sim_and_cpu_secs(&self) -> [f64; 2] {
+        [self.total(|report| report.sim_ms), self.total(|report| report.cpu_ms)]
             .map(|ms| Duration::from_millis(ms).as_secs_f64())
     }
 
     fn failed_seeds(&self) -> Vec<u64> {
-        let failed = self.0.iter().filter(|report| !report.is_clean());
+        let failed = self.0.iter().filter(|report| !report.passed());
         let mut seeds: Vec<u64> = failed.map(|report| report.seed).collect();
         seeds.sort_unstable();
         seeds
     }
 
     /// Formats the JSON summary that is printed as the last line of a sweep.
-    fn line(&self) -> String {
-        let rounded = |figure: f64| (figure * 10.0).round() / 10.0;
-        let [sim, cpu] = self.secs();
+    fn to_json(&self) -> String {
+        let rounded = |value: f64| (value * 10.0).round() / 10.0;
+        let [sim, cpu] = self.sim_and_cpu_secs();
         serde_json::json!({
             "seeds": self.0.len(),
-            "violations": self.of(|report| report.violations.len() as u64),
-            "liveness_failures": self.of(|report| report.liveness_failures.len() as u64),
-            "acked": self.of(|report| report.acked),
-            "faults": self.of(|report| report.faults),
+            "violations": self.total(|report| report.violations.len() as u64),
+            "liveness_failures": self.total(|report| report.liveness_failures.len() as u64),
+            "acked": self.total(|report| report.acked),
+            "faults": self.total(|report| report.faults),
             "sim_secs": rounded(sim),
             "cpu_secs": rounded(cpu),
             // Simulated seconds per second of CPU time.
@@ -58,38 +58,38 @@ impl Sum {
     }
 
     /// Prints a progress line with an estimate of the remaining time.
-    fn tell(&self, seeds: u64, begun: Instant) {
-        let (done, [sim, cpu]) = (self.0.len() as u64, self.secs());
-        let rest = begun.elapsed().mul_f64(seeds.saturating_sub(done) as f64 / done.max(1) as f64);
-        say(&format!(
+    fn print_progress(&self, seeds: u64, started_at: Instant) {
+        let (done, [sim, cpu]) = (self.0.len() as u64, self.sim_and_cpu_secs());
+        let remaining = started_at.elapsed().mul_f64(seeds.saturating_sub(done) as f64 / done.max(1) as f64);
+        print_err(&format!(
             "{done} of {seeds} seeds done, {} failed, {:.1} simulated s per CPU s, about {} s remaining",
             self.failed_seeds().len(),
             sim / cpu.max(0.001),
-            rest.as_secs()
+            remaining.as_secs()
         ));
     }
 }
 
 /// Runs each seed once. Returns true if all seeds passed.
 pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
-    let (begun, count) = (Instant::now(), seeds.end - seeds.start);
-    let state = Mutex::new((Sum::default(), begun));
-    each(args, seeds, |seed| {
-        let report = apart(seed, &[]).unwrap_or_else(|error| SeedReport {
+    let (started_at, count) = (Instant::now(), seeds.end - seeds.start);
+    let state = Mutex::new((SweepSummary::default(), started_at));
+    for_each_parallel(args, seeds, |seed| {
+        let report = run_in_child(seed, &[]).unwrap_or_else(|error| SeedReport {
             seed,
             violations: vec![format!("{error:#}")],
             ..SeedReport::default()
         });
-        tell(args, &report);
+        print_findings(args, &report);
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (sum, told) = &mut *state;
-        sum.0.push(report);
-        if told.elapsed() >= TELL_EVERY && (sum.0.len() as u64) < count {
-            *told = Instant::now();
-            sum.tell(count, begun);
+        let (summary, last_printed_at) = &mut *state;
+        summary.0.push(report);
+        if last_printed_at.elapsed() >= PROGRESS_INTERVAL && (summary.0.len() as u64) < count {
+            *last_printed_at = Instant::now();
+            summary.print_progress(count, started_at);
         }
     });
-    let (sum, _) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
-    print(&sum.line());
-    Ok(sum.failed_seeds().is_empty())
+    let (summary, _) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
+    print(&summary.to_json());
+    Ok(summary.failed_seeds().is_empty())
 }

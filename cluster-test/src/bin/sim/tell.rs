@@ -1,34 +1,34 @@
 //! Prints the findings of failed seeds.
 
-use cluster_test::harness::{commit, say};
+use cluster_test::harness::{git_commit, print_err};
 use cluster_test::sim::SeedReport;
 
-use super::args::{Args, names};
+use super::args::{Args, format_fault_kinds};
 
 /// Prints the findings of a failed seed and the command that replays it. Prints nothing if the seed passed.
-pub(crate) fn tell(args: &Args, report: &SeedReport) {
-    if report.is_clean() {
+pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
+    if report.passed() {
         return;
     }
     for finding in report.violations.iter().chain(&report.liveness_failures) {
-        say(&format!("seed {}, commit {}: {finding}", report.seed, commit()));
+        print_err(&format!("seed {}, commit {}: {finding}", report.seed, git_commit()));
     }
-    let mut more = if args.no_faults { " --no-faults".to_owned() } else { String::new() };
+    let mut extra_args = if args.no_faults { " --no-faults".to_owned() } else { String::new() };
     if args.queues {
-        more.push_str(" --queues");
+        extra_args.push_str(" --queues");
     }
     if !args.with.is_empty() {
-        more.push_str(&format!(" --with {}", names(&args.with)));
+        extra_args.push_str(&format!(" --with {}", format_fault_kinds(&args.with)));
     }
-    let mut feature = "";
+    let mut feature_flag = "";
     if let Some(mutant) = &args.mutant {
-        feature = " --features mutants";
-        more.push_str(&format!(" --mutant {mutant}"));
+        feature_flag = " --features mutants";
+        extra_args.push_str(&format!(" --mutant {mutant}"));
     }
-    say(&format!(
-        "replay: cargo run --release -p cluster-test{feature} --bin sim -- --replay {} --secs {} --nodes {}{more}",
+    print_err(&format!(
+        "replay: cargo run --release -p cluster-test{feature_flag} --bin sim -- --replay {} --secs {} --nodes {}{extra_args}",
         report.seed,
         args.secs,
-        args.nodes_text()
+        args.format_nodes()
     ));
 }

@@ -28,7 +28,7 @@ use super::tool;
 
 /// One endpoint of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
+pub enum LinkEndpoint {
     /// The broker with this ID.
     Broker(u32),
     /// All clients of the harness. Clients connect to brokers, never the other way round.
@@ -37,7 +37,7 @@ pub enum End {
 
 /// Traffic shaping parameters of a link: delay, jitter and packet loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Shape {
+pub struct LinkShaping {
     /// Delay of each packet or chunk, in milliseconds.
     pub delay_ms: u32,
     /// Maximum random deviation from the delay in either direction, in milliseconds. On packet-based fabrics,
@@ -52,31 +52,31 @@ pub struct Shape {
 pub enum LinkState {
     /// All traffic passes without delay.
     #[default]
-    Whole,
+    Healthy,
     /// Traffic is dropped silently: open connections hang and new ones time out.
     BlackHole,
     /// Open connections are reset and new ones are refused.
     Reset,
     /// Traffic is delayed or lossy. Requires [`Capability::Delay`].
-    Shaped(Shape),
+    Shaped(LinkShaping),
     /// Traffic is buffered, and delivered in order when the link is restored. Requires [`Capability::Delay`].
     Held,
 }
 
 /// The state of every link that is not healthy, keyed by `(source, destination)`.
-type Links = BTreeMap<(End, End), LinkState>;
+type LinkStates = BTreeMap<(LinkEndpoint, LinkEndpoint), LinkState>;
 
 /// A fault injection capability that only some fabrics or machines have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ability {
+pub enum Capability {
     /// Delaying or holding the traffic of a link.
     Delay,
     /// Dropping and reordering individual packets.
-    Loss,
+    PacketLoss,
     /// Taking a broker's network interface down.
     Unplug,
     /// Attaching `strace` to a broker to make its syncs fail or slow down.
-    Trace,
+    Strace,
     /// Changing the wall clock of a single broker with `libfaketime`.
     Clock,
     /// Filling a broker's disk, or cutting its power so that unsynced data is lost.
@@ -95,7 +95,7 @@ pub struct FabricSpec {
     /// Configuration settings that override the defaults.
     pub settings: BTreeMap<String, String>,
     /// Whether the brokers run with adjustable wall clocks.
-    pub clocks: bool,
+    pub adjustable_clocks: bool,
     /// Size in bytes of each broker's disk image, if this machine can create images. `None` stores the data
     /// in a plain directory.
     pub disk_bytes: Option<u64>,
@@ -125,19 +125,19 @@ impl FabricKind {
 trait Network: std::fmt::Debug + Send {
     /// Checks that the network has a capability, and returns the reason if it does not. Only called for
     /// network-related capabilities.
-    fn can(&self, ability: Ability) -> Result<(), String>;
+    fn check_capability(&self, capability: Capability) -> Result<(), String>;
 
     /// Returns the gRPC address that clients must use for a broker, so that link faults apply to them.
-    fn grpc(&self, id: u32) -> SocketAddr;
+    fn grpc_address(&self, id: u32) -> SocketAddr;
 
     /// Sets the given links to their states and restores all other links.
-    fn apply(&self, links: &Links) -> Result<()>;
+    fn apply(&self, links: &LinkStates) -> Result<()>;
 
     /// Brings a broker's network interface up or down.
-    fn plug(&self, id: u32, plugged: bool) -> Result<()>;
+    fn set_interface_up(&self, id: u32, up: bool) -> Result<()>;
 
     /// Records the process ID of a broker that was just started.
-    fn started(&self, _id: u32, _pid: u32) {}
+    fn on_broker_started(&self, _id: u32, _pid: u32) {}
 }
 
 /// A cluster together with its network. Dropping it kills all brokers and removes everything that it created.
@@ -149,7 +149,7 @@ pub struct Fabric {
     pub(super) clocks: BTreeMap<u32, BrokerClock>,
     /// The disk images by broker ID, or the reason why the data is stored in plain directories.
     disks: Result<BTreeMap<u32, ImageDisk>, String>,
-    links: Links,
+    links: LinkStates,
     network: Box<dyn Network>,
 }
 
@@ -160,13 +160,13 @@ impl Fabric {
     /// # Errors
     /// Fails if the network or the directories cannot be set up on this machine.
     pub async fn prepare(kind: FabricKind, spec: &FabricSpec, seed: u64) -> Result<Self> {
-        let (network, mut own): (Box<dyn Network>, BTreeMap<u32, BrokerSpec>) = match kind {
-            FabricKind::Netns => netns::lay(spec.brokers, seed)?,
-            FabricKind::Proxy => proxy::open(spec.brokers, seed).await?,
+        let (network, mut broker_specs): (Box<dyn Network>, BTreeMap<u32, BrokerSpec>) = match kind {
+            FabricKind::Netns => netns::create_network(spec.brokers, seed)?,
+            FabricKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
         };
         let mut clocks = BTreeMap::new();
-        for (id, broker) in own.iter_mut().filter(|_| spec.clocks) {
-            let clock = BrokerClock::make(&spec.dir, *id)?;
+        for (id, broker) in broker_specs.iter_mut().filter(|_| spec.adjustable_clocks) {
+            let clock = BrokerClock::create(&spec.dir, *id)?;
             broker.environment = clock.environment();
             clocks.insert(*id, clock);
         }
@@ -177,11 +177,11 @@ impl Fabric {
             ports: PortChoice::Free,
             kafka: false,
             settings: spec.settings.clone(),
-            own,
+            overrides: broker_specs,
         })?;
         let disk = |id, bytes| {
-            let image = sandbox::memory()?.join(format!("altair-chaos-{id}.img"));
-            Ok((id, ImageDisk::make(&cluster.dir(id)?.join("data"), image, bytes)?))
+            let image = sandbox::tmpfs_dir()?.join(format!("altair-chaos-{id}.img"));
+            Ok((id, ImageDisk::create(&cluster.dir(id)?.join("data"), image, bytes)?))
         };
         let disks = match spec.disk_bytes {
             None => Err("this round does not use disk images".to_owned()),
@@ -189,30 +189,35 @@ impl Fabric {
                 cluster.ids().map(|id| disk(id, bytes)).collect::<Result<_>>().map_err(|e| format!("{e:#}"))
             }
         };
-        Ok(Self { cluster, clocks, disks, links: Links::new(), network })
+        Ok(Self { cluster, clocks, disks, links: LinkStates::new(), network })
     }
 
     /// Returns the kind of disks that back the data directories, for reports.
-    pub(super) fn disks(&self) -> &'static str {
+    pub(super) fn disk_kind(&self) -> &'static str {
         if self.disks.is_ok() { "image" } else { "plain" }
     }
 
     /// Checks that this fabric has a capability, and returns the reason if it does not.
-    pub(super) fn can(&self, ability: Ability) -> Result<(), String> {
-        match ability {
-            Ability::Delay | Ability::Loss | Ability::Unplug => self.network.can(ability),
-            Ability::Trace => tool::needs(&[("strace", "strace")]),
-            Ability::Clock => clock::check(),
-            Ability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
+    pub(super) fn check_capability(&self, capability: Capability) -> Result<(), String> {
+        match capability {
+            Capability::Delay | Capability::PacketLoss | Capability::Unplug => {
+                self.network.check_capability(capability)
+            }
+            Capability::Strace => tool::check_installed(&[("strace", "strace")]),
+            Capability::Clock => clock::check_supported(),
+            Capability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
         }
     }
 
     /// Returns the configuration of a client that can connect only to the brokers that `is_reachable`
     /// selects. The links from [`LinkEndpoint::Clients`] apply to it.
-    pub fn client(&self, reaches: impl Fn(&u32) -> bool) -> ClientConfig {
-        let ids = self.cluster.ids().filter(reaches);
-        let addresses: Vec<String> = ids.map(|id| self.network.grpc(id).to_string()).collect();
-        ClientConfig { connect: Arc::new(OnlyTo(addresses.clone())), ..ClientConfig::new(addresses) }
+    pub fn client_config(&self, is_reachable: impl Fn(&u32) -> bool) -> ClientConfig {
+        let ids = self.cluster.ids().filter(is_reachable);
+        let addresses: Vec<String> = ids.map(|id| self.network.grpc_address(id).to_string()).collect();
+        ClientConfig {
+            connect: Arc::new(AllowlistConnector(addresses.clone())),
+            ..ClientConfig::new(addresses)
+        }
     }
 
     /// Returns the data directory of a broker.
@@ -235,7 +240,7 @@ impl Fabric {
     pub fn start(&mut self, id: u32) -> Result<()> {
         self.cluster.start(id)?;
         if let Some(pid) = self.pid(id)? {
-            self.network.started(id, pid);
+            self.network.on_broker_started(id, pid);
         }
         Ok(())
     }
@@ -243,22 +248,22 @@ impl Fabric {
     /// Cuts the power to these brokers' disks simultaneously and kills the brokers, so that unsynced data is
     /// lost. Afterwards the brokers are stopped and their disks are mounted again.
     pub(super) async fn cut_power(&mut self, ids: &[u32]) -> Result<()> {
-        let all = self.disks.as_ref().map_err(|why| anyhow::anyhow!("{why}"))?;
-        let disks: Vec<&ImageDisk> = ids.iter().filter_map(|id| all.get(id)).collect();
+        let images = self.disks.as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))?;
+        let disks: Vec<&ImageDisk> = ids.iter().filter_map(|id| images.get(id)).collect();
         for id in ids {
             self.cluster.pause(*id)?;
         }
         for id in ids {
             if let Some(pid) = self.pid(*id)? {
-                power::frozen(pid).await?;
+                power::wait_until_frozen(pid).await?;
             }
         }
-        power::shut_down(&disks)?;
+        power::shut_down_filesystems(&disks)?;
         for id in ids {
             self.cluster.kill(*id).await?;
         }
         for disk in disks {
-            disk.come_back().await?;
+            disk.remount().await?;
         }
         Ok(())
     }
@@ -267,9 +272,13 @@ impl Fabric {
     ///
     /// # Errors
     /// Fails if the network cannot be reconfigured.
-    pub fn set_links(&mut self, links: impl IntoIterator<Item = (End, End)>, state: LinkState) -> Result<()> {
+    pub fn set_links(
+        &mut self,
+        links: impl IntoIterator<Item = (LinkEndpoint, LinkEndpoint)>,
+        state: LinkState,
+    ) -> Result<()> {
         self.links.extend(links.into_iter().map(|link| (link, state)));
-        self.links.retain(|_, state| *state != LinkState::Whole);
+        self.links.retain(|_, state| *state != LinkState::Healthy);
         self.network.apply(&self.links)
     }
 
@@ -280,16 +289,16 @@ impl Fabric {
     }
 
     /// Brings a broker's network interface up or down. Requires [`Capability::Unplug`].
-    pub(super) fn plug(&self, id: u32, plugged: bool) -> Result<()> {
-        self.network.plug(id, plugged)
+    pub(super) fn set_interface_up(&self, id: u32, up: bool) -> Result<()> {
+        self.network.set_interface_up(id, up)
     }
 
     /// Copies each broker's log to `target_dir` as `broker-ID.log`.
-    pub(super) fn keep_logs(&self, into: &Path) -> Result<()> {
+    pub(super) fn copy_logs(&self, target_dir: &Path) -> Result<()> {
         for id in self.cluster.ids() {
             let log = self.cluster.dir(id)?.join("broker.log");
             if log.exists() {
-                std::fs::copy(&log, into.join(format!("broker-{id}.log")))
+                std::fs::copy(&log, target_dir.join(format!("broker-{id}.log")))
                     .with_context(|| format!("failed to copy {}", log.display()))?;
             }
         }
@@ -300,9 +309,9 @@ impl Fabric {
 /// A connector that allows TCP connections only to these `host:port` addresses and refuses all others, like a
 /// firewall.
 #[derive(Debug)]
-struct OnlyTo(Vec<String>);
+struct AllowlistConnector(Vec<String>);
 
-impl Connect for OnlyTo {
+impl Connect for AllowlistConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         if self.0.iter().any(|allowed| allowed == address) {
             return TcpConnect.connect(address);

@@ -15,8 +15,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result};
 use local_cluster::supervise::{BrokerAddresses, BrokerSpec};
 
-use super::shaper::Shaper;
-use super::{Ability, End, LinkState, Links, Network};
+use super::shaper::PacketShaper;
+use super::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
 use crate::chaos::tool;
 
 /// Port on which brokers accept gRPC clients.
@@ -27,56 +27,63 @@ const KAFKA_PORT: u16 = 9092;
 /// Port on which brokers accept connections from other brokers.
 pub(super) const PEER_PORT: u16 = 7500;
 /// Number of the netfilter queue that the packet shaper reads.
-pub(super) const QUEUE: u16 = 1;
+pub(super) const NFQUEUE_NUMBER: u16 = 1;
 
 #[derive(Debug)]
-struct Netns {
+struct NetnsNetwork {
     brokers: u32,
     /// The packet shaper, or the reason why packets cannot be shaped.
-    shaper: Result<Shaper, String>,
+    shaper: Result<PacketShaper, String>,
 }
 
 /// Creates the namespaces and veth pairs. Returns the network, and for each broker the spec that runs it in
 /// its namespace.
-pub(super) fn lay(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
+pub(super) fn create_network(
+    brokers: u32,
+    seed: u64,
+) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
     // Clear any rules left by an earlier cluster.
-    tool::run("iptables-restore", &[], &rules(&Links::new())).context("failed to set up the firewall")?;
-    let shaper = Shaper::start(seed).map_err(|error| format!("failed to open the netfilter queue: {error}"));
-    let network = Netns { brokers, shaper };
-    let mut own = BTreeMap::new();
+    tool::run("iptables-restore", &[], &iptables_rules(&LinkStates::new()))
+        .context("failed to set up the firewall")?;
+    let shaper =
+        PacketShaper::start(seed).map_err(|error| format!("failed to open the netfilter queue: {error}"));
+    let network = NetnsNetwork { brokers, shaper };
+    let mut broker_specs = BTreeMap::new();
     for id in 1..=brokers {
-        cable(id).with_context(|| format!("failed to create the network namespace of broker {id}"))?;
-        let at = |port| SocketAddr::from((address(End::Broker(id), id), port));
+        create_namespace(id)
+            .with_context(|| format!("failed to create the network namespace of broker {id}"))?;
+        let socket_addr = |port| SocketAddr::from((endpoint_ip(LinkEndpoint::Broker(id), id), port));
         let addresses = BrokerAddresses {
-            grpc: at(GRPC_PORT),
-            http: at(HTTP_PORT),
-            kafka: at(KAFKA_PORT),
-            peer: at(PEER_PORT),
+            grpc: socket_addr(GRPC_PORT),
+            http: socket_addr(HTTP_PORT),
+            kafka: socket_addr(KAFKA_PORT),
+            peer: socket_addr(PEER_PORT),
         };
         let wrapper = vec!["nsenter".to_owned(), format!("--net=/run/netns/n{id}")];
-        own.insert(id, BrokerSpec { addresses: Some(addresses), wrapper, ..BrokerSpec::default() });
+        broker_specs.insert(id, BrokerSpec { addresses: Some(addresses), wrapper, ..BrokerSpec::default() });
     }
-    Ok((Box::new(network), own))
+    Ok((Box::new(network), broker_specs))
 }
 
 /// Creates the network namespace of broker `id`, a veth pair that connects it to the router, and its default
 /// route.
-fn cable(id: u32) -> Result<()> {
-    let (namespace, plug) = (format!("n{id}"), format!("b{id}"));
-    let (router, own) = (address(End::Clients, id), address(End::Broker(id), id));
-    let outside = format!(
-        "netns add {namespace}\nlink add {plug} type veth peer name eth0 netns {namespace}\n\
-         addr add {router}/24 dev {plug}\nlink set {plug} up\n"
+fn create_namespace(id: u32) -> Result<()> {
+    let (namespace, interface) = (format!("n{id}"), format!("b{id}"));
+    let (router_ip, broker_ip) =
+        (endpoint_ip(LinkEndpoint::Clients, id), endpoint_ip(LinkEndpoint::Broker(id), id));
+    let router_commands = format!(
+        "netns add {namespace}\nlink add {interface} type veth peer name eth0 netns {namespace}\n\
+         addr add {router_ip}/24 dev {interface}\nlink set {interface} up\n"
     );
-    tool::run("ip", &["-batch", "-"], &outside)?;
-    let inside = format!(
-        "link set lo up\naddr add {own}/24 dev eth0\nlink set eth0 up\nroute add default via {router}\n"
+    tool::run("ip", &["-batch", "-"], &router_commands)?;
+    let broker_commands = format!(
+        "link set lo up\naddr add {broker_ip}/24 dev eth0\nlink set eth0 up\nroute add default via {router_ip}\n"
     );
-    tool::run("ip", &["-n", &namespace, "-batch", "-"], &inside)?;
+    tool::run("ip", &["-n", &namespace, "-batch", "-"], &broker_commands)?;
     Ok(())
 }
 
-impl Drop for Netns {
+impl Drop for NetnsNetwork {
     fn drop(&mut self) {
         for id in 1..=self.brokers {
             // The kernel keeps the namespace until its last process exits, but its name and its veth pair are
@@ -87,46 +94,48 @@ impl Drop for Netns {
     }
 }
 
-impl Network for Netns {
-    fn can(&self, ability: Ability) -> Result<(), String> {
-        match ability {
-            Ability::Delay | Ability::Loss => self.shaper.as_ref().map(drop).map_err(Clone::clone),
+impl Network for NetnsNetwork {
+    fn check_capability(&self, capability: Capability) -> Result<(), String> {
+        match capability {
+            Capability::Delay | Capability::PacketLoss => {
+                self.shaper.as_ref().map(drop).map_err(Clone::clone)
+            }
             _ => Ok(()),
         }
     }
 
-    fn grpc(&self, id: u32) -> SocketAddr {
-        SocketAddr::from((address(End::Broker(id), id), GRPC_PORT))
+    fn grpc_address(&self, id: u32) -> SocketAddr {
+        SocketAddr::from((endpoint_ip(LinkEndpoint::Broker(id), id), GRPC_PORT))
     }
 
-    fn apply(&self, links: &Links) -> Result<()> {
+    fn apply(&self, links: &LinkStates) -> Result<()> {
         if let Ok(shaper) = &self.shaper {
-            shaper.set(links);
+            shaper.set_links(links);
         }
-        tool::run("iptables-restore", &[], &rules(links)).map(drop)
+        tool::run("iptables-restore", &[], &iptables_rules(links)).map(drop)
     }
 
-    fn plug(&self, id: u32, plugged: bool) -> Result<()> {
-        let state = if plugged { "up" } else { "down" };
+    fn set_interface_up(&self, id: u32, up: bool) -> Result<()> {
+        let state = if up { "up" } else { "down" };
         tool::run("ip", &["link", "set", &format!("b{id}"), state], "").map(drop)
     }
 }
 
 /// Returns the IP address of an endpoint. Clients run on the router, which has a separate address on each
 /// broker's subnet, so their address depends on the broker `subnet` from which they are seen.
-fn address(end: End, beside: u32) -> Ipv4Addr {
-    let (net, host) = match end {
-        End::Broker(id) => (id, 2),
-        End::Clients => (beside, 1),
+fn endpoint_ip(endpoint: LinkEndpoint, subnet: u32) -> Ipv4Addr {
+    let (net, host) = match endpoint {
+        LinkEndpoint::Broker(id) => (id, 2),
+        LinkEndpoint::Clients => (subnet, 1),
     };
     Ipv4Addr::new(10, 231, u8::try_from(net).unwrap_or(u8::MAX), host)
 }
 
 /// Returns the endpoint that an IP address belongs to.
-pub(super) fn end(address: Ipv4Addr) -> Option<End> {
+pub(super) fn endpoint_for_ip(address: Ipv4Addr) -> Option<LinkEndpoint> {
     match address.octets() {
-        [10, 231, id, 2] => Some(End::Broker(u32::from(id))),
-        [10, 231, _, 1] => Some(End::Clients),
+        [10, 231, id, 2] => Some(LinkEndpoint::Broker(u32::from(id))),
+        [10, 231, _, 1] => Some(LinkEndpoint::Clients),
         _ => None,
     }
 }
@@ -134,26 +143,28 @@ pub(super) fn end(address: Ipv4Addr) -> Option<End> {
 /// Builds the input for `iptables-restore` that replaces all rules with the rules for these links. The link
 /// from A to B is matched by port: packets from A to a listening port of B, and packets from that port back
 /// to A.
-fn rules(links: &Links) -> String {
+fn iptables_rules(links: &LinkStates) -> String {
     let mut text = "*filter\n".to_owned();
     for ((from, to), state) in links {
-        let End::Broker(id) = to else { continue };
+        let LinkEndpoint::Broker(id) = to else { continue };
         let target = match state {
-            LinkState::Whole => continue,
+            LinkState::Healthy => continue,
             LinkState::BlackHole => "-j DROP".to_owned(),
             // Exempt RST packets, because the generated resets pass through the same rules.
             LinkState::Reset => "! --tcp-flags RST RST -j REJECT --reject-with tcp-reset".to_owned(),
             LinkState::Shaped(_) | LinkState::Held => {
-                format!("-j NFQUEUE --queue-num {QUEUE} --queue-bypass")
+                format!("-j NFQUEUE --queue-num {NFQUEUE_NUMBER} --queue-bypass")
             }
         };
-        let (port, there, back) = match from {
-            End::Clients => (GRPC_PORT, "OUTPUT", "INPUT"),
-            End::Broker(_) => (PEER_PORT, "FORWARD", "FORWARD"),
+        let (port, request_chain, response_chain) = match from {
+            LinkEndpoint::Clients => (GRPC_PORT, "OUTPUT", "INPUT"),
+            LinkEndpoint::Broker(_) => (PEER_PORT, "FORWARD", "FORWARD"),
         };
-        let (caller, called) = (address(*from, *id), address(*to, *id));
-        let _ = writeln!(text, "-A {there} -s {caller} -d {called} -p tcp --dport {port} {target}");
-        let _ = writeln!(text, "-A {back} -s {called} -d {caller} -p tcp --sport {port} {target}");
+        let (source, destination) = (endpoint_ip(*from, *id), endpoint_ip(*to, *id));
+        let _ =
+            writeln!(text, "-A {request_chain} -s {source} -d {destination} -p tcp --dport {port} {target}");
+        let _ =
+            writeln!(text, "-A {response_chain} -s {destination} -d {source} -p tcp --sport {port} {target}");
     }
     text.push_str("COMMIT\n");
     text
@@ -164,28 +175,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_link_drops_both_directions_of_its_own_connections_only() {
-        let text = rules(&[((End::Broker(1), End::Broker(2)), LinkState::BlackHole)].into());
+    fn black_hole_drops_both_directions_of_only_its_own_connections() {
+        let text = iptables_rules(
+            &[((LinkEndpoint::Broker(1), LinkEndpoint::Broker(2)), LinkState::BlackHole)].into(),
+        );
         assert!(text.contains("FORWARD -s 10.231.1.2 -d 10.231.2.2 -p tcp --dport 7500 -j DROP"), "{text}");
         assert!(text.contains("FORWARD -s 10.231.2.2 -d 10.231.1.2 -p tcp --sport 7500 -j DROP"), "{text}");
         assert_eq!(text.matches("-A").count(), 2, "{text}");
     }
 
     #[test]
-    fn clients_are_cut_at_the_router_itself_and_the_resets_reach_them() {
-        let text = rules(&[((End::Clients, End::Broker(3)), LinkState::Reset)].into());
+    fn client_links_are_reset_in_the_routers_input_and_output_chains() {
+        let text =
+            iptables_rules(&[((LinkEndpoint::Clients, LinkEndpoint::Broker(3)), LinkState::Reset)].into());
         let reject = "! --tcp-flags RST RST -j REJECT --reject-with tcp-reset";
-        let there = format!("OUTPUT -s 10.231.3.1 -d 10.231.3.2 -p tcp --dport 7400 {reject}");
-        let back = format!("INPUT -s 10.231.3.2 -d 10.231.3.1 -p tcp --sport 7400 {reject}");
-        assert!(text.contains(&there) && text.contains(&back), "{text}");
+        let request_rule = format!("OUTPUT -s 10.231.3.1 -d 10.231.3.2 -p tcp --dport 7400 {reject}");
+        let response_rule = format!("INPUT -s 10.231.3.2 -d 10.231.3.1 -p tcp --sport 7400 {reject}");
+        assert!(text.contains(&request_rule) && text.contains(&response_rule), "{text}");
         assert!(!text.contains("8080"), "the health port must stay reachable: {text}");
     }
 
     #[test]
-    fn addresses_lead_back_to_their_end() {
-        for end_of in [End::Broker(1), End::Broker(9), End::Clients] {
-            assert_eq!(end(address(end_of, 4)), Some(end_of));
+    fn ip_address_maps_back_to_its_endpoint() {
+        for endpoint in [LinkEndpoint::Broker(1), LinkEndpoint::Broker(9), LinkEndpoint::Clients] {
+            assert_eq!(endpoint_for_ip(endpoint_ip(endpoint, 4)), Some(endpoint));
         }
-        assert_eq!(end(Ipv4Addr::LOCALHOST), None);
+        assert_eq!(endpoint_for_ip(Ipv4Addr::LOCALHOST), None);
     }
 }

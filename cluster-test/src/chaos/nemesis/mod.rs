@@ -18,33 +18,33 @@ use anyhow::Result;
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
-use self::earlier::Earlier;
+use self::earlier::DiskSnapshot;
 use self::tracer::Tracer;
-use super::fabric::{End, Fabric};
-use super::fault::{Act, Fault};
+use super::fabric::{Fabric, LinkEndpoint};
+use super::fault::{Fault, FaultAction};
 use super::report::FaultReport;
-use super::topic_probe::Layout;
+use super::topic_probe::ClusterLayout;
 
 /// The action that reverts a fault.
 #[derive(Debug, Default)]
-enum Undo {
+enum UndoAction {
     /// The fault is already over or was never injected.
     #[default]
     Nothing,
-    Start(Vec<u32>),
+    StartBrokers(Vec<u32>),
     Resume(u32),
-    Mend(Vec<(End, End)>),
-    Plug(u32),
-    Detach(Tracer),
-    Remove(u32, PathBuf),
-    SetClock(u32),
-    SetBack(Earlier),
+    RestoreLinks(Vec<(LinkEndpoint, LinkEndpoint)>),
+    BringInterfaceUp(u32),
+    DetachTracer(Tracer),
+    RemoveBallast(u32, PathBuf),
+    ResetClock(u32),
+    RollBackDisks(DiskSnapshot),
 }
 
 /// Error for a fault that was not injected, with the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Skipped(String);
+struct FaultSkipped(String);
 
 /// Injects and reverts the faults of one round.
 #[derive(Debug)]
@@ -55,12 +55,12 @@ pub(super) struct Nemesis {
     /// Brokers that are down because of a fault.
     down: BTreeSet<u32>,
     /// Brokers whose disk is failing or full, and which are therefore allowed to exit.
-    excused: BTreeSet<u32>,
+    allowed_to_exit: BTreeSet<u32>,
     /// The only broker whose files were corrupted in this round. No other broker may be corrupted, because
     /// the others hold the only intact copies.
-    rotten: Option<u32>,
+    corrupted_broker: Option<u32>,
     /// The action that reverts the current fault.
-    undo: Undo,
+    undo: UndoAction,
     /// Violations by brokers, such as exiting unexpectedly or failing to restart.
     pub(super) findings: Vec<String>,
 }
@@ -73,66 +73,71 @@ impl Nemesis {
             random: Random::from_seed(seed),
             recorder,
             down: BTreeSet::new(),
-            excused: BTreeSet::new(),
-            rotten: None,
-            undo: Undo::Nothing,
+            allowed_to_exit: BTreeSet::new(),
+            corrupted_broker: None,
+            undo: UndoAction::Nothing,
             findings: Vec::new(),
         }
     }
 
     /// Injects a fault. `layout` is the state of the cluster immediately before. The caller must fill in the
     /// start time and duration of the returned report.
-    pub(super) async fn strike(
+    pub(super) async fn inject(
         &mut self,
         fabric: &mut Fabric,
-        layout: &Layout,
+        layout: &ClusterLayout,
         fault: &Fault,
     ) -> FaultReport {
-        self.undo = Undo::Nothing;
-        let able = fault.needs().map_or(Ok(()), |ability| fabric.can(ability));
-        let victim = able.and_then(|()| fault.victim.as_ref().map(|victim| layout.find(victim)).transpose());
-        let (target, done) = match &victim {
-            Err(why) => (String::new(), Err(Skipped(why.clone()).into())),
-            Ok(Some(id)) => (format!("broker {id}"), self.act(fabric, layout, fault.act, &[*id]).await),
+        self.undo = UndoAction::Nothing;
+        let supported =
+            fault.required_capability().map_or(Ok(()), |ability| fabric.check_capability(ability));
+        let target_id = supported.and_then(|()| {
+            fault.target.as_ref().map(|target_id| layout.resolve_target(target_id)).transpose()
+        });
+        let (target, result) = match &target_id {
+            Err(reason) => (String::new(), Err(FaultSkipped(reason.clone()).into())),
+            Ok(Some(id)) => {
+                (format!("broker {id}"), self.apply_action(fabric, layout, fault.action, &[*id]).await)
+            }
             Ok(None) => {
                 let all: Vec<u32> = (1..=self.brokers).collect();
-                ("all".to_owned(), self.act(fabric, layout, fault.act, &all).await)
+                ("all".to_owned(), self.apply_action(fabric, layout, fault.action, &all).await)
             }
         };
-        let (outcome, detail) = match done {
+        let (outcome, detail) = match result {
             Ok(detail) => (FaultOutcome::Installed, detail),
-            Err(error) if error.is::<Skipped>() => (FaultOutcome::Skipped, error.to_string()),
+            Err(error) if error.is::<FaultSkipped>() => (FaultOutcome::Skipped, error.to_string()),
             Err(error) => (FaultOutcome::Indeterminate, format!("{error:#}")),
         };
-        let lonely = match (outcome, fault.act, victim) {
-            (FaultOutcome::Installed, Act::Links(cut, _), Ok(Some(id))) => {
-                links::lonely(cut, id, self.brokers)
+        let minority = match (outcome, fault.action, target_id) {
+            (FaultOutcome::Installed, FaultAction::Links(partition_kind, _), Ok(Some(id))) => {
+                links::reachable_minority(partition_kind, id, self.brokers)
             }
             _ => BTreeSet::new(),
         };
         self.recorder.fault(fault.kind, target.as_str(), outcome, detail.as_str());
-        let quorum = fault.leaves_a_quorum();
-        FaultReport { kind: fault.kind, target, outcome, detail, lonely, quorum, from_ms: 0, ms: 0 }
+        let quorum = fault.preserves_quorum();
+        FaultReport { kind: fault.kind, target, outcome, detail, minority, quorum, from_ms: 0, ms: 0 }
     }
 
     /// Reverts the current fault and appends any details to its report.
-    pub(super) async fn lift(&mut self, fabric: &mut Fabric, strike: &mut FaultReport) -> Result<()> {
+    pub(super) async fn end_fault(&mut self, fabric: &mut Fabric, report: &mut FaultReport) -> Result<()> {
         let undo = std::mem::take(&mut self.undo);
-        if matches!(undo, Undo::Nothing) {
+        if matches!(undo, UndoAction::Nothing) {
             return Ok(());
         }
-        self.recorder.fault("lift", strike.target.as_str(), FaultOutcome::Installed, strike.kind);
+        self.recorder.fault("lift", report.target.as_str(), FaultOutcome::Installed, report.kind);
         let note = self.revert(fabric, undo).await?;
-        strike.detail = format!("{} {note}", strike.detail).trim().to_owned();
+        report.detail = format!("{} {note}", report.detail).trim().to_owned();
         Ok(())
     }
 
     /// Reverts all remaining faults, so that every broker is running and every link is healthy.
     pub(super) async fn heal(&mut self, fabric: &mut Fabric) -> Result<()> {
         fabric.heal()?;
-        self.watch(fabric)?;
+        self.detect_unexpected_exits(fabric)?;
         let down: Vec<u32> = self.down.iter().copied().collect();
-        self.bring_up(fabric, &down).await?;
+        self.start_brokers(fabric, &down).await?;
         self.recorder.fault("heal", "all", FaultOutcome::Installed, "");
         Ok(())
     }

@@ -10,15 +10,15 @@ use crate::chaos::fabric::Fabric;
 
 /// Maximum time for a restarted broker to become ready. After a power cut, a whole cluster should need at
 /// most half of this.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for a broker to shut down gracefully.
-const GRACE: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Nemesis {
     /// Records a finding for every broker that has exited without a fault that explains it.
-    pub(in crate::chaos) fn watch(&mut self, fabric: &Fabric) -> Result<()> {
+    pub(in crate::chaos) fn detect_unexpected_exits(&mut self, fabric: &Fabric) -> Result<()> {
         for id in 1..=self.brokers {
-            if fabric.pid(id)?.is_none() && self.down.insert(id) && !self.excused.contains(&id) {
+            if fabric.pid(id)?.is_none() && self.down.insert(id) && !self.allowed_to_exit.contains(&id) {
                 self.findings.push(format!("broker {id} exited unexpectedly: {}", fabric.cluster.state(id)?));
             }
         }
@@ -28,19 +28,19 @@ impl Nemesis {
     /// Starts those of the given brokers that are not running, waits until each is ready, and returns details
     /// for the report. A broker that fails to restart is a finding, unless its files were corrupted: in that
     /// case it may refuse to start, and is given an empty disk.
-    pub(super) async fn bring_up(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<String> {
+    pub(super) async fn start_brokers(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<String> {
         for id in ids {
             fabric.start(*id)?;
         }
         let mut notes = Vec::new();
         for id in ids {
-            let came = fabric.cluster.wait_ready(*id, READY).await;
-            self.excused.remove(id);
-            match came {
+            let ready_result = fabric.cluster.wait_ready(*id, READY_TIMEOUT).await;
+            self.allowed_to_exit.remove(id);
+            match ready_result {
                 Ok(()) => {
                     self.down.remove(id);
                 }
-                Err(error) if self.rotten == Some(*id) && fabric.pid(*id)?.is_none() => {
+                Err(error) if self.corrupted_broker == Some(*id) && fabric.pid(*id)?.is_none() => {
                     notes.push(self.replace_disk(fabric, *id, &error).await?);
                 }
                 Err(error) => self.findings.push(format!("broker {id} failed to restart: {error:#}")),
@@ -55,13 +55,13 @@ impl Nemesis {
         &mut self,
         fabric: &mut Fabric,
         id: u32,
-        refusal: &SuperviseError,
+        start_error: &SuperviseError,
     ) -> Result<String> {
-        let told = format!("{refusal:#}");
-        let reason = told.lines().last().unwrap_or_default().trim().to_owned();
-        storage::empty(&fabric.data_dir(id)?).context("failed to wipe the corrupted disk")?;
+        let message = format!("{start_error:#}");
+        let reason = message.lines().last().unwrap_or_default().trim().to_owned();
+        storage::clear_dir(&fabric.data_dir(id)?).context("failed to wipe the corrupted disk")?;
         fabric.start(id)?;
-        match fabric.cluster.wait_ready(id, READY).await {
+        match fabric.cluster.wait_ready(id, READY_TIMEOUT).await {
             Ok(()) => {
                 self.down.remove(&id);
             }
@@ -73,29 +73,30 @@ impl Nemesis {
     }
 
     /// Restarts a broker if it has exited, and records a finding unless it was allowed to exit.
-    pub(super) async fn revive_if_ended(&mut self, fabric: &mut Fabric, id: u32) -> Result<String> {
-        let was_excused = self.excused.remove(&id);
+    pub(super) async fn restart_if_exited(&mut self, fabric: &mut Fabric, id: u32) -> Result<String> {
+        let was_allowed_to_exit = self.allowed_to_exit.remove(&id);
         if fabric.pid(id)?.is_some() {
             return Ok(String::new());
         }
-        if !was_excused {
+        if !was_allowed_to_exit {
             self.findings.push(format!("broker {id} exited unexpectedly: {}", fabric.cluster.state(id)?));
         }
         self.down.insert(id);
-        self.bring_up(fabric, &[id]).await?;
+        self.start_brokers(fabric, &[id]).await?;
         Ok("the broker exited and was restarted".to_owned())
     }
 
     /// Restarts the brokers one at a time, waiting for each to become ready.
-    pub(super) async fn restart_in_turn(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
+    pub(super) async fn rolling_restart(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
         for id in ids {
             self.down.insert(*id);
             // A suspended process cannot handle SIGTERM, so resume it first.
             fabric.cluster.resume(*id)?;
-            if !fabric.cluster.stop(*id, GRACE).await? {
-                self.findings.push(format!("broker {id} did not shut down within {GRACE:?} of SIGTERM"));
+            if !fabric.cluster.stop(*id, SHUTDOWN_TIMEOUT).await? {
+                self.findings
+                    .push(format!("broker {id} did not shut down within {SHUTDOWN_TIMEOUT:?} of SIGTERM"));
             }
-            self.bring_up(fabric, &[*id]).await?;
+            self.start_brokers(fabric, &[*id]).await?;
         }
         Ok(())
     }

@@ -11,19 +11,19 @@ use engine::runtime::Random;
 use crate::chaos::tool;
 
 /// Name of the file that is used to fill the disk.
-const BALLAST: &str = "ballast";
+const BALLAST_FILE: &str = "ballast";
 /// Largest and smallest number of bytes by which the ballast file grows at a time.
-const PIECE_MAX: u64 = 256 << 20;
-const PIECE_MIN: u64 = 64 << 10;
+const MAX_CHUNK_BYTES: u64 = 256 << 20;
+const MIN_CHUNK_BYTES: u64 = 64 << 10;
 /// Maximum number of attempts to find a non-zero byte to corrupt. The unused part of a log is zeroed and
 /// never read.
-const AIMS: u32 = 64;
+const MAX_FLIP_ATTEMPTS: u32 = 64;
 
 /// Fills the filesystem of `data_dir` until about `left_free` bytes remain. Returns the path of the ballast
 /// file.
-pub(super) fn fill(data: &Path, left_free: u64) -> Result<PathBuf> {
-    let ballast = data.join(BALLAST);
-    let filled = grow(&ballast, data, left_free);
+pub(super) fn fill_disk(data_dir: &Path, left_free: u64) -> Result<PathBuf> {
+    let ballast = data_dir.join(BALLAST_FILE);
+    let filled = grow_ballast(&ballast, data_dir, left_free);
     if filled.is_err() {
         // The file may not have been created at all.
         let _ = std::fs::remove_file(&ballast);
@@ -33,15 +33,15 @@ pub(super) fn fill(data: &Path, left_free: u64) -> Result<PathBuf> {
 
 /// Grows the ballast file in decreasing chunk sizes, because a filesystem needs an unknown share of its free
 /// space for metadata.
-fn grow(ballast: &Path, data: &Path, left_free: u64) -> Result<()> {
-    let (file, mut size, mut piece) = (ballast.to_string_lossy(), 0, PIECE_MAX);
-    while piece >= PIECE_MIN {
-        let room = disk::OsDisk::new().space(data)?.free.saturating_sub(left_free);
-        let args = ["-o", &size.to_string(), "-l", &piece.to_string(), &file];
-        if room >= piece && tool::run("fallocate", &args, "").is_ok() {
-            size += piece;
+fn grow_ballast(ballast: &Path, data_dir: &Path, left_free: u64) -> Result<()> {
+    let (file, mut size, mut chunk) = (ballast.to_string_lossy(), 0, MAX_CHUNK_BYTES);
+    while chunk >= MIN_CHUNK_BYTES {
+        let available = disk::OsDisk::new().space(data_dir)?.free.saturating_sub(left_free);
+        let args = ["-o", &size.to_string(), "-l", &chunk.to_string(), &file];
+        if available >= chunk && tool::run("fallocate", &args, "").is_ok() {
+            size += chunk;
         } else {
-            piece /= 2;
+            chunk /= 2;
         }
     }
     ensure!(size > 0, "the disk has no free space to fill");
@@ -50,7 +50,7 @@ fn grow(ballast: &Path, data: &Path, left_free: u64) -> Result<()> {
 
 /// Selects the files in which bits may be flipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Files {
+pub(super) enum FileSelection {
     /// Any file.
     All,
     /// Only files that a running broker accesses through the page cache, where flipping a bit has no side
@@ -60,57 +60,62 @@ pub(super) enum Files {
 }
 
 /// Directory of the write-ahead log, relative to the data directory.
-const LOG: &str = "wal";
+const WAL_DIR: &str = "wal";
 
 /// The location of a flipped bit in a broker's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Flip {
+pub(super) struct FlippedBit {
     /// Path of the file, relative to the data directory.
     file: PathBuf,
     offset: u64,
     bit: u8,
 }
 
-impl std::fmt::Display for Flip {
+impl std::fmt::Display for FlippedBit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}@{}.{}", self.file.display(), self.offset, self.bit)
     }
 }
 
 /// Flips `count` random bits in a broker's files. Each kind of file is equally likely to be chosen.
-pub(super) fn flip_bits(data: &Path, which: Files, count: u64, random: &Random) -> Result<Vec<Flip>> {
+pub(super) fn flip_bits(
+    data_dir: &Path,
+    selection: FileSelection,
+    count: u64,
+    random: &Random,
+) -> Result<Vec<FlippedBit>> {
     let mut kinds: BTreeMap<String, Vec<(PathBuf, u64)>> = BTreeMap::new();
-    for (path, len) in files_below(data)? {
-        if which == Files::Cached && path.starts_with(data.join(LOG)) {
+    for (path, len) in list_files(data_dir)? {
+        if selection == FileSelection::Cached && path.starts_with(data_dir.join(WAL_DIR)) {
             continue;
         }
-        kinds.entry(kind_of(data, &path)).or_default().push((path, len));
+        kinds.entry(file_kind(data_dir, &path)).or_default().push((path, len));
     }
-    ensure!(!kinds.is_empty(), "{} contains no files", data.display());
+    ensure!(!kinds.is_empty(), "{} contains no files", data_dir.display());
     let kinds: Vec<Vec<(PathBuf, u64)>> = kinds.into_values().collect();
     let mut flips = Vec::new();
     for _ in 0..count {
-        let files = &kinds[index(random, kinds.len())];
-        let (path, len) = &files[index(random, files.len())];
-        let (offset, bit) = flip(path, *len, random)
+        let files = &kinds[random_index(random, kinds.len())];
+        let (path, len) = &files[random_index(random, files.len())];
+        let (offset, bit) = flip_random_bit(path, *len, random)
             .with_context(|| format!("failed to flip a bit in {}", path.display()))?;
-        let file = path.strip_prefix(data).unwrap_or(path).to_owned();
-        flips.push(Flip { file, offset, bit });
+        let file = path.strip_prefix(data_dir).unwrap_or(path).to_owned();
+        flips.push(FlippedBit { file, offset, bit });
     }
     Ok(flips)
 }
 
-fn index(random: &Random, len: usize) -> usize {
+fn random_index(random: &Random, len: usize) -> usize {
     usize::try_from(random.range(0..len as u64)).unwrap_or(0)
 }
 
 /// Flips a random bit of a file, preferably in a non-zero byte. Returns the byte offset and the bit number.
 #[expect(clippy::disallowed_types, reason = "corruption must bypass the broker's disk abstraction")]
-fn flip(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
+fn flip_random_bit(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
     let mut byte = [0];
     let mut offset = 0;
-    for _ in 0..AIMS {
+    for _ in 0..MAX_FLIP_ATTEMPTS {
         offset = random.range(0..len);
         file.seek(SeekFrom::Start(offset))?;
         file.read_exact(&mut byte)?;
@@ -126,11 +131,11 @@ fn flip(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
 }
 
 /// Returns the kind of a file: its relative path with every run of hexadecimal digits replaced by `0`.
-fn kind_of(data: &Path, path: &Path) -> String {
-    let relative = path.strip_prefix(data).unwrap_or(path);
+fn file_kind(data_dir: &Path, path: &Path) -> String {
+    let relative = path.strip_prefix(data_dir).unwrap_or(path);
     let text = relative.to_string_lossy();
     let mut kind: String =
-        text.chars().map(|letter| if letter.is_ascii_hexdigit() { '0' } else { letter }).collect();
+        text.chars().map(|character| if character.is_ascii_hexdigit() { '0' } else { character }).collect();
     while kind.contains("00") {
         kind = kind.replace("00", "0");
     }
@@ -139,18 +144,17 @@ fn kind_of(data: &Path, path: &Path) -> String {
 
 /// Recursively lists the non-empty files in a directory with their lengths, sorted by path. The ballast file
 /// is excluded.
-fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
+fn list_files(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
-    let entries =
-        std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))?;
+    let entries = std::fs::read_dir(dir).with_context(|| format!("failed to list {}", dir.display()))?;
     for entry in entries {
         let entry = entry?;
         // A running broker may have deleted the file in the meantime.
-        let Ok(about) = entry.metadata() else { continue };
-        if about.is_dir() {
-            files.extend(files_below(&entry.path())?);
-        } else if about.is_file() && about.len() > 0 && entry.file_name() != BALLAST {
-            files.push((entry.path(), about.len()));
+        let Ok(metadata) = entry.metadata() else { continue };
+        if metadata.is_dir() {
+            files.extend(list_files(&entry.path())?);
+        } else if metadata.is_file() && metadata.len() > 0 && entry.file_name() != BALLAST_FILE {
+            files.push((entry.path(), metadata.len()));
         }
     }
     files.sort();
@@ -158,8 +162,8 @@ fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
 }
 
 /// Removes the contents of a directory but not the directory itself, which may be a mount point.
-pub(super) fn empty(folder: &Path) -> Result<()> {
-    for entry in std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))? {
+pub(super) fn clear_dir(dir: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(dir).with_context(|| format!("failed to list {}", dir.display()))? {
         let path = entry?.path();
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
@@ -173,68 +177,69 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_filled_up_to_what_is_to_be_left() {
-        let data = tempfile::tempdir().unwrap();
-        let before = disk::OsDisk::new().space(data.path()).unwrap().free;
-        let ballast = fill(data.path(), before.saturating_sub(40 << 20)).unwrap();
+    fn fill_disk_leaves_the_requested_free_space() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let before = disk::OsDisk::new().space(data_dir.path()).unwrap().free;
+        let ballast = fill_disk(data_dir.path(), before.saturating_sub(40 << 20)).unwrap();
         let size = std::fs::metadata(&ballast).unwrap().len();
         // Other processes use this disk too, but they write far less than this.
         assert!((1..=40 << 20).contains(&size), "{size}");
-        assert!(fill(&data.path().join("nowhere"), 0).is_err());
+        assert!(fill_disk(&data_dir.path().join("nowhere"), 0).is_err());
     }
 
     #[test]
-    fn exactly_one_bit_of_a_file_flips_and_where_is_told() {
-        let data = tempfile::tempdir().unwrap();
-        std::fs::create_dir(data.path().join("wal")).unwrap();
+    fn exactly_one_bit_is_flipped_and_its_location_is_reported() {
+        let data_dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(data_dir.path().join("wal")).unwrap();
         let before = vec![0x55_u8; 4_096];
-        std::fs::write(data.path().join("wal/1.wal"), &before).unwrap();
-        std::fs::write(data.path().join("empty"), "").unwrap();
-        let flips = flip_bits(data.path(), Files::All, 1, &Random::from_seed(3)).unwrap();
-        let after = std::fs::read(data.path().join("wal/1.wal")).unwrap();
-        let changed: Vec<usize> = (0..before.len()).filter(|at| before[*at] != after[*at]).collect();
+        std::fs::write(data_dir.path().join("wal/1.wal"), &before).unwrap();
+        std::fs::write(data_dir.path().join("empty"), "").unwrap();
+        let flips = flip_bits(data_dir.path(), FileSelection::All, 1, &Random::from_seed(3)).unwrap();
+        let after = std::fs::read(data_dir.path().join("wal/1.wal")).unwrap();
+        let changed: Vec<usize> =
+            (0..before.len()).filter(|offset| before[*offset] != after[*offset]).collect();
         assert_eq!(changed.len(), 1);
         assert_eq!((before[changed[0]] ^ after[changed[0]]).count_ones(), 1);
         assert!(flips[0].to_string().starts_with(&format!("wal/1.wal@{}.", changed[0])), "{}", flips[0]);
     }
 
     #[test]
-    fn the_log_of_a_broker_at_work_is_left_alone() {
-        let data = tempfile::tempdir().unwrap();
-        for folder in ["wal", "groups"] {
-            std::fs::create_dir(data.path().join(folder)).unwrap();
-            std::fs::write(data.path().join(folder).join("1"), "bytes").unwrap();
+    fn wal_of_a_running_broker_is_not_corrupted() {
+        let data_dir = tempfile::tempdir().unwrap();
+        for dir in ["wal", "groups"] {
+            std::fs::create_dir(data_dir.path().join(dir)).unwrap();
+            std::fs::write(data_dir.path().join(dir).join("1"), "bytes").unwrap();
         }
-        let flips = flip_bits(data.path(), Files::Cached, 20, &Random::from_seed(5)).unwrap();
+        let flips = flip_bits(data_dir.path(), FileSelection::Cached, 20, &Random::from_seed(5)).unwrap();
         assert!(flips.iter().all(|flip| flip.file.starts_with("groups")), "{flips:?}");
     }
 
     #[test]
-    fn bytes_that_mean_something_are_hit_first() {
-        let data = tempfile::tempdir().unwrap();
+    fn non_zero_bytes_are_preferred() {
+        let data_dir = tempfile::tempdir().unwrap();
         let mut bytes = vec![0_u8; 64];
         bytes[..32].fill(0xff);
-        std::fs::write(data.path().join("log"), &bytes).unwrap();
-        let flips = flip_bits(data.path(), Files::All, 20, &Random::from_seed(5)).unwrap();
+        std::fs::write(data_dir.path().join("log"), &bytes).unwrap();
+        let flips = flip_bits(data_dir.path(), FileSelection::All, 20, &Random::from_seed(5)).unwrap();
         assert!(flips.iter().all(|flip| flip.offset < 32), "{flips:?}");
     }
 
     #[test]
-    fn files_that_differ_in_numbers_only_are_of_one_kind() {
-        let data = Path::new("/d");
-        let kind = |path: &str| kind_of(data, &data.join(path));
+    fn paths_that_differ_only_in_numbers_have_the_same_kind() {
+        let data_dir = Path::new("/d");
+        let kind = |path: &str| file_kind(data_dir, &data_dir.join(path));
         assert_eq!(kind("groups/1f/17-3/0000.log"), kind("groups/a/2-1/0042.log"));
         assert_ne!(kind("groups/1/0.log"), kind("groups/1/0.index"));
         assert_ne!(kind("wal/1"), kind("meta/1"));
     }
 
     #[test]
-    fn an_emptied_folder_stays() {
-        let data = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(data.path().join("a/b")).unwrap();
-        std::fs::write(data.path().join("a/b/c"), "x").unwrap();
-        std::fs::write(data.path().join("d"), "x").unwrap();
-        empty(data.path()).unwrap();
-        assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
+    fn clear_dir_keeps_the_directory_itself() {
+        let data_dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(data_dir.path().join("a/b")).unwrap();
+        std::fs::write(data_dir.path().join("a/b/c"), "x").unwrap();
+        std::fs::write(data_dir.path().join("d"), "x").unwrap();
+        clear_dir(data_dir.path()).unwrap();
+        assert_eq!(std::fs::read_dir(data_dir.path()).unwrap().count(), 0);
     }
 }

@@ -9,16 +9,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 /// Maximum time for `strace` to attach to every thread.
-const ATTACH: Duration = Duration::from_secs(10);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for `strace` to detach from every thread.
-const DETACH: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The system calls that sync data to disk.
-const SYNCS: &str = "fdatasync,fsync,sync_file_range";
+const SYNC_SYSCALLS: &str = "fdatasync,fsync,sync_file_range";
 
 /// The fault that is injected into sync calls while a broker is traced.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Syncs {
+pub(super) enum SyncFault {
     /// Syncs fail with EIO.
     Fail,
     /// Syncs are delayed by this many milliseconds.
@@ -30,33 +30,41 @@ pub(super) enum Syncs {
 pub(super) struct Tracer {
     child: Child,
     /// The output of `strace`, with one line per system call.
-    seen: tempfile::NamedTempFile,
+    trace_file: tempfile::NamedTempFile,
 }
 
 impl Tracer {
     /// Attaches to all threads of process `pid` and waits until each is traced.
-    pub(super) async fn attach(pid: u32, syncs: Syncs) -> Result<Self> {
-        let effect = match syncs {
-            Syncs::Fail => "error=EIO".to_owned(),
-            Syncs::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
+    pub(super) async fn attach(pid: u32, fault: SyncFault) -> Result<Self> {
+        let effect = match fault {
+            SyncFault::Fail => "error=EIO".to_owned(),
+            SyncFault::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
         };
-        let seen = tempfile::NamedTempFile::new().context("failed to create the output file for strace")?;
+        let trace_file =
+            tempfile::NamedTempFile::new().context("failed to create the output file for strace")?;
         let child = Command::new("strace")
-            .args(["-f", "-qq", "-o", &seen.path().to_string_lossy(), "-e", &format!("trace={SYNCS}")])
-            .args(["-e", &format!("inject={SYNCS}:{effect}"), "-p", &pid.to_string()])
+            .args([
+                "-f",
+                "-qq",
+                "-o",
+                &trace_file.path().to_string_lossy(),
+                "-e",
+                &format!("trace={SYNC_SYSCALLS}"),
+            ])
+            .args(["-e", &format!("inject={SYNC_SYSCALLS}:{effect}"), "-p", &pid.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .context("failed to start strace")?;
-        let mut tracer = Self { child, seen };
-        let until = Instant::now() + ATTACH;
-        while !traced(pid)? {
+        let mut tracer = Self { child, trace_file };
+        let deadline = Instant::now() + ATTACH_TIMEOUT;
+        while !is_fully_traced(pid)? {
             if let Some(status) = tracer.child.try_wait()? {
                 bail!("strace exited before it attached: {status}");
             }
-            ensure!(Instant::now() < until, "strace did not attach to process {pid} in time");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(Instant::now() < deadline, "strace did not attach to process {pid} in time");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(tracer)
     }
@@ -64,7 +72,7 @@ impl Tracer {
     /// Returns whether `strace` has injected a fault into at least one sync.
     pub(super) fn has_injected(&self) -> bool {
         // An unreadable file is treated as empty.
-        std::fs::read_to_string(self.seen.path()).is_ok_and(|seen| seen.contains("(INJECTED)"))
+        std::fs::read_to_string(self.trace_file.path()).is_ok_and(|trace| trace.contains("(INJECTED)"))
     }
 
     /// Detaches from the broker.
@@ -74,10 +82,10 @@ impl Tracer {
         let pid = Pid::from_child(&self.child);
         // `strace` may already have exited together with the broker.
         let _ = kill_process(pid, Signal::TERM);
-        let until = Instant::now() + DETACH;
+        let deadline = Instant::now() + DETACH_TIMEOUT;
         while self.child.try_wait()?.is_none() {
-            ensure!(Instant::now() < until, "strace did not detach in time");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(Instant::now() < deadline, "strace did not detach in time");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -91,7 +99,7 @@ impl Drop for Tracer {
 }
 
 /// Returns whether every thread of a process is being traced.
-fn traced(pid: u32) -> Result<bool> {
+fn is_fully_traced(pid: u32) -> Result<bool> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
         .with_context(|| format!("process {pid} has exited"))?;
     Ok(tasks.flatten().all(|task| has_tracer(&task.path())))

@@ -14,33 +14,35 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::check::{Anomaly, check};
 use verify::history::{Expectations, FaultOutcome, History, Recorder};
-use verify::workload::{FinalReadSpec, ProgressWatch, Workload, drain, empty, final_read, open_queue};
+use verify::workload::{
+    FinalReadSpec, ProgressHandle, Workload, create_queue, drain_group, drain_queue, final_read,
+};
 use wire::pb::CreateTopicRequest;
 
 use self::isolated::{IsolatedClients, MinorityWrites};
 use self::load::TOPIC;
 use super::fabric::{Fabric, FabricKind, FabricSpec};
 use super::nemesis::Nemesis;
-use super::plan::{PASSWORD, RoundPlan, Step};
-use super::report::{FaultReport, RoundReport, windows};
+use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
+use super::report::{FaultReport, RoundReport, unavailability_windows};
 use super::topic_probe::TopicProbe;
-use crate::transfers::Transfers;
+use crate::transfers::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;
 /// Maximum time for a new cluster to form and to create its topic.
-const FORM_WITHIN: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time after healing until every partition accepts writes and every client makes progress.
-const LIVE_WITHIN: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for replicas to catch up before the final read. A replica may have to be rebuilt from
 /// scratch.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the progress of the clients is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that a round may take in addition to its faults before it is considered hung.
-const HUNG_AFTER: Duration = Duration::from_secs(420);
+const HANG_TIMEOUT: Duration = Duration::from_secs(420);
 /// ID of the first worker on the minority side of a network partition. The IDs of the main workload are all
 /// lower.
-const LONE_WORKERS: u32 = 10_000;
+const FIRST_MINORITY_WORKER: u32 = 10_000;
 
 /// Everything needed to run a round.
 #[derive(Debug, Clone)]
@@ -57,12 +59,12 @@ pub struct RoundSpec {
 
 impl RoundSpec {
     /// Returns the path of the round's history file.
-    pub fn history(&self) -> PathBuf {
+    pub fn history_path(&self) -> PathBuf {
         self.dir.join("history.jsonl")
     }
 
     /// Returns the directory for the brokers' logs.
-    pub fn logs(&self) -> PathBuf {
+    pub fn log_dir(&self) -> PathBuf {
         self.dir.join("logs")
     }
 }
@@ -70,71 +72,75 @@ impl RoundSpec {
 /// Runs a round and returns its report. Errors of the harness itself are also recorded in the report.
 pub async fn run(spec: &RoundSpec) -> RoundReport {
     let mut report = RoundReport { number: spec.plan.number, ..RoundReport::default() };
-    let length: Duration = spec.plan.steps.iter().map(|step| step.calm + step.lasts).sum();
-    let ran = tokio::time::timeout(length + HUNG_AFTER, play(spec, &mut report)).await;
-    match ran {
+    let fault_duration: Duration = spec.plan.steps.iter().map(|step| step.quiet_period + step.duration).sum();
+    let result = tokio::time::timeout(fault_duration + HANG_TIMEOUT, run_and_check(spec, &mut report)).await;
+    match result {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => report.broken = Some(format!("{error:#}")),
-        Err(_elapsed) => report.broken = Some(format!("the round timed out after {:?}", length + HUNG_AFTER)),
+        Ok(Err(error)) => report.harness_error = Some(format!("{error:#}")),
+        Err(_elapsed) => {
+            report.harness_error =
+                Some(format!("the round timed out after {:?}", fault_duration + HANG_TIMEOUT))
+        }
     }
     report
 }
 
-async fn play(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
-    let begun = Instant::now();
-    let clock = Arc::new(move || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
-    let recorder = Recorder::file(clock, &spec.history())?;
+async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
+    let started_at = Instant::now();
+    let clock = Arc::new(move || u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
+    let recorder = Recorder::file(clock, &spec.history_path())?;
     recorder.expect(Expectations { replicas: spec.plan.replicas, ..Expectations::default() });
     let dir = spec.dir.join("cluster");
     std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    let on = FabricSpec {
+    let fabric_spec = FabricSpec {
         brokers: spec.plan.brokers,
         dir,
         binary: spec.binary.clone(),
         settings: spec.plan.settings.clone(),
-        clocks: spec.plan.clocks,
+        adjustable_clocks: spec.plan.adjustable_clocks,
         disk_bytes: spec.plan.disk_bytes,
     };
-    let fabric = Fabric::prepare(spec.fabric, &on, spec.plan.seed).await?;
-    report.disks = fabric.disks();
-    let topic_probe = TopicProbe::new(logged_in(&fabric, |_| true), TOPIC)?;
+    let fabric = Fabric::prepare(spec.fabric, &fabric_spec, spec.plan.seed).await?;
+    report.disks = fabric.disk_kind();
+    let topic_probe = TopicProbe::new(admin_client_config(&fabric, |_| true), TOPIC)?;
     let nemesis = Nemesis::new(spec.plan.brokers, spec.plan.seed, recorder.clone());
-    let mut stage = Stage { plan: &spec.plan, fabric, recorder, topic_probe, nemesis, alone: Vec::new() };
-    let played = stage.play(report).await;
-    report.findings.append(&mut stage.nemesis.findings);
+    let mut runner =
+        RoundRunner { plan: &spec.plan, fabric, recorder, topic_probe, nemesis, minority_writes: Vec::new() };
+    let result = runner.run(report).await;
+    report.findings.append(&mut runner.nemesis.findings);
     // Always save the brokers' logs, because they are the first thing to inspect after a failure.
-    let logs = spec.logs();
-    std::fs::create_dir_all(&logs).with_context(|| format!("failed to create {}", logs.display()))?;
-    stage.fabric.keep_logs(&logs)?;
-    drop(stage.fabric);
-    played?;
-    judge(spec, &stage.alone, report)
+    let logs_dir = spec.log_dir();
+    std::fs::create_dir_all(&logs_dir).with_context(|| format!("failed to create {}", logs_dir.display()))?;
+    runner.fabric.copy_logs(&logs_dir)?;
+    drop(runner.fabric);
+    result?;
+    check_history(spec, &runner.minority_writes, report)
 }
 
 /// The cluster and the other state of a round in progress.
-struct Stage<'a> {
+struct RoundRunner<'a> {
     plan: &'a RoundPlan,
     fabric: Fabric,
     recorder: Recorder,
     topic_probe: TopicProbe,
     nemesis: Nemesis,
-    alone: Vec<MinorityWrites>,
+    minority_writes: Vec<MinorityWrites>,
 }
 
 /// Returns a client configuration with the admin credentials. Brokers that do not require authentication
 /// ignore them.
-fn logged_in(fabric: &Fabric, reaches: impl Fn(&u32) -> bool) -> ClientConfig {
-    fabric.client(reaches).login(Login::password("admin", PASSWORD))
+fn admin_client_config(fabric: &Fabric, is_reachable: impl Fn(&u32) -> bool) -> ClientConfig {
+    fabric.client_config(is_reachable).login(Login::password("admin", ADMIN_PASSWORD))
 }
 
-impl Stage<'_> {
+impl RoundRunner<'_> {
     /// Starts the cluster and waits until its topic exists with every replica in sync.
-    async fn form(&mut self) -> Result<()> {
+    async fn start_cluster(&mut self) -> Result<()> {
         let (plan, topic_probe) = (self.plan, &self.topic_probe);
         for id in 1..=plan.brokers {
             self.fabric.start(id)?;
         }
-        self.fabric.cluster.wait_all_ready(FORM_WITHIN).await.context("the cluster failed to form")?;
+        self.fabric.cluster.wait_all_ready(STARTUP_TIMEOUT).await.context("the cluster failed to form")?;
         let topic = CreateTopicRequest {
             name: TOPIC.to_owned(),
             partitions: plan.partitions,
@@ -144,148 +150,165 @@ impl Stage<'_> {
             ..CreateTopicRequest::default()
         };
         topic_probe.client().admin().create_topic(topic).await.context("failed to create the topic")?;
-        topic_probe.settled(FORM_WITHIN).await?;
-        let (queue, topics) = (load::queue(plan), [load::topic(plan)]);
-        let opened = open_queue(topic_probe.client(), &queue, &topics, (&self.recorder, 0)).await;
-        opened.context("failed to create the queue")
+        topic_probe.wait_until_stable(STARTUP_TIMEOUT).await?;
+        let (queue, topics) = (load::queue_spec(plan), [load::topic_target(plan)]);
+        let result = create_queue(topic_probe.client(), &queue, &topics, (&self.recorder, 0)).await;
+        result.context("failed to create the queue")
     }
 
     /// Starts the cluster, injects the faults under load, heals the cluster, and reads every replica.
-    async fn play(&mut self, report: &mut RoundReport) -> Result<()> {
-        self.form().await?;
-        let client = logged_in(&self.fabric, |_| true);
-        let workload = Workload::new(load::workload(self.plan, client.clone()), self.recorder.clone())?;
+    async fn run(&mut self, report: &mut RoundReport) -> Result<()> {
+        self.start_cluster().await?;
+        let client = admin_client_config(&self.fabric, |_| true);
+        let workload = Workload::new(load::main_workload(self.plan, client.clone()), self.recorder.clone())?;
         let (progress, stop) = (workload.progress(), CancellationToken::new());
-        let ended = stop.clone();
-        let story = async {
-            let told = self.tell(&progress, report).await;
-            ended.cancel();
-            told
+        let stop_workload = stop.clone();
+        let fault_phase = async {
+            let result = self.inject_faults(&progress, report).await;
+            stop_workload.cancel();
+            result
         };
-        let (transfers, clients) = (Transfers::default(), [client.clone(), client.clone()]);
-        let transferring = Box::pin(transfers.run(&clients, stop.cancelled()));
-        let (counts, (), told) = tokio::join!(workload.run(stop.clone()), transferring, story);
-        told?;
+        let (transfers, clients) = (ExactlyOnceWorkload::default(), [client.clone(), client.clone()]);
+        let transfer_task = Box::pin(transfers.run(&clients, stop.cancelled()));
+        let (counts, (), result) = tokio::join!(workload.run(stop.clone()), transfer_task, fault_phase);
+        result?;
         report.acked = counts.partitions.values().map(|partition| partition.acked).sum();
         report.unknown = counts.total(|worker| worker.unknown);
         report.failed = counts.total(|worker| worker.failed);
-        if let Err(late) = drain(&load::drain(self.plan, client.clone()), &self.recorder).await {
-            report.findings.push(format!("not-drained: {late}"));
+        if let Err(error) = drain_group(&load::group_drain(self.plan, client.clone()), &self.recorder).await {
+            report.findings.push(format!("not-drained: {error}"));
         }
-        if let Err(late) = empty(&load::rest(self.plan, client.clone()), &self.recorder).await {
-            report.findings.push(format!("not-emptied: {late}"));
+        if let Err(error) = drain_queue(&load::queue_drain(self.plan, client.clone()), &self.recorder).await {
+            report.findings.push(format!("not-emptied: {error}"));
         }
-        match Box::pin(transfers.finish(&client, CATCH_UP_WITHIN)).await {
+        match Box::pin(transfers.finish(&client, CATCH_UP_TIMEOUT)).await {
             Ok(count) => report.transfers = count,
-            Err(odd) => report.findings.push(format!("transfers: {odd}")),
+            Err(error) => report.findings.push(format!("transfers: {error}")),
         }
-        let topics = vec![load::topic(self.plan)];
-        let spec = FinalReadSpec { catch_up: CATCH_UP_WITHIN, ..FinalReadSpec::new(client, topics) };
+        let topics = vec![load::topic_target(self.plan)];
+        let spec = FinalReadSpec { catch_up_timeout: CATCH_UP_TIMEOUT, ..FinalReadSpec::new(client, topics) };
         let reads = final_read(&spec, &self.recorder).await.context("failed to read all replicas")?;
         (report.replicas, report.records) = (reads.replicas, reads.records);
-        report.findings.extend(reads.troubles.iter().map(|trouble| format!("final-read: {trouble}")));
-        self.nemesis.watch(&self.fabric)?;
+        report.findings.extend(reads.problems.iter().map(|problem| format!("final-read: {problem}")));
+        self.nemesis.detect_unexpected_exits(&self.fabric)?;
         Ok(self.recorder.finish()?)
     }
 
-    async fn tell(&mut self, progress: &ProgressWatch, report: &mut RoundReport) -> Result<()> {
+    async fn inject_faults(&mut self, progress: &ProgressHandle, report: &mut RoundReport) -> Result<()> {
         for step in &self.plan.steps {
-            tokio::time::sleep(step.calm).await;
-            self.nemesis.watch(&self.fabric)?;
-            let told = self.step(step).await?;
-            report.faults.push(told);
+            tokio::time::sleep(step.quiet_period).await;
+            self.nemesis.detect_unexpected_exits(&self.fabric)?;
+            let fault_report = self.step(step).await?;
+            report.faults.push(fault_report);
         }
         self.nemesis.heal(&mut self.fabric).await.context("failed to heal the cluster")?;
-        self.recover(progress, report).await;
+        self.wait_for_recovery(progress, report).await;
         Ok(())
     }
 
     /// Injects one fault, keeps it active for the duration of the step, and reverts it.
-    async fn step(&mut self, step: &Step) -> Result<FaultReport> {
+    async fn step(&mut self, step: &FaultStep) -> Result<FaultReport> {
         // A degraded cluster may be unable to report its leaders. Faults that need no layout can still be
         // injected.
-        let layout = self.topic_probe.look().await.unwrap_or_default();
+        let layout = self.topic_probe.fetch_layout().await.unwrap_or_default();
         let from_ns = self.recorder.now();
-        let mut strike = self.nemesis.strike(&mut self.fabric, &layout, &step.fault).await;
-        let skipped = strike.outcome == FaultOutcome::Skipped;
-        let parts = layout.without_majority(&strike.lonely);
-        let mut isolated = if strike.lonely.is_empty() || parts.is_empty() {
+        let mut fault = self.nemesis.inject(&mut self.fabric, &layout, &step.fault).await;
+        let skipped = fault.outcome == FaultOutcome::Skipped;
+        let partitions = layout.partitions_without_majority(&fault.minority);
+        let mut isolated = if fault.minority.is_empty() || partitions.is_empty() {
             None
         } else {
-            Some(self.isolated(&strike, parts)?)
+            Some(self.start_isolated_clients(&fault, partitions)?)
         };
         if !skipped {
-            tokio::time::sleep(step.lasts).await;
+            tokio::time::sleep(step.duration).await;
         }
         if let Some(isolated) = &mut isolated {
-            isolated.mended(self.recorder.now());
+            isolated.mark_healed(self.recorder.now());
         }
         self.nemesis
-            .lift(&mut self.fabric, &mut strike)
+            .end_fault(&mut self.fabric, &mut fault)
             .await
-            .with_context(|| format!("failed to revert fault {}", strike.kind))?;
-        (strike.from_ms, strike.ms) = (from_ns / NS_PER_MS, (self.recorder.now() - from_ns) / NS_PER_MS);
+            .with_context(|| format!("failed to revert fault {}", fault.kind))?;
+        (fault.from_ms, fault.ms) = (from_ns / NS_PER_MS, (self.recorder.now() - from_ns) / NS_PER_MS);
         if let Some(isolated) = isolated {
-            self.alone.push(isolated.finish().await);
+            self.minority_writes.push(isolated.finish().await);
         }
-        Ok(strike)
+        Ok(fault)
     }
 
-    fn isolated(&self, strike: &FaultReport, parts: BTreeSet<u32>) -> Result<IsolatedClients> {
-        let client = logged_in(&self.fabric, |id| strike.lonely.contains(id));
-        let first = self.alone.last().map_or(LONE_WORKERS, MinorityWrites::next_worker);
-        let sides = (strike.lonely.clone(), parts);
-        IsolatedClients::start(client, load::topic(self.plan), sides, first, self.recorder.clone())
+    fn start_isolated_clients(
+        &self,
+        fault: &FaultReport,
+        partitions: BTreeSet<u32>,
+    ) -> Result<IsolatedClients> {
+        let client = admin_client_config(&self.fabric, |id| fault.minority.contains(id));
+        let first_worker =
+            self.minority_writes.last().map_or(FIRST_MINORITY_WORKER, MinorityWrites::next_worker);
+        let sides = (fault.minority.clone(), partitions);
+        IsolatedClients::start(
+            client,
+            load::topic_target(self.plan),
+            sides,
+            first_worker,
+            self.recorder.clone(),
+        )
     }
 
     /// Waits until every partition accepts writes and every client makes progress.
-    async fn recover(&self, progress: &ProgressWatch, report: &mut RoundReport) {
-        let (before, begun) = (progress.snapshot(), Instant::now());
+    async fn wait_for_recovery(&self, progress: &ProgressHandle, report: &mut RoundReport) {
+        let (before, started_at) = (progress.snapshot(), Instant::now());
         loop {
             let now = progress.snapshot();
             let partitions = now.idle_partitions(&before);
             let workers = now.idle_workers(&before);
-            if partitions.is_empty() && report.writes_again_ms.is_none() {
-                report.writes_again_ms = u64::try_from(begun.elapsed().as_millis()).ok();
+            if partitions.is_empty() && report.recovery_ms.is_none() {
+                report.recovery_ms = u64::try_from(started_at.elapsed().as_millis()).ok();
             }
             if partitions.is_empty() && workers.is_empty() {
                 return;
             }
-            if begun.elapsed() >= LIVE_WITHIN {
-                let names = partitions.iter().map(|(_, part)| format!("partition {part} accepted no write"));
-                let idle = workers
+            if started_at.elapsed() >= RECOVERY_TIMEOUT {
+                let idle_partitions = partitions
+                    .iter()
+                    .map(|(_, partition)| format!("partition {partition} accepted no write"));
+                let idle_workers = workers
                     .iter()
                     .map(|worker| format!("{:?} {} made no progress", worker.role, worker.worker));
-                let what = names
-                    .chain(idle)
-                    .map(|what| format!("not-live: {what} within {LIVE_WITHIN:?} after healing"));
-                report.findings.extend(what);
+                let findings = idle_partitions
+                    .chain(idle_workers)
+                    .map(|problem| format!("not-live: {problem} within {RECOVERY_TIMEOUT:?} after healing"));
+                report.findings.extend(findings);
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Checks the history of a finished round, including the writes attempted on the minority side of network
 /// partitions, and adds the findings to the report.
-fn judge(spec: &RoundSpec, alone: &[MinorityWrites], report: &mut RoundReport) -> Result<()> {
-    let history = History::read(&[spec.history()]).context("failed to read the history")?;
+fn check_history(
+    spec: &RoundSpec,
+    minority_writes: &[MinorityWrites],
+    report: &mut RoundReport,
+) -> Result<()> {
+    let history = History::read(&[spec.history_path()]).context("failed to read the history")?;
     let verdict = check(&history, &history.expectations.unwrap_or_default());
     report.lost = verdict.count(Anomaly::LostWrite);
     report.duplicated = verdict.count(Anomaly::Duplicate);
     for (anomaly, count) in &verdict.counts {
-        let kept = verdict.findings.iter().filter(|finding| finding.anomaly == *anomaly);
-        let told = kept.clone().count() as u64;
-        report.findings.extend(kept.map(ToString::to_string));
-        report.untold += count.saturating_sub(told);
+        let listed = verdict.findings.iter().filter(|finding| finding.anomaly == *anomaly);
+        let listed_count = listed.clone().count() as u64;
+        report.findings.extend(listed.map(ToString::to_string));
+        report.omitted_findings += count.saturating_sub(listed_count);
     }
     report.notes.extend(verdict.notes);
-    for writes in alone {
-        let (tried, findings) = writes.judge(&history);
-        report.lone_writes += tried;
+    for writes in minority_writes {
+        let (attempted, findings) = writes.check(&history);
+        report.minority_writes += attempted;
         report.findings.extend(findings);
     }
-    report.windows = windows(&history, &report.faults);
+    report.windows = unavailability_windows(&history, &report.faults);
     Ok(())
 }

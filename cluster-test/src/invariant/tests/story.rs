@@ -4,25 +4,25 @@
 use std::time::Duration;
 
 use engine::runtime::ProbeEvent;
-use raft_store::{CheckpointMark, GroupReplica, LeaderId, LogPosition, RecoveredEntry, Vote, WalEvent};
+use raft_store::{CheckpointedReplica, GroupReplica, LeaderId, LogPosition, RecoveredEntry, Vote, WalEvent};
 
-use super::logs::Logs;
-use super::{Invariant, Sighting};
+use super::logs::ClusterLogs;
+use super::{Invariant, ObservedEvent};
 
 /// A test fixture that holds one invariant and the log model that it checks against.
-pub(super) struct Story {
-    logs: Logs,
+pub(super) struct Scenario {
+    logs: ClusterLogs,
     invariant: Box<dyn Invariant>,
-    life: u64,
-    at: Duration,
-    sound: bool,
+    boot_number: u64,
+    time: Duration,
+    disk_intact: bool,
 }
 
 /// One replica's entry in a checkpoint: its ID, applied position and purged position. Positions are
 /// `(term, index)`.
-type Mark = (u64, (u64, u64), Option<(u64, u64)>);
+type MarkSpec = (u64, (u64, u64), Option<(u64, u64)>);
 
-pub(super) fn at((term, index): (u64, u64)) -> LogPosition {
+pub(super) fn log_position((term, index): (u64, u64)) -> LogPosition {
     LogPosition { term, index }
 }
 
@@ -32,29 +32,35 @@ pub(super) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
 
 /// Builds the event for a recovery that finds these entries, each given as `(term, index, digest)`.
 pub(super) fn recovered(replica: u64, vote: Option<Vote>, entries: &[(u64, u64, u32)]) -> ProbeEvent {
-    let found = |(term, index, digest): &(u64, u64, u32)| RecoveredEntry {
-        position: at((*term, *index)),
+    let to_entry = |(term, index, digest): &(u64, u64, u32)| RecoveredEntry {
+        position: log_position((*term, *index)),
         digest: *digest,
-        file: Story::FILE,
+        file: Scenario::WAL_FILE,
     };
     ProbeEvent::Wal(WalEvent::Recovered {
-        of: Story::replica(replica),
+        owner: Scenario::replica(replica),
         vote,
         purged: None,
         committed: None,
         applied: None,
-        damaged: false,
-        entries: entries.iter().map(found).collect(),
+        corrupt: false,
+        entries: entries.iter().map(to_entry).collect(),
     })
 }
 
-impl Story {
+impl Scenario {
     /// The WAL file that contains every entry.
-    pub(super) const FILE: u64 = 4;
+    pub(super) const WAL_FILE: u64 = 4;
 
-    pub(super) fn of(invariant: impl Invariant + 'static) -> Self {
+    pub(super) fn new(invariant: impl Invariant + 'static) -> Self {
         let invariant = Box::new(invariant);
-        Self { logs: Logs::default(), invariant, life: 1, at: Duration::ZERO, sound: true }
+        Self {
+            logs: ClusterLogs::default(),
+            invariant,
+            boot_number: 1,
+            time: Duration::ZERO,
+            disk_intact: true,
+        }
     }
 
     pub(super) fn replica(replica: u64) -> GroupReplica {
@@ -62,70 +68,82 @@ impl Story {
     }
 
     pub(super) fn appended(replica: u64, position: (u64, u64), digest: u32) -> ProbeEvent {
-        let (of, position) = (Self::replica(replica), at(position));
-        ProbeEvent::Wal(WalEvent::Appended { of, position, digest, voters: None })
+        let (group_replica, position) = (Self::replica(replica), log_position(position));
+        ProbeEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest, voters: None })
     }
 
-    pub(super) fn members(replica: u64, position: (u64, u64), voters: &[u64]) -> ProbeEvent {
-        let (of, position) = (Self::replica(replica), at(position));
+    pub(super) fn membership_appended(replica: u64, position: (u64, u64), voters: &[u64]) -> ProbeEvent {
+        let (group_replica, position) = (Self::replica(replica), log_position(position));
         let voters = Some(vec![voters.iter().copied().collect()]);
-        ProbeEvent::Wal(WalEvent::Appended { of, position, digest: 1, voters })
+        ProbeEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest: 1, voters })
     }
 
     pub(super) fn durable(replica: u64, position: (u64, u64), digest: u32) -> ProbeEvent {
-        let (of, position) = (Self::replica(replica), at(position));
-        ProbeEvent::Wal(WalEvent::EntryDurable { of, position, digest, file: Self::FILE, relocated: false })
+        let (group_replica, position) = (Self::replica(replica), log_position(position));
+        ProbeEvent::Wal(WalEvent::EntryDurable {
+            owner: group_replica,
+            position,
+            digest,
+            file: Self::WAL_FILE,
+            relocated: false,
+        })
     }
 
-    pub(super) fn committed(replica: u64, upto: (u64, u64)) -> ProbeEvent {
-        ProbeEvent::Wal(WalEvent::Committed { of: Self::replica(replica), upto: at(upto) })
+    pub(super) fn committed(replica: u64, up_to: (u64, u64)) -> ProbeEvent {
+        ProbeEvent::Wal(WalEvent::Committed { owner: Self::replica(replica), upto: log_position(up_to) })
     }
 
     pub(super) fn applied(replica: u64, position: (u64, u64), end: u64) -> ProbeEvent {
-        ProbeEvent::Applied { of: Self::replica(replica), position: at(position), end }
+        ProbeEvent::Applied { replica: Self::replica(replica), position: log_position(position), end }
     }
 
     /// Builds the event for a checkpoint with these per-replica positions.
-    pub(super) fn checkpoint(marks: &[Mark]) -> ProbeEvent {
-        let mark = |(replica, applied, purged): &Mark| CheckpointMark {
-            of: Self::replica(*replica),
+    pub(super) fn checkpoint(marks: &[MarkSpec]) -> ProbeEvent {
+        let mark = |(replica, applied, purged): &MarkSpec| CheckpointedReplica {
+            owner: Self::replica(*replica),
             vote: None,
-            purged: purged.map(at),
-            applied: Some(at(*applied)),
+            purged: purged.map(log_position),
+            applied: Some(log_position(*applied)),
         };
-        ProbeEvent::Wal(WalEvent::Checkpoint { id: 1, marks: marks.iter().map(mark).collect() })
+        ProbeEvent::Wal(WalEvent::Checkpoint { id: 1, replicas: marks.iter().map(mark).collect() })
     }
 
     pub(super) fn restart(&mut self) {
-        self.life += 1;
+        self.boot_number += 1;
     }
 
-    pub(super) fn rot(&mut self) {
-        self.sound = false;
+    pub(super) fn corrupt_disk(&mut self) {
+        self.disk_intact = false;
     }
 
-    pub(super) fn wait(&mut self, time: Duration) {
-        self.at += time;
+    pub(super) fn advance_time(&mut self, duration: Duration) {
+        self.time += duration;
     }
 
-    pub(super) fn wiped(&mut self, broker: u32) {
-        self.logs.wiped(broker);
+    pub(super) fn wipe_disk(&mut self, broker: u32) {
+        self.logs.on_disk_wiped(broker);
     }
 
-    fn see(&mut self, broker: u32, event: &ProbeEvent) -> Result<(), String> {
-        self.at += Duration::from_micros(1);
-        let seen = Sighting { broker, life: self.life, at: self.at, sound: self.sound, event };
-        let judged = self.invariant.see(&self.logs, &seen);
-        self.logs.take(&seen);
-        judged
+    fn observe(&mut self, broker: u32, event: &ProbeEvent) -> Result<(), String> {
+        self.time += Duration::from_micros(1);
+        let observed = ObservedEvent {
+            broker,
+            boot_number: self.boot_number,
+            time: self.time,
+            disk_intact: self.disk_intact,
+            event,
+        };
+        let result = self.invariant.check(&self.logs, &observed);
+        self.logs.apply(&observed);
+        result
     }
 
-    pub(super) fn holds(&mut self, broker: u32, event: ProbeEvent) {
-        assert_eq!(self.see(broker, &event), Ok(()), "{event:?}");
+    pub(super) fn assert_ok(&mut self, broker: u32, event: ProbeEvent) {
+        assert_eq!(self.observe(broker, &event), Ok(()), "{event:?}");
     }
 
-    pub(super) fn breaks(&mut self, broker: u32, event: ProbeEvent, reason: &str) {
-        let told = self.see(broker, &event).expect_err("the event should violate the invariant");
-        assert!(told.contains(reason), "{told}");
+    pub(super) fn assert_violation(&mut self, broker: u32, event: ProbeEvent, reason: &str) {
+        let message = self.observe(broker, &event).expect_err("the event should violate the invariant");
+        assert!(message.contains(reason), "{message}");
     }
 }

@@ -14,148 +14,153 @@ use std::time::Duration;
 use disk::faulty::FaultyDisk;
 use disk::{Disk, DiskError, OpenOptions};
 
-use super::super::machine::{Exit, Machine, Phase};
-use super::super::world::{Crash, World};
-use super::storage::{ROOT, empty};
-use super::{Answer, Nemesis, Undo};
+use super::super::machine::{BrokerPhase, ExitReason, Machine};
+use super::super::world::{CrashKind, World};
+use super::storage::{DATA_DIR, wipe_disk};
+use super::{FaultReport, Nemesis, UndoAction};
 
 /// Time within which a broker's new incarnation is registered once all brokers can reach each other.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(3);
+const REGISTRATION_DELAY: Duration = Duration::from_secs(3);
 
 /// A copy of a disk's contents. Hard links become separate files, as with most copying tools.
 #[derive(Debug, Default)]
-pub(super) struct Copy {
+pub(super) struct DiskImage {
     directories: Vec<PathBuf>,
     files: Vec<(PathBuf, Vec<u8>)>,
 }
 
 /// The state of the saved copy of the victim's disk.
 #[derive(Debug, Default)]
-pub(super) enum Copied {
+pub(super) enum DiskCopyState {
     /// No copy exists.
     #[default]
-    Not,
+    Absent,
     /// A copy has been saved for a later rollback.
-    Kept(Copy),
+    Saved(DiskImage),
     /// The copy has been restored, and the broker is running on it or about to.
     InUse,
 }
 
 impl Nemesis {
     /// Stops the victim, copies its disk, and schedules a later rollback to that copy.
-    pub(super) fn old_copy(&mut self, world: &mut World) -> Result<Answer, String> {
-        if self.rotten || !matches!(self.copied, Copied::Not) {
+    pub(super) fn save_disk_for_rollback(&mut self, world: &mut World) -> Result<FaultReport, String> {
+        if self.victim_corrupted || !matches!(self.victim_copy, DiskCopyState::Absent) {
             return Err("the victim's disk is corrupted or already copied".to_owned());
         }
         let machine = world.machine(self.plan.victim);
-        self.take_down(world, &machine)?;
-        self.copied = Copied::Kept(Copy::of(&machine)?);
-        self.later(world, 50..1_000, Undo::Start(machine.id));
-        let detail = self.later(world, 2_000..8_000, Undo::PutBack(machine.id));
-        Ok(Answer::installed(&machine.name, format!("disk copied, copy held {detail}")))
+        self.stop_victim(world, &machine)?;
+        self.victim_copy = DiskCopyState::Saved(DiskImage::from_machine(&machine)?);
+        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
+        let detail = self.schedule_undo(world, 2_000..8_000, UndoAction::RollBackDisk(machine.id));
+        Ok(FaultReport::injected(&machine.name, format!("disk copied, copy held {detail}")))
     }
 
     /// Replaces the disk's contents with the saved copy, provided that all brokers are running and connected.
     /// A rollback is only detectable if a later incarnation has been registered, which requires a majority of
     /// the metadata group.
-    pub(super) fn put_back(&mut self, world: &mut World, machine: &Machine) {
-        let Copied::Kept(copy) = std::mem::take(&mut self.copied) else { return };
-        if !self.know_starts(world) || self.rotten {
-            world.trace.note(format_args!("disk rollback of {} skipped", machine.name));
+    pub(super) fn roll_back_disk(&mut self, world: &mut World, machine: &Machine) {
+        let DiskCopyState::Saved(image) = std::mem::take(&mut self.victim_copy) else { return };
+        if !self.are_incarnations_registered(world) || self.victim_corrupted {
+            world.trace.record(format_args!("disk rollback of {} skipped", machine.name));
             return;
         }
-        world.crash(machine, Crash::Kill);
-        empty(world, machine);
-        match copy.restore(&machine.disk) {
-            Ok(()) => self.copied = Copied::InUse,
+        world.crash(machine, CrashKind::Kill);
+        wipe_disk(world, machine);
+        match image.restore(&machine.disk) {
+            Ok(()) => self.victim_copy = DiskCopyState::InUse,
             Err(error) => {
                 self.violations.push(format!("failed to restore a copy to a healthy disk: {error}"))
             }
         }
-        world.trace.note(format_args!("disk of {} rolled back to an old copy", machine.name));
-        self.later(world, 50..1_000, Undo::Start(machine.id));
+        world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
+        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
     }
 
     /// Returns true if every broker can be assumed to know the latest incarnation of every other broker.
-    fn know_starts(&self, world: &World) -> bool {
-        !self.network_busy
-            && world.elapsed() >= self.whole_since + REGISTERED_WITHIN
-            && world.machines.iter().all(|machine| machine.phase() == Phase::Running)
+    fn are_incarnations_registered(&self, world: &World) -> bool {
+        !self.network_fault_active
+            && world.elapsed() >= self.network_healed_at + REGISTRATION_DELAY
+            && world.machines.iter().all(|machine| machine.phase() == BrokerPhase::Running)
     }
 
     /// Stops all brokers, copies their disks, and schedules the start of a cloned cluster from the copies.
-    pub(super) fn copy_beside(&mut self, world: &mut World) -> Result<Answer, String> {
-        if !world.copies.is_empty() || !self.beside.is_empty() {
+    pub(super) fn save_disks_for_clone(&mut self, world: &mut World) -> Result<FaultReport, String> {
+        if !world.clones.is_empty() || !self.clone_images.is_empty() {
             return Err("the cluster has already been copied".to_owned());
         }
-        if world.machines.iter().any(|machine| machine.phase() != Phase::Running) {
+        if world.machines.iter().any(|machine| machine.phase() != BrokerPhase::Running) {
             return Err("not all brokers are running".to_owned());
         }
         for machine in world.machines.clone() {
-            world.crash(&machine, Crash::Kill);
-            self.beside.push(Copy::of(&machine)?);
-            self.later(world, 50..1_000, Undo::Start(machine.id));
+            world.crash(&machine, CrashKind::Kill);
+            self.clone_images.push(DiskImage::from_machine(&machine)?);
+            self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
         }
-        let detail = self.later(world, 5_000..9_000, Undo::PutBeside);
-        Ok(Answer::installed("all", format!("disks copied, copies held {detail}")))
+        let detail = self.schedule_undo(world, 5_000..9_000, UndoAction::StartClone);
+        Ok(FaultReport::injected("all", format!("disks copied, copies held {detail}")))
     }
 
     /// Starts a cloned cluster next to the original. As with a single broker's rollback, the copies are
     /// detected through later incarnations.
-    pub(super) fn put_beside(&mut self, world: &mut World) {
-        let mut copies = std::mem::take(&mut self.beside).into_iter();
-        if copies.len() == 0 || !self.know_starts(world) {
-            return world.trace.note(format_args!("cluster clone skipped"));
+    pub(super) fn start_clone(&mut self, world: &mut World) {
+        let mut images = std::mem::take(&mut self.clone_images).into_iter();
+        if images.len() == 0 || !self.are_incarnations_registered(world) {
+            return world.trace.record(format_args!("cluster clone skipped"));
         }
-        world.trace.note(format_args!("starting a cloned cluster next to the original"));
-        let mut refused = Vec::new();
-        world.add_copies(|machine| {
-            let restored = copies.next().unwrap_or_default().restore(&machine.disk);
-            refused.extend(
+        world.trace.record(format_args!("starting a cloned cluster next to the original"));
+        let mut errors = Vec::new();
+        world.add_cloned_cluster(|machine| {
+            let restored = images.next().unwrap_or_default().restore(&machine.disk);
+            errors.extend(
                 restored.err().map(|error| format!("failed to restore a copy to a new disk: {error}")),
             );
         });
-        self.violations.extend(refused);
+        self.violations.extend(errors);
     }
 
     /// Reports a violation for every broker of the cloned cluster that has exited, because none has a reason
     /// to.
-    pub(super) fn watch_copies(&mut self, world: &mut World) {
-        for machine in world.copies.clone() {
-            if let Phase::Ended(exit) = machine.phase() {
+    pub(super) fn check_clones(&mut self, world: &mut World) {
+        for machine in world.clones.clone() {
+            if let BrokerPhase::Exited(exit) = machine.phase() {
                 self.violations.push(format!("cloned broker {} exited unexpectedly: {exit:?}", machine.name));
-                world.crash(&machine, Crash::Kill);
+                world.crash(&machine, CrashKind::Kill);
             }
         }
     }
 
     /// Returns true if a broker exited because it detected a disk rollback. If so, records that its next
     /// start uses an empty disk.
-    pub(super) fn gave_copy_up(&mut self, world: &World, machine: &Machine, exit: &Exit) -> bool {
-        let gave_up = machine.id == self.plan.victim
-            && matches!(self.copied, Copied::InUse)
-            && matches!(exit, Exit::Fatal(why) | Exit::Refused(why) if why.contains("is an old copy"));
-        if gave_up {
-            self.copied = Copied::Not;
-            world.watch.wiped(machine.id);
+    pub(super) fn handle_rollback_exit(
+        &mut self,
+        world: &World,
+        machine: &Machine,
+        exit: &ExitReason,
+    ) -> bool {
+        let detected_rollback = machine.id == self.plan.victim
+            && matches!(self.victim_copy, DiskCopyState::InUse)
+            && matches!(exit, ExitReason::Fatal(reason) | ExitReason::StartFailed(reason) if reason.contains("is an old copy"));
+        if detected_rollback {
+            self.victim_copy = DiskCopyState::Absent;
+            world.monitor.on_disk_wiped(machine.id);
         }
-        gave_up
+        detected_rollback
     }
 }
 
-impl Copy {
-    fn of(machine: &Machine) -> Result<Self, String> {
-        let mut copy = Self::default();
-        copy.take(&machine.disk, Path::new(ROOT)).map_err(|error| error.to_string())?;
-        Ok(copy)
+impl DiskImage {
+    fn from_machine(machine: &Machine) -> Result<Self, String> {
+        let mut image = Self::default();
+        image.copy_directory(&machine.disk, Path::new(DATA_DIR)).map_err(|error| error.to_string())?;
+        Ok(image)
     }
 
-    fn take(&mut self, disk: &FaultyDisk, directory: &Path) -> Result<(), DiskError> {
+    fn copy_directory(&mut self, disk: &FaultyDisk, directory: &Path) -> Result<(), DiskError> {
         self.directories.push(directory.to_owned());
         for entry in disk.list(directory)? {
             let path = directory.join(&entry.name);
             if entry.is_dir {
-                self.take(disk, &path)?;
+                self.copy_directory(disk, &path)?;
                 continue;
             }
             let file = disk.open(&path, OpenOptions::default())?;

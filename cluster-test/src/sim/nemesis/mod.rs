@@ -16,20 +16,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use copies::{Copied, Copy};
+use copies::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
 use super::fault::FaultKind;
-use super::machine::{Exit, Machine, Phase};
-use super::operator::{Job, Operator};
-use super::orders::Wish;
+use super::machine::{BrokerPhase, ExitReason, Machine};
+use super::operator::{Operator, OperatorTask};
+use super::orders::AdminAction;
 use super::plan::{FaultPlan, pick};
-use super::world::{Crash, LATENCY_MAX, World};
+use super::world::{CrashKind, LATENCY_MAX, World};
 
 /// The faults injected during cluster bootstrap. Their mean interval is short, because bootstrap takes only
 /// tens of milliseconds.
-const FOUNDERS: &[FaultKind] = &[
+const BOOTSTRAP_FAULTS: &[FaultKind] = &[
     FaultKind::Kill,
     FaultKind::PowerOne,
     FaultKind::Isolate,
@@ -38,51 +38,51 @@ const FOUNDERS: &[FaultKind] = &[
     FaultKind::SlowLink,
     FaultKind::SlowDisk,
 ];
-const FOUNDERS_GAP: Duration = Duration::from_millis(100);
+const BOOTSTRAP_FAULT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outcome of an attempt to inject a fault, as recorded in the history.
 #[derive(Debug)]
-struct Answer {
+struct FaultReport {
     outcome: FaultOutcome,
     target: String,
     detail: String,
 }
 
 /// The result of injecting a fault. The error is the reason why the fault was skipped.
-type StrikeResult = Result<Answer, String>;
+type InjectResult = Result<FaultReport, String>;
 
-impl Answer {
-    fn installed(target: impl Into<String>, detail: impl Into<String>) -> Self {
+impl FaultReport {
+    fn injected(target: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { outcome: FaultOutcome::Installed, target: target.into(), detail: detail.into() }
     }
 
-    fn skipped(why: impl Into<String>) -> Self {
-        Self { outcome: FaultOutcome::Skipped, target: String::new(), detail: why.into() }
+    fn skipped(reason: impl Into<String>) -> Self {
+        Self { outcome: FaultOutcome::Skipped, target: String::new(), detail: reason.into() }
     }
 }
 
 /// A scheduled action that reverts a fault or continues it with its next step.
 #[derive(Debug)]
-enum Undo {
+enum UndoAction {
     /// Starts a broker that is down.
-    Start(u32),
+    StartBroker(u32),
     /// Restores these directed links.
-    Mend(Vec<(String, String)>),
+    RepairLinks(Vec<(String, String)>),
     /// Delivers the packets that were held on these links.
-    Release(Vec<(String, String)>),
+    ReleasePackets(Vec<(String, String)>),
     /// Restores the normal latency of these links.
-    Quicken(Vec<(String, String)>),
+    RestoreLinkLatency(Vec<(String, String)>),
     /// Restores the normal latency of a broker's disk.
-    FastDisk(u32),
+    RestoreDiskLatency(u32),
     /// Frees space on a broker's disk.
-    FreeDisk(u32),
+    FreeDiskSpace(u32),
     /// Cuts the power of a machine that had a disk fault scheduled for a future operation, whether or not
     /// that operation was reached.
     PowerCycle(u32),
     /// Replaces a broker's disk with its saved copy.
-    PutBack(u32),
+    RollBackDisk(u32),
     /// Starts a cloned cluster from the saved copies of all disks.
-    PutBeside,
+    StartClone,
 }
 
 /// Injects and reverts faults.
@@ -92,24 +92,24 @@ pub(super) struct Nemesis {
     plan: FaultPlan,
     recorder: Recorder,
     operator: Arc<Operator>,
-    next: Duration,
-    undo: BTreeMap<(Duration, u64), Undo>,
-    undos: u64,
+    next_fault_at: Duration,
+    scheduled: BTreeMap<(Duration, u64), UndoAction>,
+    undo_sequence: u64,
     /// True while links are cut or held. Only one such fault is active at a time.
-    network_busy: bool,
+    network_fault_active: bool,
     /// When the last fault that cut or held links ended.
-    whole_since: Duration,
+    network_healed_at: Duration,
     /// True while links are slow.
     links_slow: bool,
     /// Brokers whose restart is already scheduled.
-    starting: BTreeSet<u32>,
+    pending_starts: BTreeSet<u32>,
     /// True once the victim's disk has been corrupted. The victim may then need an empty disk to start again.
-    rotten: bool,
+    victim_corrupted: bool,
     /// The state of the saved copy of the victim's disk.
-    copied: Copied,
+    victim_copy: DiskCopyState,
     /// Saved copies of all disks for a cloned cluster, ordered by broker ID.
-    beside: Vec<Copy>,
-    installed: u64,
+    clone_images: Vec<DiskImage>,
+    injected_count: u64,
     /// Violations found by the nemesis, such as a broker that exited although its disk was intact.
     pub(super) violations: Vec<String>,
 }
@@ -118,122 +118,130 @@ impl Nemesis {
     /// Creates a nemesis that follows the fault plan of `world`.
     pub(super) fn new(world: &World, recorder: Recorder, operator: Arc<Operator>) -> Self {
         Self {
-            random: Random::from_seed(world.plan.derive(0xBAD, 0)),
+            random: Random::from_seed(world.plan.derive_seed(0xBAD, 0)),
             plan: world.plan.faults.clone(),
             recorder,
             operator,
-            next: Duration::ZERO,
-            undo: BTreeMap::new(),
-            undos: 0,
-            network_busy: false,
-            whole_since: Duration::ZERO,
+            next_fault_at: Duration::ZERO,
+            scheduled: BTreeMap::new(),
+            undo_sequence: 0,
+            network_fault_active: false,
+            network_healed_at: Duration::ZERO,
             links_slow: false,
-            starting: BTreeSet::new(),
-            rotten: false,
-            copied: Copied::Not,
-            beside: Vec::new(),
-            installed: 0,
+            pending_starts: BTreeSet::new(),
+            victim_corrupted: false,
+            victim_copy: DiskCopyState::Absent,
+            clone_images: Vec::new(),
+            injected_count: 0,
             violations: Vec::new(),
         }
     }
 
     /// Returns the number of faults that have taken effect so far.
-    pub(super) fn installed(&self) -> u64 {
-        self.installed + self.operator.installed.load(Ordering::Relaxed)
+    pub(super) fn injected_count(&self) -> u64 {
+        self.injected_count + self.operator.succeeded.load(Ordering::Relaxed)
     }
 
     /// Performs all work that is due: reverts expired faults, restarts brokers that exited, and injects the
     /// next fault.
     pub(super) fn poll(&mut self, world: &mut World) {
-        let mean_gap = self.plan.mean_gap;
-        self.strike(world, mean_gap, Self::choose);
+        let mean_interval = self.plan.mean_interval;
+        self.poll_with(world, mean_interval, Self::choose_fault);
     }
 
     /// Like [`Nemesis::poll`], but for the bootstrap phase. Injects only faults that bootstrap must survive.
-    pub(super) fn trouble_founders(&mut self, world: &mut World) {
-        self.strike(world, FOUNDERS_GAP, |nemesis| Some(pick(&nemesis.random, FOUNDERS)));
+    pub(super) fn poll_during_bootstrap(&mut self, world: &mut World) {
+        self.poll_with(world, BOOTSTRAP_FAULT_INTERVAL, |nemesis| {
+            Some(pick(&nemesis.random, BOOTSTRAP_FAULTS))
+        });
     }
 
-    fn strike(&mut self, world: &mut World, mean_gap: Duration, choose: fn(&Self) -> Option<FaultKind>) {
-        self.tend(world);
-        if world.elapsed() < self.next {
+    fn poll_with(
+        &mut self,
+        world: &mut World,
+        mean_interval: Duration,
+        choose_fault: fn(&Self) -> Option<FaultKind>,
+    ) {
+        self.poll_active_faults(world);
+        if world.elapsed() < self.next_fault_at {
             return;
         }
-        let mean = u64::try_from(mean_gap.as_millis()).unwrap_or(u64::MAX);
-        self.next = world.elapsed() + Duration::from_millis(self.random.range(mean / 4..mean * 2));
-        let Some(kind) = choose(self) else { return };
-        let answer = self.install(world, kind);
-        self.record(world, kind.name(), answer);
+        let mean_ms = u64::try_from(mean_interval.as_millis()).unwrap_or(u64::MAX);
+        self.next_fault_at =
+            world.elapsed() + Duration::from_millis(self.random.range(mean_ms / 4..mean_ms * 2));
+        let Some(kind) = choose_fault(self) else { return };
+        let report = self.inject(world, kind);
+        self.record(world, kind.name(), report);
     }
 
     /// Like [`Nemesis::poll`], but does not inject new faults.
-    pub(super) fn tend(&mut self, world: &mut World) {
-        self.finish_strikes(world);
-        while let Some(entry) = self.undo.first_entry() {
+    pub(super) fn poll_active_faults(&mut self, world: &mut World) {
+        self.apply_triggered_traps(world);
+        while let Some(entry) = self.scheduled.first_entry() {
             if entry.key().0 > world.elapsed() {
                 break;
             }
-            let undo = entry.remove();
-            self.end(world, undo);
+            let action = entry.remove();
+            self.run_undo(world, action);
         }
         for machine in world.machines.clone() {
-            if let Phase::Ended(exit) = machine.phase() {
-                self.bury(world, &machine, &exit);
+            if let BrokerPhase::Exited(exit) = machine.phase() {
+                self.handle_exit(world, &machine, &exit);
             }
         }
-        self.watch_copies(world);
+        self.check_clones(world);
     }
 
     /// Reverts all faults and starts every broker.
     pub(super) fn heal(&mut self, world: &mut World) {
-        world.watch.disarm();
-        if matches!(self.copied, Copied::Kept(_)) {
-            self.copied = Copied::Not;
+        world.monitor.disarm();
+        if matches!(self.victim_copy, DiskCopyState::Saved(_)) {
+            self.victim_copy = DiskCopyState::Absent;
         }
-        self.beside.clear();
-        self.finish_strikes(world);
-        while let Some(((_, _), undo)) = self.undo.pop_first() {
-            self.end(world, undo);
+        self.clone_images.clear();
+        self.apply_triggered_traps(world);
+        while let Some(((_, _), action)) = self.scheduled.pop_first() {
+            self.run_undo(world, action);
         }
         for machine in world.machines.clone() {
-            storage::mend(&machine);
-            if matches!(machine.phase(), Phase::Down | Phase::Ended(_)) {
-                self.end(world, Undo::Start(machine.id));
+            storage::clear_disk_faults(&machine);
+            if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
+                self.run_undo(world, UndoAction::StartBroker(machine.id));
             }
         }
-        self.record(world, "heal", Answer::installed("all", ""));
+        self.record(world, "heal", FaultReport::injected("all", ""));
     }
 
-    fn choose(&self) -> Option<FaultKind> {
+    fn choose_fault(&self) -> Option<FaultKind> {
         let total: u64 = self.plan.kinds.values().sum();
         if total == 0 {
             return None;
         }
-        let mut at = self.random.range(0..total);
+        let mut roll = self.random.range(0..total);
         for (kind, weight) in &self.plan.kinds {
-            if at < *weight {
+            if roll < *weight {
                 return Some(*kind);
             }
-            at -= weight;
+            roll -= weight;
         }
         None
     }
 
-    fn install(&mut self, world: &mut World, kind: FaultKind) -> Answer {
+    fn inject(&mut self, world: &mut World, kind: FaultKind) -> FaultReport {
         match kind {
-            FaultKind::Kill => self.down(world, Crash::Kill),
+            FaultKind::Kill => self.crash_one(world, CrashKind::Kill),
             FaultKind::KillMany => self.kill_many(world),
-            FaultKind::PowerOne => self.down(world, Crash::Power),
-            FaultKind::PowerAll => self.power_all(world),
-            FaultKind::PowerMidWrite => self.power_mid_write(world),
+            FaultKind::PowerOne => self.crash_one(world, CrashKind::PowerLoss),
+            FaultKind::PowerAll => self.power_off_all(world),
+            FaultKind::PowerMidWrite => self.power_off_mid_write(world),
             FaultKind::Restart => self.restart(world),
             FaultKind::Isolate => self.isolate(world),
             FaultKind::Split => self.split(world),
             FaultKind::CutPair => self.cut_pair(world),
-            FaultKind::OneWay => self.one_way(world),
-            FaultKind::Hold => self.hold(world),
+            FaultKind::OneWay => self.cut_one_way(world),
+            FaultKind::Hold => self.hold_packets(world),
             FaultKind::SlowLink => self.slow_link(world),
-            FaultKind::LateBeats => self.late_beats(world),
+            FaultKind::LateBeats => self.delay_heartbeats(world),
             FaultKind::SlowDisk => self.slow_disk(world),
             FaultKind::ClockJump => self.clock_jump(world),
             FaultKind::FsyncError => self.fsync_error(world),
@@ -242,93 +250,97 @@ impl Nemesis {
             FaultKind::BitRot => self.bit_rot(world),
             FaultKind::WalRot => self.wal_rot(world),
             FaultKind::Wipe => self.wipe(world),
-            FaultKind::OldCopy => self.old_copy(world),
-            FaultKind::CopyBeside => self.copy_beside(world),
+            FaultKind::OldCopy => self.save_disk_for_rollback(world),
+            FaultKind::CopyBeside => self.save_disks_for_clone(world),
             FaultKind::Transfer => {
                 let to = u32::try_from(self.random.range(1..u64::from(world.plan.nodes) + 1)).unwrap_or(1);
-                let partitions = u64::from(world.plan.load.partitions);
+                let partitions = u64::from(world.plan.workload.partitions);
                 let partition = u32::try_from(self.random.range(0..partitions)).unwrap_or(0);
-                self.operator.ask(Job::Transfer { partition, to })
+                self.operator.submit(OperatorTask::TransferLeader { partition, to })
             }
-            FaultKind::CreateTopic => self.operator.ask(Job::CreateTopic),
-            FaultKind::Compact => self.operator.ask(Job::Compact),
+            FaultKind::CreateTopic => self.operator.submit(OperatorTask::CreateTopic),
+            FaultKind::Compact => self.operator.submit(OperatorTask::Compact),
             FaultKind::Orders => {
-                let mut answer = self.operator.ask(Job::Order(Wish::draw(&self.random, &world.plan)));
+                let mut report = self
+                    .operator
+                    .submit(OperatorTask::Reassign(AdminAction::generate(&self.random, &world.plan)));
                 for _ in 0..self.random.range(0..4) {
-                    answer = self.operator.ask(Job::Order(Wish::draw(&self.random, &world.plan)));
+                    report = self
+                        .operator
+                        .submit(OperatorTask::Reassign(AdminAction::generate(&self.random, &world.plan)));
                 }
-                answer
+                report
             }
             FaultKind::AtVote
             | FaultKind::AtWrite
             | FaultKind::AtRelease
             | FaultKind::AtInstall
             | FaultKind::AtTransfer
-            | FaultKind::AtCreate => self.aim(world, kind),
-            FaultKind::AtTruncate => self.strand(world),
+            | FaultKind::AtCreate => self.arm_trap(world, kind),
+            FaultKind::AtTruncate => self.isolate_until_truncation(world),
         }
-        .unwrap_or_else(Answer::skipped)
+        .unwrap_or_else(FaultReport::skipped)
     }
 
-    fn record(&mut self, world: &World, kind: &str, answer: Answer) {
-        let Answer { outcome, target, detail } = answer;
+    fn record(&mut self, world: &World, kind: &str, report: FaultReport) {
+        let FaultReport { outcome, target, detail } = report;
         if outcome == FaultOutcome::Installed && kind != "heal" {
-            self.installed += 1;
+            self.injected_count += 1;
         }
-        world.trace.note(format_args!("fault {kind} {outcome:?} {target} {detail}"));
+        world.trace.record(format_args!("fault {kind} {outcome:?} {target} {detail}"));
         self.recorder.fault(kind, target, outcome, detail);
     }
 
     /// Schedules `action` after a random delay from the range `delay_ms`. Returns the delay formatted for the
     /// fault's description.
-    fn later(&mut self, world: &World, ms: std::ops::Range<u64>, undo: Undo) -> String {
-        let after = Duration::from_millis(self.random.range(ms));
-        if let Undo::Start(id) = undo {
-            self.starting.insert(id);
+    fn schedule_undo(&mut self, world: &World, delay_ms: std::ops::Range<u64>, action: UndoAction) -> String {
+        let delay = Duration::from_millis(self.random.range(delay_ms));
+        if let UndoAction::StartBroker(id) = action {
+            self.pending_starts.insert(id);
         }
-        self.undos += 1;
-        self.undo.insert((world.elapsed() + after, self.undos), undo);
-        format!("for {after:?}")
+        self.undo_sequence += 1;
+        self.scheduled.insert((world.elapsed() + delay, self.undo_sequence), action);
+        format!("for {delay:?}")
     }
 
-    fn end(&mut self, world: &mut World, undo: Undo) {
-        match undo {
-            Undo::Start(id) => {
-                self.starting.remove(&id);
+    fn run_undo(&mut self, world: &mut World, action: UndoAction) {
+        match action {
+            UndoAction::StartBroker(id) => {
+                self.pending_starts.remove(&id);
                 let machine = world.machine(id);
-                if matches!(machine.phase(), Phase::Down | Phase::Ended(_)) {
+                if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
                     world.start(&machine);
                 }
             }
-            Undo::Mend(links) => {
+            UndoAction::RepairLinks(links) => {
                 links.iter().for_each(|(from, to)| world.sim.repair_oneway(from.as_str(), to.as_str()));
-                (self.network_busy, self.whole_since) = (false, world.elapsed());
-                world.trace.note(format_args!("network links restored"));
+                (self.network_fault_active, self.network_healed_at) = (false, world.elapsed());
+                world.trace.record(format_args!("network links restored"));
             }
-            Undo::Release(links) => {
+            UndoAction::ReleasePackets(links) => {
                 links.iter().for_each(|(a, b)| world.sim.release(a.as_str(), b.as_str()));
-                (self.network_busy, self.whole_since) = (false, world.elapsed());
-                world.trace.note(format_args!("held packets released"));
+                (self.network_fault_active, self.network_healed_at) = (false, world.elapsed());
+                world.trace.record(format_args!("held packets released"));
             }
-            Undo::Quicken(links) => {
+            UndoAction::RestoreLinkLatency(links) => {
                 links.iter().for_each(|(a, b)| {
                     world.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY_MAX)
                 });
                 self.links_slow = false;
-                world.trace.note(format_args!("link latency restored"));
+                world.trace.record(format_args!("link latency restored"));
             }
-            Undo::FastDisk(id) => world.machine(id).disk.set_slow(Duration::ZERO),
-            Undo::PutBack(id) => {
+            UndoAction::RestoreDiskLatency(id) => world.machine(id).disk.set_sync_latency(Duration::ZERO),
+            UndoAction::RollBackDisk(id) => {
                 let machine = world.machine(id);
-                self.put_back(world, &machine);
+                self.roll_back_disk(world, &machine);
             }
-            Undo::PutBeside => self.put_beside(world),
-            Undo::FreeDisk(id) => storage::free(&world.machine(id)),
-            Undo::PowerCycle(id) => {
+            UndoAction::StartClone => self.start_clone(world),
+            UndoAction::FreeDiskSpace(id) => storage::free_disk_space(&world.machine(id)),
+            UndoAction::PowerCycle(id) => {
                 let machine = world.machine(id);
-                if machine.phase() != Phase::Down {
-                    world.crash(&machine, Crash::Power);
-                    self.later(world, 100..3_000, Undo::Start(id));
+                if machine.phase() != BrokerPhase::Down {
+                    world.crash(&machine, CrashKind::PowerLoss);
+                    self.schedule_undo(world, 100..3_000, UndoAction::StartBroker(id));
                 }
             }
         }
@@ -336,47 +348,50 @@ impl Nemesis {
 
     /// Handles a broker that exited without being killed: reports a violation if the exit was unexpected, and
     /// schedules a restart.
-    fn bury(&mut self, world: &mut World, machine: &Arc<Machine>, exit: &Exit) {
+    fn handle_exit(&mut self, world: &mut World, machine: &Arc<Machine>, exit: &ExitReason) {
         let removed = self.was_removed(exit);
         let expected = removed
-            || self.gave_copy_up(world, machine, exit)
-            || machine.is_broken()
-            || (self.rotten && machine.id == self.plan.victim);
+            || self.handle_rollback_exit(world, machine, exit)
+            || machine.has_disk_fault()
+            || (self.victim_corrupted && machine.id == self.plan.victim);
         match exit {
-            Exit::Fatal(why) | Exit::Refused(why) if !expected => {
-                let text = format!("{} exited although its disk was intact: {why}", machine.name);
-                world.trace.note(format_args!("violation: {text}"));
-                self.violations.push(text);
+            ExitReason::Fatal(reason) | ExitReason::StartFailed(reason) if !expected => {
+                let message = format!("{} exited although its disk was intact: {reason}", machine.name);
+                world.trace.record(format_args!("violation: {message}"));
+                self.violations.push(message);
             }
             _ => {}
         }
         // Sometimes the machine also loses power, which discards the page cache.
-        let how = if self.random.range(0..3) == 0 { Crash::Power } else { Crash::Kill };
-        world.crash(machine, how);
+        let crash_kind = if self.random.range(0..3) == 0 { CrashKind::PowerLoss } else { CrashKind::Kill };
+        world.crash(machine, crash_kind);
         if removed {
-            storage::empty(world, machine);
-            world.trace.note(format_args!("{} was removed and rejoins as a new broker", machine.name));
-        } else if matches!(exit, Exit::Refused(_)) && self.rotten && machine.id == self.plan.victim {
+            storage::wipe_disk(world, machine);
+            world.trace.record(format_args!("{} was removed and rejoins as a new broker", machine.name));
+        } else if matches!(exit, ExitReason::StartFailed(_))
+            && self.victim_corrupted
+            && machine.id == self.plan.victim
+        {
             // Replace the disk of a broker that cannot start from its files, as an operator would.
-            storage::empty(world, machine);
-            world.trace.note(format_args!("{} had its disk replaced with an empty one", machine.name));
+            storage::wipe_disk(world, machine);
+            world.trace.record(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
-        if !self.starting.contains(&machine.id) {
-            self.later(world, 100..2_000, Undo::Start(machine.id));
+        if !self.pending_starts.contains(&machine.id) {
+            self.schedule_undo(world, 100..2_000, UndoAction::StartBroker(machine.id));
         }
     }
 
     /// Returns true if a broker exited because the operator removed it from the cluster.
-    fn was_removed(&self, exit: &Exit) -> bool {
+    fn was_removed(&self, exit: &ExitReason) -> bool {
         self.plan.kinds.contains_key(&FaultKind::Orders)
-            && matches!(exit, Exit::Fatal(why) | Exit::Refused(why) if why.contains("was removed from the cluster"))
+            && matches!(exit, ExitReason::Fatal(reason) | ExitReason::StartFailed(reason) if reason.contains("was removed from the cluster"))
     }
 
     /// Picks a random running broker. Fails if none is running.
-    fn any(&self, world: &World) -> Result<Arc<Machine>, String> {
+    fn pick_running_broker(&self, world: &World) -> Result<Arc<Machine>, String> {
         let running: Vec<&Arc<Machine>> =
-            world.machines.iter().filter(|machine| machine.phase() == Phase::Running).collect();
-        let at = usize::try_from(self.random.range(0..running.len() as u64)).unwrap_or(0);
-        running.get(at).map(|machine| Arc::clone(machine)).ok_or_else(|| "no broker is running".to_owned())
+            world.machines.iter().filter(|machine| machine.phase() == BrokerPhase::Running).collect();
+        let index = usize::try_from(self.random.range(0..running.len() as u64)).unwrap_or(0);
+        running.get(index).map(|machine| Arc::clone(machine)).ok_or_else(|| "no broker is running".to_owned())
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use verify::history::{CallId, Letter};
+use verify::history::{CallId, DeadLetter};
 
 /// A partition index and an offset.
-pub(super) type At = (usize, u64);
+pub(super) type RecordPosition = (usize, u64);
 
 /// A queue that consumes all partitions.
 pub(super) struct Queue {
@@ -15,25 +15,25 @@ pub(super) struct Queue {
     /// For each partition, the offset below which all records are settled.
     pub(super) floors: BTreeMap<usize, u64>,
     /// Settled records at or above the floor.
-    pub(super) done: BTreeSet<At>,
-    pub(super) attempts: BTreeMap<At, u32>,
+    pub(super) settled: BTreeSet<RecordPosition>,
+    pub(super) attempts: BTreeMap<RecordPosition, u32>,
     /// Records currently leased to workers.
-    pub(super) leased: Vec<At>,
-    pub(super) letters: Vec<Letter>,
+    pub(super) leased: Vec<RecordPosition>,
+    pub(super) dead_letters: Vec<DeadLetter>,
 }
 
 /// A delayed record that has not been delivered yet.
-pub(super) struct Delayed {
+pub(super) struct DelayedRecord {
     pub(super) call: CallId,
-    pub(super) at: usize,
+    pub(super) partition_index: usize,
     pub(super) value: u64,
     pub(super) due: u64,
-    pub(super) told: bool,
+    pub(super) responded: bool,
 }
 
 /// All pending delayed records.
 #[derive(Default)]
 pub(super) struct Schedule {
-    pub(super) waiting: Vec<Delayed>,
+    pub(super) waiting: Vec<DelayedRecord>,
     pub(super) values: u64,
 }

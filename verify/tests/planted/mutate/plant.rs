@@ -7,64 +7,65 @@ use verify::history::*;
 use super::super::generate::Rng;
 
 /// A history into which an anomaly is being injected.
-pub(in super::super) struct Plant<'a> {
+pub(in super::super) struct MutationTarget<'a> {
     pub(in super::super) history: &'a mut History,
     pub(in super::super) expectations: Expectations,
     pub(in super::super) rng: &'a mut Rng,
 }
 
 /// A topic name and a partition number.
-pub(super) type At = (std::sync::Arc<str>, u32);
+pub(super) type TopicPartition = (std::sync::Arc<str>, u32);
 
 /// The final reads of each partition, as call indexes in the history.
-pub(super) type Finals = BTreeMap<At, Vec<usize>>;
+pub(super) type FinalReadCalls = BTreeMap<TopicPartition, Vec<usize>>;
 
-impl Plant<'_> {
-    pub(super) fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
-        (!from.is_empty()).then(|| from[self.rng.index(from.len())].clone())
+impl MutationTarget<'_> {
+    pub(super) fn pick<T: Clone>(&mut self, candidates: &[T]) -> Option<T> {
+        (!candidates.is_empty()).then(|| candidates[self.rng.index(candidates.len())].clone())
     }
 
-    pub(super) fn finals(&self) -> Finals {
-        let mut finals = Finals::new();
+    pub(super) fn final_reads(&self) -> FinalReadCalls {
+        let mut final_reads = FinalReadCalls::new();
         for (index, call) in self.history.calls.iter().enumerate() {
             if let (Op::FinalRead(read), Outcome::Ok(_)) = (&call.op, &call.outcome) {
-                finals.entry((read.topic.clone(), read.part)).or_default().push(index);
+                final_reads.entry((read.topic.clone(), read.part)).or_default().push(index);
             }
         }
-        finals
+        final_reads
     }
 
-    pub(super) fn read(&mut self, index: usize) -> &mut FinalReadAnswer {
+    pub(super) fn final_read_mut(&mut self, index: usize) -> &mut FinalReadResponse {
         match &mut self.history.calls[index].outcome {
-            Outcome::Ok(Answer::FinalRead(answer)) => answer,
+            Outcome::Ok(Answer::FinalRead(response)) => response,
             other => panic!("not a final read: {other:?}"),
         }
     }
 
     /// Returns the final reads of a random partition that has at least `min_records` records on every
     /// replica.
-    pub(super) fn logs(&mut self, least: usize) -> Option<Vec<usize>> {
-        let mut fitting: Vec<Vec<usize>> = self.finals().into_values().collect();
-        fitting.retain(|reads| reads.iter().all(|index| self.read(*index).recs.len() >= least));
-        self.pick(&fitting)
+    pub(super) fn pick_final_reads(&mut self, min_records: usize) -> Option<Vec<usize>> {
+        let mut candidates: Vec<Vec<usize>> = self.final_reads().into_values().collect();
+        candidates
+            .retain(|reads| reads.iter().all(|index| self.final_read_mut(*index).recs.len() >= min_records));
+        self.pick(&candidates)
     }
 
     /// Returns the acknowledged sends whose offsets every replica still retains, as (call index, partition,
     /// offset, value).
-    pub(super) fn acked(&mut self) -> Vec<(usize, At, u64, u64)> {
-        let mut kept: BTreeMap<At, u64> = BTreeMap::new();
-        for (at, reads) in self.finals() {
-            let start = reads.iter().map(|index| self.read(*index).start).max().unwrap();
-            kept.insert(at, start);
+    pub(super) fn acked_sends(&mut self) -> Vec<(usize, TopicPartition, u64, u64)> {
+        let mut log_starts: BTreeMap<TopicPartition, u64> = BTreeMap::new();
+        for (partition, reads) in self.final_reads() {
+            let start = reads.iter().map(|index| self.final_read_mut(*index).start).max().unwrap();
+            log_starts.insert(partition, start);
         }
         let mut found = Vec::new();
         for (index, call) in self.history.calls.iter().enumerate() {
             if let (Op::Send(send), Outcome::Ok(Answer::Send(receipt))) = (&call.op, &call.outcome)
                 && let Some(offset) = receipt.off.first()
             {
-                let at = (send.topic.clone(), send.part);
-                if kept.get(&at).is_some_and(|start| offset >= start) {
-                    found.push((index, at, *offset, send.vals[0]));
+                let partition = (send.topic.clone(), send.part);
+                if log_starts.get(&partition).is_some_and(|start| offset >= start) {
+                    found.push((index, partition, *offset, send.vals[0]));
                 }
             }
         }
@@ -72,11 +73,11 @@ impl Plant<'_> {
     }
 
     /// Returns every polled record, as (call index, partition index in the response, record index).
-    pub(super) fn polled(&self) -> Vec<(usize, usize, usize)> {
+    pub(super) fn polled_records(&self) -> Vec<(usize, usize, usize)> {
         let mut found = Vec::new();
         for (index, call) in self.history.calls.iter().enumerate() {
-            if let Outcome::Ok(Answer::Poll(answer)) = &call.outcome {
-                for (part, polled) in answer.parts.iter().enumerate() {
+            if let Outcome::Ok(Answer::Poll(response)) = &call.outcome {
+                for (part, polled) in response.parts.iter().enumerate() {
                     found.extend((0..polled.recs.len()).map(|record| (index, part, record)));
                 }
             }
@@ -84,31 +85,32 @@ impl Plant<'_> {
         found
     }
 
-    pub(super) fn poll(&mut self, call: usize, part: usize) -> &mut PolledPartition {
+    pub(super) fn polled_partition_mut(&mut self, call: usize, part: usize) -> &mut PolledPartition {
         match &mut self.history.calls[call].outcome {
-            Outcome::Ok(Answer::Poll(answer)) => &mut answer.parts[part],
+            Outcome::Ok(Answer::Poll(response)) => &mut response.parts[part],
             other => panic!("not a poll: {other:?}"),
         }
     }
 
     /// Returns the highest log start offset of all replicas. Polled records from that offset on are in every
     /// final read.
-    pub(super) fn kept_from(&mut self, at: &At) -> u64 {
-        let reads = self.finals().remove(at).unwrap_or_default();
-        reads.iter().map(|index| self.read(*index).start).max().unwrap_or(0)
+    pub(super) fn max_replica_log_start(&mut self, partition: &TopicPartition) -> u64 {
+        let reads = self.final_reads().remove(partition).unwrap_or_default();
+        reads.iter().map(|index| self.final_read_mut(*index).start).max().unwrap_or(0)
     }
 
     /// Returns the highest log start offset that a list-offsets request returned.
-    pub(super) fn told_start(&self, at: &At) -> u64 {
-        let told = self.history.calls.iter().filter_map(|call| match (&call.op, &call.outcome) {
-            (Op::ListOffsets(ask), Outcome::Ok(Answer::ListOffsets(answer)))
-                if ask.what == OffsetKind::Start && (&ask.topic, ask.part) == (&at.0, at.1) =>
+    pub(super) fn max_listed_log_start(&self, partition: &TopicPartition) -> u64 {
+        let offsets = self.history.calls.iter().filter_map(|call| match (&call.op, &call.outcome) {
+            (Op::ListOffsets(query), Outcome::Ok(Answer::ListOffsets(response)))
+                if query.kind == OffsetKind::Start
+                    && (&query.topic, query.part) == (&partition.0, partition.1) =>
             {
-                Some(answer.off)
+                Some(response.off)
             }
             _ => None,
         });
-        told.max().unwrap_or(0)
+        offsets.max().unwrap_or(0)
     }
 
     pub(super) fn send(&self, index: usize) -> &Send {
@@ -119,47 +121,49 @@ impl Plant<'_> {
     }
 
     /// Swaps two values in all polls and final reads, and swaps the acknowledgements of their sends.
-    pub(super) fn swap(&mut self, one: (usize, u64), other: (usize, u64)) {
+    pub(super) fn swap(&mut self, first: (usize, u64), second: (usize, u64)) {
         let exchange = |value: &mut u64| {
-            if *value == one.1 {
-                *value = other.1;
-            } else if *value == other.1 {
-                *value = one.1;
+            if *value == first.1 {
+                *value = second.1;
+            } else if *value == second.1 {
+                *value = first.1;
             }
         };
         for call in &mut self.history.calls {
             match &mut call.outcome {
-                Outcome::Ok(Answer::Poll(answer)) => {
-                    answer
+                Outcome::Ok(Answer::Poll(response)) => {
+                    response
                         .parts
                         .iter_mut()
                         .flat_map(|part| &mut part.recs)
                         .for_each(|record| exchange(&mut record.1));
                 }
-                Outcome::Ok(Answer::FinalRead(answer)) => {
-                    answer.recs.iter_mut().for_each(|record| exchange(&mut record.val));
+                Outcome::Ok(Answer::FinalRead(response)) => {
+                    response.recs.iter_mut().for_each(|record| exchange(&mut record.val));
                 }
                 _ => {}
             }
         }
-        let receipt = self.history.calls[one.0].outcome.clone();
-        self.history.calls[one.0].outcome =
-            std::mem::replace(&mut self.history.calls[other.0].outcome, receipt);
+        let receipt = self.history.calls[first.0].outcome.clone();
+        self.history.calls[first.0].outcome =
+            std::mem::replace(&mut self.history.calls[second.0].outcome, receipt);
     }
 
     /// Picks a random pair of acknowledged single-value sends to the same partition that satisfies
     /// `predicate`.
-    pub(super) fn pair(
+    pub(super) fn pick_send_pair(
         &mut self,
-        fits: impl Fn(&Call, &Call) -> bool,
+        predicate: impl Fn(&Call, &Call) -> bool,
     ) -> Option<((usize, u64), (usize, u64))> {
         let acked: Vec<_> =
-            self.acked().into_iter().filter(|(index, ..)| self.send(*index).vals.len() == 1).collect();
+            self.acked_sends().into_iter().filter(|(index, ..)| self.send(*index).vals.len() == 1).collect();
         let mut found = Vec::new();
-        for (one, at, _, value) in &acked {
-            for (other, other_at, _, other_value) in &acked {
-                if at == other_at && fits(&self.history.calls[*one], &self.history.calls[*other]) {
-                    found.push(((*one, *value), (*other, *other_value)));
+        for (first, partition, _, value) in &acked {
+            for (other, other_partition, _, other_value) in &acked {
+                if partition == other_partition
+                    && predicate(&self.history.calls[*first], &self.history.calls[*other])
+                {
+                    found.push(((*first, *value), (*other, *other_value)));
                 }
             }
         }

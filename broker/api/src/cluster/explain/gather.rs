@@ -9,105 +9,111 @@ use engine::metadata::image::MetadataImage;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use why::{Endpoint, Facts, Group, Kind, Move, Queue, Reading, RejectedRecords, Subject};
+use why::{
+    ConsumerProgress, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords, Subject, SubjectKind,
+};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
-use super::ground::{self, Words};
-use super::here::Wanted;
-use crate::cluster::broker_status::StatusAnswer;
-use crate::cluster::hour::{HourOf, sum};
+use super::ground::{self, BrokerStatuses};
+use super::here::FactsSelection;
+use crate::cluster::broker_status::StatusResponse;
+use crate::cluster::hour::{SeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of groups described in one request.
-const GROUPS_AT_ONCE: usize = 1_000;
-const QUEUES_MAX: usize = 200;
-const QUEUES_AT_ONCE: usize = 16;
+const MAX_GROUPS_PER_REQUEST: usize = 1_000;
+const MAX_EXAMINED_QUEUES: usize = 200;
+const MAX_CONCURRENT_QUEUE_REQUESTS: usize = 16;
 /// A group is examined in detail only if its oldest unread record is at least this old, in milliseconds.
-const LATE_MS: u64 = 5_000;
+const LAG_THRESHOLD_MS: u64 = 5_000;
 /// Records that a queue lost longer ago than this are not reported, in milliseconds.
-const LOST_LATELY_MS: i64 = 3_600_000;
+const RECENT_LOSS_WINDOW_MS: i64 = 3_600_000;
 /// Maximum number of partitions for which detailed facts are requested.
-const LOOKED_INTO_MAX: usize = 500;
+const MAX_EXAMINED_PARTITIONS: usize = 500;
 
 impl Api {
-    pub(super) async fn gather(&self, subject: &Subject, deadline: Instant) -> Facts {
-        let metadata = &self.parts().metadata;
+    pub(super) async fn gather_facts(&self, subject: &Subject, deadline: Instant) -> Facts {
+        let metadata = &self.deps().metadata;
         let quorum = metadata.quorum();
-        let round = || deadline.min(Instant::now() + ROUND);
-        let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round()).await.is_ok();
+        let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
+        let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round_deadline()).await.is_ok();
         let image = metadata.image();
-        let words = self.statuses(&image, if is_confirmed { image.version } else { 0 }, round()).await;
+        let statuses = self
+            .collect_broker_statuses(&image, if is_confirmed { image.version } else { 0 }, round_deadline())
+            .await;
         let (groups, queues, rejected_delayed) = tokio::join!(
-            self.group_facts(&image, subject, round()),
-            self.queue_facts(&image, subject, round()),
-            self.rejected_delayed_facts(subject, round())
+            self.group_facts(&image, subject, round_deadline()),
+            self.queue_facts(&image, subject, round_deadline()),
+            self.rejected_delayed_facts(subject, round_deadline())
         );
-        let mut named = named(&image, subject);
-        named.extend(in_transactions(&image, subject, &queues, self.now_ms()));
-        let late =
-            groups.values().flat_map(|group| &group.partitions).filter(|(_, reading)| is_late(reading));
+        let mut requested = subject_partitions(&image, subject);
+        requested.extend(partitions_in_transactions(&image, subject, &queues, self.now_ms()));
+        let lagging =
+            groups.values().flat_map(|group| &group.partitions).filter(|(_, progress)| is_lagging(progress));
         let names: BTreeSet<String> =
-            late.map(|(name, _)| name.clone()).chain(named.iter().map(ToString::to_string)).collect();
+            lagging.map(|(name, _)| name.clone()).chain(requested.iter().map(ToString::to_string)).collect();
         let is_wanted =
             |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
-        let mut facts = ground::facts(&image, &words, self.now_ms(), is_wanted);
+        let mut facts = ground::build_facts(&image, &statuses, self.now_ms(), is_wanted);
         if !is_confirmed {
-            let why = quorum.trouble().unwrap_or_else(|| "the metadata leader is not responding".to_owned());
-            facts.undecided = Some(why);
+            let reason = quorum
+                .describe_problem()
+                .unwrap_or_else(|| "the metadata leader is not responding".to_owned());
+            facts.undecided = Some(reason);
         }
-        self.add_silences(&mut facts);
-        facts.unknown = silent(&words);
-        let wanted = wanted(&groups, named, subject.kind == Kind::Cluster);
+        self.add_downtimes(&mut facts);
+        facts.unknown = unreachable_broker_notes(&statuses);
+        let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
-        if subject.kind == Kind::Group && !facts.knows(subject) {
+        if subject.kind == SubjectKind::Group && !facts.covers(subject) {
             facts.unknown.push(format!("failed to describe {subject}"));
         }
-        let more = self.ask_facts(&image, &words, &wanted, round()).await;
-        Facts::join([facts].into_iter().chain(more)).unwrap_or_else(|error| Facts {
+        let broker_facts = self.collect_broker_facts(&image, &statuses, &query, round_deadline()).await;
+        Facts::merge_all([facts].into_iter().chain(broker_facts)).unwrap_or_else(|error| Facts {
             unknown: vec![format!("failed to merge the facts from the brokers: {error}")],
-            ..Facts::at(self.now_ms())
+            ..Facts::empty_at(self.now_ms())
         })
     }
 
     /// Requests facts from every reachable broker about itself and the partitions that it leads.
-    async fn ask_facts(
+    async fn collect_broker_facts(
         &self,
         image: &MetadataImage,
-        words: &Words,
-        wanted: &Wanted,
+        statuses: &BrokerStatuses,
+        query: &FactsSelection,
         deadline: Instant,
     ) -> Vec<Facts> {
         let brokers = image
             .brokers
             .keys()
-            .filter(|id| words.get(*id).is_some_and(|word| *word != StatusAnswer::Silent));
-        let asked = brokers.map(|broker: &BrokerId| async move {
-            let told = if *broker == self.me {
-                timeout_at(deadline, self.facts_here(wanted)).await.ok()
+            .filter(|id| statuses.get(*id).is_some_and(|status| *status != StatusResponse::Unreachable));
+        let requests = brokers.map(|broker: &BrokerId| async move {
+            let facts = if *broker == self.broker_id {
+                timeout_at(deadline, self.local_facts(query)).await.ok()
             } else {
-                self.ask_facts_of(*broker, wanted, deadline).await.ok()
+                self.request_facts(*broker, query, deadline).await.ok()
             };
-            told.unwrap_or_else(|| Facts {
+            facts.unwrap_or_else(|| Facts {
                 unknown: vec![format!("broker {broker} did not report the state of its disk and partitions")],
-                ..Facts::at(self.now_ms())
+                ..Facts::empty_at(self.now_ms())
             })
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     /// For each broker that is down, fills in when its replicas will be replaced and, if the metadata has not
     /// fenced it yet, since when it has been unreachable.
-    fn add_silences(&self, facts: &mut Facts) {
-        let health = self.parts().groups.peers().health();
-        let replaced_after = i64::try_from(self.parts().config.cluster.replace_after).ok();
+    fn add_downtimes(&self, facts: &mut Facts) {
+        let health = self.deps().groups.peers().health();
+        let replaced_after = i64::try_from(self.deps().config.cluster.replace_after).ok();
         for (id, broker) in
-            facts.brokers.iter_mut().filter(|(_, broker)| broker.presence == why::Presence::Down)
+            facts.brokers.iter_mut().filter(|(_, broker)| broker.presence == why::BrokerLiveness::Down)
         {
-            let silent =
-                health.get(&BrokerId(*id)).and_then(|peer| i64::try_from(peer.silent.as_millis()).ok());
-            broker.since_ms = broker.since_ms.or_else(|| Some(facts.time_ms - silent?));
+            let silent_ms =
+                health.get(&BrokerId(*id)).and_then(|peer| i64::try_from(peer.silence.as_millis()).ok());
+            broker.since_ms = broker.since_ms.or_else(|| Some(facts.time_ms - silent_ms?));
             broker.replaced_ms =
                 broker.since_ms.zip(replaced_after).map(|(since, after)| since.saturating_add(after));
         }
@@ -121,38 +127,43 @@ impl Api {
     ) -> BTreeMap<String, Group> {
         let all = || image.consumer_groups.all().keys().map(|id| id.0.clone());
         let ids: Vec<String> = match subject.kind {
-            Kind::Cluster => all().collect(),
-            Kind::Group => all().filter(|id| *id == subject.name).collect(),
+            SubjectKind::Cluster => all().collect(),
+            SubjectKind::Group => all().filter(|id| *id == subject.name).collect(),
             _ => return BTreeMap::new(),
         };
-        let context = RequestContext::of_broker("explain", deadline);
-        let mut found = BTreeMap::new();
-        for groups in ids.chunks(GROUPS_AT_ONCE) {
-            let request = DescribeGroupsRequest { groups: groups.to_vec(), lag: true };
+        let context = RequestContext::internal("explain", deadline);
+        let mut facts_by_group = BTreeMap::new();
+        for groups in ids.chunks(MAX_GROUPS_PER_REQUEST) {
+            let request = DescribeGroupsRequest { groups: groups.to_vec(), include_lag: true };
             let described = self.describe_groups(&context, request).await.map(|described| described.groups);
             let described = described.unwrap_or_default().into_iter();
-            found.extend(described.filter_map(|named| Some((named.id.0, group(named.result.ok()?)))));
+            facts_by_group
+                .extend(described.filter_map(|entry| Some((entry.id.0, group_to_facts(entry.result.ok()?)))));
         }
-        for (name, group) in &mut found {
-            let events = self.0.hour.events(&HourOf::Group(name.clone())).into_iter();
-            let moves = events.filter(|event| !event.client.is_empty());
-            group.moves = moves
-                .map(|event| Move { time_ms: event.time_ms, client: event.client, text: event.text })
+        for (name, group) in &mut facts_by_group {
+            let events = self.0.time_series.events(&SeriesScope::Group(name.clone())).into_iter();
+            let member_events = events.filter(|event| !event.client.is_empty());
+            group.moves = member_events
+                .map(|event| MembershipChange {
+                    time_ms: event.time_ms,
+                    client: event.client,
+                    text: event.text,
+                })
                 .collect();
             // Skip the time series once the deadline has passed: partial counts would suggest a false trend.
             let has_time = Instant::now() < deadline;
-            if has_time && group.partitions.values().any(|reading| reading.lag_ms >= LATE_MS) {
-                let of = HourOf::Group(name.clone());
-                let counted = sum(self.ask_hours(&of, deadline).await);
+            if has_time && group.partitions.values().any(|progress| progress.lag_ms >= LAG_THRESHOLD_MS) {
+                let scope = SeriesScope::Group(name.clone());
+                let summed = sum_series(self.collect_time_series(&scope, deadline).await);
                 let counts = |name: &str| {
-                    let series = counted.iter().find(|series| series.name == name);
+                    let series = summed.iter().find(|series| series.name == name);
                     let counts = series.iter().flat_map(|series| &series.counts);
                     counts.map(|count| count.unwrap_or(0)).collect()
                 };
                 (group.written, group.read) = (counts("written"), counts("committed"));
             }
         }
-        found
+        facts_by_group
     }
 
     async fn rejected_delayed_facts(
@@ -161,7 +172,7 @@ impl Api {
         deadline: Instant,
     ) -> BTreeMap<String, RejectedRecords> {
         let mut by_topic = BTreeMap::new();
-        if !matches!(subject.kind, Kind::Cluster | Kind::Topic) {
+        if !matches!(subject.kind, SubjectKind::Cluster | SubjectKind::Topic) {
             return by_topic;
         }
         let mut records = self.rejected_scheduled(deadline).await;
@@ -180,20 +191,23 @@ impl Api {
         subject: &Subject,
         deadline: Instant,
     ) -> BTreeMap<String, Queue> {
-        let is_meant = |queue: &&Arc<engine::queue::Queue>| match subject.kind {
-            Kind::Cluster => true,
-            Kind::Queue | Kind::Subscription | Kind::Group => queue.name == GroupId(subject.name.clone()),
+        let is_selected = |queue: &&Arc<engine::queue::Queue>| match subject.kind {
+            SubjectKind::Cluster => true,
+            SubjectKind::Queue | SubjectKind::Subscription | SubjectKind::Group => {
+                queue.name == GroupId(subject.name.clone())
+            }
             _ => false,
         };
-        let queues: Vec<_> = image.queues.values().filter(is_meant).take(QUEUES_MAX).cloned().collect();
-        let context = RequestContext::of_broker("explain", deadline);
-        let asked = futures::stream::iter(queues).map(|queue| {
-            let asked = self.describe_queue(&context, queue.name.0.clone());
+        let queues: Vec<_> =
+            image.queues.values().filter(is_selected).take(MAX_EXAMINED_QUEUES).cloned().collect();
+        let context = RequestContext::internal("explain", deadline);
+        let requests = futures::stream::iter(queues).map(|queue| {
+            let describe = self.describe_queue(&context, queue.name.0.clone());
             let topics = image.covered_topics(&queue.settings.topics).into_iter();
             let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
             async move {
-                let facts = match asked.await {
-                    Ok(described) => self::queue(described, self.now_ms()),
+                let facts = match describe.await {
+                    Ok(described) => self::queue_to_facts(described, self.now_ms()),
                     // Internal queues cannot be described, so skip them.
                     Err(error) if !error.retriable() => return None,
                     Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },
@@ -201,18 +215,22 @@ impl Api {
                 Some((queue.name.0.clone(), Queue { topics, ..facts }))
             }
         });
-        asked.buffer_unordered(QUEUES_AT_ONCE).filter_map(std::future::ready).collect().await
+        requests
+            .buffer_unordered(MAX_CONCURRENT_QUEUE_REQUESTS)
+            .filter_map(std::future::ready)
+            .collect()
+            .await
     }
 }
 
 /// Returns the partitions that the subject consists of, if it is a topic or a partition.
-fn named(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
+fn subject_partitions(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
     match subject.kind {
-        Kind::Topic => ground::partitions(image, [subject.name.as_str()]),
-        Kind::Partition => {
+        SubjectKind::Topic => ground::topic_partitions(image, [subject.name.as_str()]),
+        SubjectKind::Partition => {
             let topic = subject.name.rsplit_once('/').map_or("", |(topic, _)| topic);
-            let all = ground::partitions(image, [topic]).into_iter();
-            all.filter(|of| of.to_string() == subject.name).collect()
+            let all = ground::topic_partitions(image, [topic]).into_iter();
+            all.filter(|topic_partition| topic_partition.to_string() == subject.name).collect()
         }
         _ => Vec::new(),
     }
@@ -221,7 +239,7 @@ fn named(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
 /// Returns the partitions that a transaction may be blocking: for a queue, those of its topics that are in
 /// any unfinished transaction; for the cluster, those in old transactions. A group needs none, because its
 /// lag includes blocked records and its lagging partitions are examined anyway.
-fn in_transactions(
+fn partitions_in_transactions(
     image: &MetadataImage,
     subject: &Subject,
     queues: &BTreeMap<String, Queue>,
@@ -229,74 +247,83 @@ fn in_transactions(
 ) -> Vec<TopicPartition> {
     let topics: BTreeSet<&String> = queues.values().flat_map(|queue| &queue.topics).collect();
     let mut partitions = Vec::new();
-    for (_, one) in image.transactions.open().chain(image.transactions.ending()) {
-        let age_ms = now_ms.saturating_sub(one.state.began_ms().unwrap_or(one.changed_ms));
-        let is_old = u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= LATE_MS);
-        for at in one.state.partitions() {
-            let Some(topic) = image.topic_by_id(at.topic) else { continue };
-            let is_wanted = if subject.kind == Kind::Cluster { is_old } else { topics.contains(&topic.name) };
+    for (_, transaction) in image.transactions.open().chain(image.transactions.ending()) {
+        let age_ms = now_ms.saturating_sub(transaction.state.began_ms().unwrap_or(transaction.changed_ms));
+        let is_old = u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= LAG_THRESHOLD_MS);
+        for partition_id in transaction.state.partitions() {
+            let Some(topic) = image.topic_by_id(partition_id.topic) else { continue };
+            let is_wanted =
+                if subject.kind == SubjectKind::Cluster { is_old } else { topics.contains(&topic.name) };
             if is_wanted {
-                partitions.push(TopicPartition { topic: topic.name.clone(), partition: at.partition });
+                partitions
+                    .push(TopicPartition { topic: topic.name.clone(), partition: partition_id.partition });
             }
         }
     }
     partitions
 }
 
-fn is_late(reading: &Reading) -> bool {
-    reading.lag_ms >= LATE_MS || reading.error.is_some()
+fn is_lagging(progress: &ConsumerProgress) -> bool {
+    progress.lag_ms >= LAG_THRESHOLD_MS || progress.error.is_some()
 }
 
 /// Builds the query for the partition leaders. For lagging partitions, it asks for the most frequent keys
 /// among the unread records.
-fn wanted(groups: &BTreeMap<String, Group>, named: Vec<TopicPartition>, busiest: bool) -> Wanted {
-    let late =
-        groups.values().flat_map(|group| &group.partitions).filter(|(_, reading)| reading.lag_ms >= LATE_MS);
-    let late = late.filter_map(|(name, reading)| {
+fn build_facts_query(
+    groups: &BTreeMap<String, Group>,
+    requested: Vec<TopicPartition>,
+    busiest: bool,
+) -> FactsSelection {
+    let lagging = groups
+        .values()
+        .flat_map(|group| &group.partitions)
+        .filter(|(_, progress)| progress.lag_ms >= LAG_THRESHOLD_MS);
+    let lagging = lagging.filter_map(|(name, progress)| {
         let (topic, partition) = name.rsplit_once('/')?;
-        let of =
+        let topic_partition =
             TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(partition.parse().ok()?) };
-        Some((of, reading.committed.or(Some(0))))
+        Some((topic_partition, progress.committed.or(Some(0))))
     });
-    let mut partitions: Vec<_> = named.into_iter().map(|of| (of, None)).chain(late).collect();
+    let mut partitions: Vec<_> =
+        requested.into_iter().map(|topic_partition| (topic_partition, None)).chain(lagging).collect();
     // If a partition is listed twice, keep the entry that has a group's offset.
     partitions.sort_by(|a, b| (&a.0, a.1.is_none(), a.1).cmp(&(&b.0, b.1.is_none(), b.1)));
     partitions.dedup_by(|b, a| a.0 == b.0);
-    partitions.truncate(LOOKED_INTO_MAX);
-    Wanted { partitions, busiest }
+    partitions.truncate(MAX_EXAMINED_PARTITIONS);
+    FactsSelection { partitions, include_busiest: busiest }
 }
 
-fn silent(words: &Words) -> Vec<String> {
-    let silent = words.iter().filter(|(_, word)| **word == StatusAnswer::Silent);
-    silent.map(|(id, _)| format!("broker {id} did not respond")).collect()
+fn unreachable_broker_notes(statuses: &BrokerStatuses) -> Vec<String> {
+    let unreachable = statuses.iter().filter(|(_, status)| **status == StatusResponse::Unreachable);
+    unreachable.map(|(id, _)| format!("broker {id} did not respond")).collect()
 }
 
-fn group(described: GroupDescription) -> Group {
-    let members: BTreeMap<_, _> = described.members.iter().map(|one| (one.id, &one.member)).collect();
+fn group_to_facts(described: GroupDescription) -> Group {
+    let members: BTreeMap<_, _> = described.members.iter().map(|entry| (entry.id, &entry.member)).collect();
     let partitions = described.partitions.iter().map(|partition| {
         let owner = partition.owner.and_then(|id| members.get(&id)).map(|member| member.client_id.clone());
         let committed = partition.committed.as_ref();
-        let mut reading = Reading {
+        let mut progress = ConsumerProgress {
             owner,
             committed: committed.map(|committed| committed.offset.0),
             committed_ms: committed.map(|committed| committed.time_ms),
-            ..Reading::default()
+            ..ConsumerProgress::default()
         };
         match &partition.position {
             Some(Ok(position)) => {
-                reading.end = Some(position.high_watermark.0);
+                progress.end = Some(position.high_watermark.0);
                 if position.has_unread {
-                    (reading.lag, reading.lag_ms) = (position.lag.records, position.lag.ms);
+                    (progress.lag, progress.lag_ms) = (position.lag.records, position.lag.ms);
                 }
-                reading.removed = position.lag.lost;
-                let has_moved_on = committed.is_some_and(|committed| committed.offset >= position.log_start);
-                reading.removed_ms =
-                    (has_moved_on && position.lag.lost > 0).then_some(partition.loss.time_ms);
+                progress.removed = position.lag.lost;
+                let has_resumed = committed.is_some_and(|committed| committed.offset >= position.log_start);
+                progress.removed_ms =
+                    (has_resumed && position.lag.lost > 0).then_some(partition.loss.time_ms);
             }
-            Some(Err(error)) => reading.error = Some(error.message.clone()),
+            Some(Err(error)) => progress.error = Some(error.message.clone()),
             None => {}
         }
-        (partition.of.to_string(), reading)
+        (partition.topic_partition.to_string(), progress)
     });
     Group {
         paused: described.summary.paused,
@@ -304,14 +331,14 @@ fn group(described: GroupDescription) -> Group {
         members: described
             .members
             .iter()
-            .map(|one| (one.member.client_id.clone(), one.member.host.clone()))
+            .map(|entry| (entry.member.client_id.clone(), entry.member.host.clone()))
             .collect(),
         ..Group::default()
     }
 }
 
-fn queue(described: QueueDescription, now_ms: i64) -> Queue {
-    let standings: Vec<_> =
+fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
+    let statuses: Vec<_> =
         described.partitions.iter().filter_map(|partition| partition.result.as_ref().ok()).collect();
     let settings = &described.queue.settings;
     let address = |url: &str| {
@@ -321,22 +348,22 @@ fn queue(described: QueueDescription, now_ms: i64) -> Queue {
     };
     let endpoint = settings.push.as_ref().map(|push| {
         let report = described.endpoint.clone().unwrap_or_default();
-        let first = report.attempts.iter().take_while(|attempt| !attempt.error.is_empty()).last();
-        let told = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-        let fault = told(&report.last_fault);
+        let first_failure = report.attempts.iter().take_while(|attempt| !attempt.error.is_empty()).last();
+        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        let fault = non_empty(&report.last_fault);
         Endpoint {
-            address: match settings.to_topic() {
+            address: match settings.target_topic() {
                 Some(topic) => format!("topic {topic}"),
                 None => address(&push.url),
             },
-            is_topic: settings.to_topic().is_some(),
-            is_open: report.is_open || report.silent_since_ms.is_some(),
+            is_topic: settings.target_topic().is_some(),
+            is_open: report.is_circuit_open || report.unreachable_since_ms.is_some(),
             since_ms: report
                 .open_since_ms
-                .or(report.silent_since_ms)
-                .or_else(|| first.map(|attempt| attempt.time_ms)),
+                .or(report.unreachable_since_ms)
+                .or_else(|| first_failure.map(|attempt| attempt.time_ms)),
             // Errors from before the last successful attempt are no longer relevant.
-            error: report.attempts.first().map_or_else(|| fault.clone(), |newest| told(&newest.error)),
+            error: report.attempts.first().map_or_else(|| fault.clone(), |newest| non_empty(&newest.error)),
             fault,
             delivered: report.delivered,
             failed: report.failed,
@@ -345,20 +372,20 @@ fn queue(described: QueueDescription, now_ms: i64) -> Queue {
     Queue {
         paused: settings.paused.is_some(),
         endpoint,
-        open: standings.iter().map(|standing| standing.open).sum(),
-        leased: standings.iter().map(|standing| standing.leased).sum(),
-        waiting: standings.iter().map(|standing| standing.waiting).sum(),
-        oldest_ms: standings.iter().map(|standing| standing.oldest_ms).max().unwrap_or(0),
-        dead: described.dead,
-        removed: standings
+        open: statuses.iter().map(|status| status.backlog).sum(),
+        leased: statuses.iter().map(|status| status.leased).sum(),
+        waiting: statuses.iter().map(|status| status.waiting).sum(),
+        oldest_ms: statuses.iter().map(|status| status.oldest_ms).max().unwrap_or(0),
+        dead: described.dead_letter_count,
+        removed: statuses
             .iter()
-            .filter(|standing| now_ms - standing.lost_ms < LOST_LATELY_MS)
-            .map(|standing| standing.lost)
+            .filter(|status| now_ms - status.lost_ms < RECENT_LOSS_WINDOW_MS)
+            .map(|status| status.lost)
             .sum(),
         error: described
             .partitions
             .iter()
-            .find_map(|one| one.result.as_ref().err())
+            .find_map(|entry| entry.result.as_ref().err())
             .map(|error| error.message.clone()),
         ..Queue::default()
     }

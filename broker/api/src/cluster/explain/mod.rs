@@ -14,29 +14,29 @@ use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
-use why::{Answer, Facts, Kind, Subject, Thing};
+use why::{Diagnosis, Facts, Subject, SubjectKind, SubjectSummary};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
 
-use crate::access::rights::CLUSTER;
+use crate::access::rights::CLUSTER_RESOURCE;
 use crate::routes::brokers::unknown_broker;
 use crate::routes::route;
 use crate::{Api, Operation, RequestContext};
 
-pub(crate) use here::Wanted;
-pub(crate) use told::{Snapshot, Told};
+pub(crate) use here::FactsSelection;
+pub(crate) use told::{ClusterFactsCache, TopCauseCache};
 
 /// How long cluster-wide facts are cached and shared between callers. Consoles poll frequently.
-const FRESH: Duration = Duration::from_secs(2);
+const FACTS_CACHE_TTL: Duration = Duration::from_secs(2);
 /// Timeout for gathering cluster-wide facts.
-const GATHERED_WITHIN: Duration = Duration::from_secs(10);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A diagnosis together with the facts that it is based on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explained {
+pub struct Explanation {
     /// The diagnosis, with its causes ranked.
-    pub answer: Answer,
+    pub diagnosis: Diagnosis,
     /// The facts, with record keys removed. Empty unless the caller has permission to inspect brokers.
     pub facts: Facts,
 }
@@ -53,24 +53,26 @@ impl Api {
         &self,
         context: &RequestContext,
         subject: Subject,
-    ) -> BoxFuture<'_, Result<Explained, ApiError>> {
+    ) -> BoxFuture<'_, Result<Explanation, ApiError>> {
         let context = context.clone();
-        self.serve(self.admit(&context, Operation::Explain, &[]), async move {
-            let subject = plain(subject);
+        self.run_admitted(self.admit(&context, Operation::Explain, &[]), async move {
+            let subject = normalize_subject(subject);
             self.check_subject(&context, &subject)?;
             let facts = match subject.kind {
-                Kind::Cluster | Kind::Broker => Facts::clone(&*self.snapshot(context.deadline).await?),
-                _ => self.gather(&subject, context.deadline).await,
+                SubjectKind::Cluster | SubjectKind::Broker => {
+                    Facts::clone(&*self.cached_cluster_facts(context.deadline).await?)
+                }
+                _ => self.gather_facts(&subject, context.deadline).await,
             };
-            let facts = self.visible(&context, facts);
-            let mut answer = why::explain(&facts, &subject);
-            self.0.told.steady(&subject, &mut answer);
-            let facts = if self.is_allowed(&context, Operation::InspectBroker, CLUSTER) {
+            let facts = self.redact_facts(&context, facts);
+            let mut diagnosis = why::explain(&facts, &subject);
+            self.0.top_causes.stabilize(&subject, &mut diagnosis);
+            let facts = if self.is_allowed(&context, Operation::InspectBroker, CLUSTER_RESOURCE) {
                 facts.without_keys()
             } else {
-                Facts::at(facts.time_ms)
+                Facts::empty_at(facts.time_ms)
             };
-            Ok(Explained { answer, facts })
+            Ok(Explanation { diagnosis, facts })
         })
     }
 
@@ -82,35 +84,37 @@ impl Api {
     pub fn explain_all(
         &self,
         context: &RequestContext,
-        kind: Kind,
-    ) -> BoxFuture<'_, Result<(i64, Vec<Thing>), ApiError>> {
+        kind: SubjectKind,
+    ) -> BoxFuture<'_, Result<(i64, Vec<SubjectSummary>), ApiError>> {
         let context = context.clone();
-        self.serve(self.admit(&context, Operation::ExplainAll, &[]), async move {
-            if matches!(kind, Kind::Cluster | Kind::Broker) {
-                self.may(&context, Operation::ClusterStatus, CLUSTER)?;
+        self.run_admitted(self.admit(&context, Operation::ExplainAll, &[]), async move {
+            if matches!(kind, SubjectKind::Cluster | SubjectKind::Broker) {
+                self.authorize(&context, Operation::ClusterStatus, CLUSTER_RESOURCE)?;
             }
-            let facts = Facts::clone(&*self.snapshot(context.deadline).await?);
-            let facts = self.visible(&context, facts);
-            let mut things = why::each(&facts, kind);
-            things.retain(|thing| thing.cause.is_some());
-            Ok((facts.time_ms, things))
+            let facts = Facts::clone(&*self.cached_cluster_facts(context.deadline).await?);
+            let facts = self.redact_facts(&context, facts);
+            let mut summaries = why::explain_each(&facts, kind);
+            summaries.retain(|summary| summary.cause.is_some());
+            Ok((facts.time_ms, summaries))
         })
     }
 
-    async fn snapshot(&self, deadline: Instant) -> Result<Arc<Facts>, ApiError> {
-        let looked = timeout_at(deadline, async {
-            let mut last = self.0.snapshot.0.lock().await;
-            if let Some((_, facts)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+    async fn cached_cluster_facts(&self, deadline: Instant) -> Result<Arc<Facts>, ApiError> {
+        let result = timeout_at(deadline, async {
+            let mut cached = self.0.facts_cache.0.lock().await;
+            if let Some((_, facts)) =
+                cached.as_ref().filter(|(gathered_at, _)| gathered_at.elapsed() < FACTS_CACHE_TTL)
+            {
                 return facts.clone();
             }
-            let whole = Subject { kind: Kind::Cluster, name: String::new() };
+            let cluster = Subject { kind: SubjectKind::Cluster, name: String::new() };
             // Other callers share these facts, so gather them with the full timeout even if this caller's
             // deadline is sooner.
-            let facts = Arc::new(self.gather(&whole, Instant::now() + GATHERED_WITHIN).await);
-            *last = Some((Instant::now(), facts.clone()));
+            let facts = Arc::new(self.gather_facts(&cluster, Instant::now() + GATHER_TIMEOUT).await);
+            *cached = Some((Instant::now(), facts.clone()));
             facts
         });
-        looked.await.map_err(|_| {
+        result.await.map_err(|_| {
             ApiError::new(ErrorCode::Timeout, "timed out waiting for the brokers to report their status")
         })
     }
@@ -121,21 +125,21 @@ impl Api {
         context: &RequestContext,
         Subject { kind, name }: &Subject,
     ) -> Result<(), ApiError> {
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         match kind {
-            Kind::Cluster => self.may(context, Operation::ClusterStatus, CLUSTER),
-            Kind::Broker => {
-                self.may(context, Operation::DescribeBroker, CLUSTER)?;
+            SubjectKind::Cluster => self.authorize(context, Operation::ClusterStatus, CLUSTER_RESOURCE),
+            SubjectKind::Broker => {
+                self.authorize(context, Operation::DescribeBroker, CLUSTER_RESOURCE)?;
                 let id = name.parse().map(BrokerId).map_err(|_| {
                     ApiError::new(ErrorCode::InvalidRequest, format!("{name:?} is not a valid broker id"))
                 })?;
                 image.broker(id).map(drop).ok_or_else(|| unknown_broker(id))
             }
-            Kind::Topic => {
-                self.may(context, Operation::DescribeTopics, name)?;
-                route::topic(&image, name).map(drop).map_err(|error| self.in_doubt(error))
+            SubjectKind::Topic => {
+                self.authorize(context, Operation::DescribeTopics, name)?;
+                route::topic(&image, name).map(drop).map_err(|error| self.not_ready_if_stale(error))
             }
-            Kind::Partition => {
+            SubjectKind::Partition => {
                 let parts =
                     name.rsplit_once('/').and_then(|(topic, index)| Some((topic, index.parse().ok()?)));
                 let (topic, index) = parts.ok_or_else(|| {
@@ -145,56 +149,58 @@ impl Api {
                     )
                     .hint("use the format TOPIC/NUMBER, for example orders/3")
                 })?;
-                self.may(context, Operation::DescribeTopics, topic)?;
-                let topic = route::topic(&image, topic).map_err(|error| self.in_doubt(error))?;
+                self.authorize(context, Operation::DescribeTopics, topic)?;
+                let topic = route::topic(&image, topic).map_err(|error| self.not_ready_if_stale(error))?;
                 route::partition(topic, PartitionIndex(index)).map(drop)
             }
-            Kind::Group | Kind::Queue | Kind::Subscription => {
-                self.may(context, Operation::DescribeGroups, name)?;
-                check_group(&image, *kind, name).map_err(|error| self.in_doubt(error))
+            SubjectKind::Group | SubjectKind::Queue | SubjectKind::Subscription => {
+                self.authorize(context, Operation::DescribeGroups, name)?;
+                check_group(&image, *kind, name).map_err(|error| self.not_ready_if_stale(error))
             }
         }
     }
 
     /// Removes the facts that the caller is not authorized to see.
-    fn visible(&self, context: &RequestContext, mut facts: Facts) -> Facts {
-        if !self.is_secured() {
+    fn redact_facts(&self, context: &RequestContext, mut facts: Facts) -> Facts {
+        if !self.is_security_enabled() {
             return facts;
         }
-        let sees = |kind, name: &str| self.sees(context, kind, name);
+        let can_see = |kind, name: &str| self.may_describe(context, kind, name);
         let topic_of =
             |partition: &str| partition.rsplit_once('/').map_or(String::new(), |(topic, _)| topic.to_owned());
-        facts.partitions.retain(|name, _| sees(ResourceKind::Topic, &topic_of(name)));
+        facts.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));
         for (name, partition) in &mut facts.partitions {
             if !self.may_read(context, &topic_of(name)) {
                 partition.keys.iter_mut().for_each(|key| key.key.clear());
             }
-            let hidden =
-                partition.transaction.as_mut().filter(|one| !sees(ResourceKind::TransactionalId, &one.id));
+            let hidden = partition
+                .transaction
+                .as_mut()
+                .filter(|open_transaction| !can_see(ResourceKind::TransactionalId, &open_transaction.id));
             hidden.into_iter().for_each(|transaction| transaction.id.clear());
         }
         facts.rejected_delayed.retain(|topic, _| self.is_allowed(context, Operation::ListScheduled, topic));
-        facts.groups.retain(|name, _| sees(ResourceKind::Group, name));
+        facts.groups.retain(|name, _| can_see(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
-            group.partitions.retain(|name, _| sees(ResourceKind::Topic, &topic_of(name)));
+            group.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));
         }
-        facts.queues.retain(|name, _| sees(ResourceKind::Group, name));
+        facts.queues.retain(|name, _| can_see(ResourceKind::Group, name));
         for (name, queue) in &mut facts.queues {
-            queue.topics.retain(|topic| sees(ResourceKind::Topic, topic));
+            queue.topics.retain(|topic| can_see(ResourceKind::Topic, topic));
             // An endpoint's error text requires permission on the subscription. Other callers see only the
             // kind of error.
-            let endpoint = queue.endpoint.as_mut().filter(|_| !sees(ResourceKind::Subscription, name));
+            let endpoint = queue.endpoint.as_mut().filter(|_| !can_see(ResourceKind::Subscription, name));
             endpoint.into_iter().for_each(|endpoint| endpoint.error = endpoint.fault.clone());
         }
-        if sees(ResourceKind::Cluster, CLUSTER) {
+        if can_see(ResourceKind::Cluster, CLUSTER_RESOURCE) {
             for disk in facts.brokers.values_mut().filter_map(|broker| broker.disk.as_mut()) {
-                disk.topics.retain(|name, _| sees(ResourceKind::Topic, name));
+                disk.topics.retain(|name, _| can_see(ResourceKind::Topic, name));
             }
             return facts;
         }
-        facts.troubles.retain(|trouble| {
+        facts.troubles.retain(|rejection| {
             let kind = [ResourceKind::Topic, ResourceKind::Group].into_iter();
-            kind.filter(|kind| kind.name() == trouble.kind).any(|kind| sees(kind, &trouble.about))
+            kind.filter(|kind| kind.name() == rejection.kind).any(|kind| can_see(kind, &rejection.about))
         });
         for broker in facts.brokers.values_mut() {
             let why::Broker { presence, since_ms, .. } = *broker;
@@ -210,28 +216,28 @@ impl Api {
 }
 
 /// Normalizes the subject's name to the form used in facts and diagnoses: `orders/3`, not `orders/03`.
-fn plain(Subject { kind, name }: Subject) -> Subject {
+fn normalize_subject(Subject { kind, name }: Subject) -> Subject {
     let number = |text: &str| text.parse::<u32>().ok();
-    let known = match kind {
-        Kind::Broker => number(&name).map(|id| id.to_string()),
-        Kind::Partition => {
+    let normalized = match kind {
+        SubjectKind::Broker => number(&name).map(|id| id.to_string()),
+        SubjectKind::Partition => {
             let parts = name.rsplit_once('/');
             parts.and_then(|(topic, index)| Some(format!("{topic}/{}", number(index)?)))
         }
         _ => None,
     };
-    Subject { kind, name: known.unwrap_or(name) }
+    Subject { kind, name: normalized.unwrap_or(name) }
 }
 
-fn check_group(image: &MetadataImage, kind: Kind, name: &str) -> Result<(), ApiError> {
+fn check_group(image: &MetadataImage, kind: SubjectKind, name: &str) -> Result<(), ApiError> {
     let id = GroupId(name.to_owned());
     let queue = image.queues.get(&id);
-    let is_there = match kind {
-        Kind::Group => queue.is_some() || image.consumer_groups.get(&id).is_some(),
-        Kind::Subscription => queue.is_some_and(|queue| queue.settings.push.is_some()),
+    let exists = match kind {
+        SubjectKind::Group => queue.is_some() || image.consumer_groups.get(&id).is_some(),
+        SubjectKind::Subscription => queue.is_some_and(|queue| queue.settings.push.is_some()),
         _ => queue.is_some(),
     };
     let missing =
         || ApiError::new(ErrorCode::UnknownGroup, format!("{} {name:?} does not exist", kind.name()));
-    is_there.then_some(()).ok_or_else(missing)
+    exists.then_some(()).ok_or_else(missing)
 }

@@ -2,34 +2,35 @@
 
 use serde_json::json;
 
-use crate::cluster::health::component::{ComponentHealth, Health, timestamp};
+use crate::cluster::health::component::{ComponentHealth, Health, format_timestamp};
 
 const DAY_MS: i64 = 86_400_000;
 /// Warn this many days before expiry, because obtaining a new certificate can take several days.
-const TOLD_BEFORE_DAYS: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 
 /// Returns a health status and a message if the certificate has expired or expires soon; otherwise `None`.
 #[must_use]
-pub fn certificate_trouble(ends_ms: i64, now_ms: i64) -> Option<(Health, String)> {
-    let left_ms = ends_ms.saturating_sub(now_ms);
-    let day = timestamp(ends_ms);
-    if left_ms <= 0 {
+pub fn check_certificate_expiry(expires_ms: i64, now_ms: i64) -> Option<(Health, String)> {
+    let remaining_ms = expires_ms.saturating_sub(now_ms);
+    let expiry = format_timestamp(expires_ms);
+    if remaining_ms <= 0 {
         return Some((
             Health::Unhealthy,
-            format!("the certificate in tls.cert expired at {day}: clients will reject it"),
+            format!("the certificate in tls.cert expired at {expiry}: clients will reject it"),
         ));
     }
-    let days = left_ms / DAY_MS;
-    (days < TOLD_BEFORE_DAYS)
-        .then(|| (Health::Degraded, format!("the certificate in tls.cert expires at {day}, in {days} days")))
+    let days = remaining_ms / DAY_MS;
+    (days < EXPIRY_WARNING_DAYS).then(|| {
+        (Health::Degraded, format!("the certificate in tls.cert expires at {expiry}, in {days} days"))
+    })
 }
 
-pub(super) fn certificate(ends_ms: i64, now_ms: i64) -> ComponentHealth {
-    let days = ends_ms.saturating_sub(now_ms) / DAY_MS;
-    let component = ComponentHealth::new(json!({ "ends": timestamp(ends_ms), "days_left": days }))
-        .thresholds(json!({ "days_left": TOLD_BEFORE_DAYS }));
-    match certificate_trouble(ends_ms, now_ms) {
-        Some((health, message)) => component.worse(true, health, || message),
+pub(super) fn certificate_health(expires_ms: i64, now_ms: i64) -> ComponentHealth {
+    let days = expires_ms.saturating_sub(now_ms) / DAY_MS;
+    let component = ComponentHealth::new(json!({ "ends": format_timestamp(expires_ms), "days_left": days }))
+        .thresholds(json!({ "days_left": EXPIRY_WARNING_DAYS }));
+    match check_certificate_expiry(expires_ms, now_ms) {
+        Some((health, message)) => component.degrade_if(true, health, || message),
         None => component,
     }
 }
@@ -39,12 +40,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_spoken_of_from_a_month_before_its_end() {
+    fn certificate_warning_starts_30_days_before_expiry() {
         let now = 1_795_255_320_000;
-        let told = |days: i64| certificate_trouble(now + days * DAY_MS, now).map(|(health, _)| health);
-        assert_eq!([31, 30, 29].map(told), [None, None, Some(Health::Degraded)]);
-        assert_eq!([0, -400].map(told), [Some(Health::Unhealthy); 2]);
-        let component = certificate(now + 3 * DAY_MS, now);
+        let health_at =
+            |days: i64| check_certificate_expiry(now + days * DAY_MS, now).map(|(health, _)| health);
+        assert_eq!([31, 30, 29].map(health_at), [None, None, Some(Health::Degraded)]);
+        assert_eq!([0, -400].map(health_at), [Some(Health::Unhealthy); 2]);
+        let component = certificate_health(now + 3 * DAY_MS, now);
         assert!(component.message.contains("in 3 days"), "{}", component.message);
         assert_eq!(component.details["days_left"], 3);
     }

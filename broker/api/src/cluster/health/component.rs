@@ -68,8 +68,13 @@ impl ComponentHealth {
     }
 
     /// Sets the status and its message if `condition` holds and `health` is worse than the current status.
-    pub(crate) fn worse(mut self, is_so: bool, health: Health, message: impl FnOnce() -> String) -> Self {
-        if is_so && health > self.health {
+    pub(crate) fn degrade_if(
+        mut self,
+        condition: bool,
+        health: Health,
+        message: impl FnOnce() -> String,
+    ) -> Self {
+        if condition && health > self.health {
             self.health = health;
             self.message = message();
         }
@@ -88,7 +93,7 @@ pub struct HealthChange {
     pub message: String,
 }
 
-pub(crate) fn timestamp(ms: i64) -> String {
+pub(crate) fn format_timestamp(ms: i64) -> String {
     let since = Duration::from_millis(u64::try_from(ms).unwrap_or_default());
     humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + since).to_string()
 }

@@ -7,25 +7,25 @@ use std::sync::{Mutex, PoisonError};
 use crate::cluster::health::component::{ComponentHealth, HealthChange};
 
 /// Number of changes retained per component.
-const KEPT: usize = 16;
+const MAX_CHANGES: usize = 16;
 /// Stored reasons are truncated to this many characters.
-const REASON_MAX: usize = 300;
+const MAX_REASON_CHARS: usize = 300;
 
 /// The most recent health changes of each component, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<BTreeMap<&'static str, VecDeque<HealthChange>>>);
+pub(crate) struct HealthHistory(Mutex<BTreeMap<&'static str, VecDeque<HealthChange>>>);
 
-impl History {
+impl HealthHistory {
     /// Records any status changes, then fills in the `history` of each component.
-    pub(super) fn note(&self, time_ms: i64, components: &mut BTreeMap<&'static str, ComponentHealth>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn record(&self, time_ms: i64, components: &mut BTreeMap<&'static str, ComponentHealth>) {
+        let mut by_component = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, component) in components {
-            let changes = all.entry(name).or_default();
+            let changes = by_component.entry(name).or_default();
             if changes.back().is_none_or(|last| last.health != component.health) {
-                if changes.len() == KEPT {
+                if changes.len() == MAX_CHANGES {
                     changes.pop_front();
                 }
-                let message = component.message.chars().take(REASON_MAX).collect();
+                let message = component.message.chars().take(MAX_REASON_CHARS).collect();
                 changes.push_back(HealthChange { time_ms, health: component.health, message });
             }
             component.history = changes.iter().cloned().collect();
@@ -41,26 +41,26 @@ mod tests {
     use crate::Health;
 
     #[test]
-    fn only_changes_are_kept_and_only_the_last_ones() {
-        let history = History::default();
-        let note = |time_ms: i64, is_bad: bool| {
+    fn history_retains_only_the_most_recent_changes() {
+        let history = HealthHistory::default();
+        let record = |time_ms: i64, is_degraded: bool| {
             let wal = ComponentHealth::new(json!({}))
-                .worse(is_bad, Health::Degraded, || format!("since {time_ms}"));
+                .degrade_if(is_degraded, Health::Degraded, || format!("since {time_ms}"));
             let mut components = BTreeMap::from([("wal", wal)]);
-            history.note(time_ms, &mut components);
+            history.record(time_ms, &mut components);
             components.remove("wal").map(|wal| wal.history).unwrap_or_default()
         };
-        note(1, false);
-        note(2, false);
-        note(3, true);
+        record(1, false);
+        record(2, false);
+        record(3, true);
         let healthy = HealthChange { time_ms: 1, health: Health::Healthy, message: String::new() };
         let degraded = HealthChange { time_ms: 3, health: Health::Degraded, message: "since 3".into() };
-        assert_eq!(note(4, true), [healthy, degraded]);
+        assert_eq!(record(4, true), [healthy, degraded]);
         for time_ms in 5..100 {
-            note(time_ms, time_ms % 2 == 0);
+            record(time_ms, time_ms % 2 == 0);
         }
-        let last = note(100, false);
-        assert_eq!(last.len(), KEPT);
+        let last = record(100, false);
+        assert_eq!(last.len(), MAX_CHANGES);
         assert_eq!(last.last().map(|change| change.time_ms), Some(99));
     }
 }

@@ -9,11 +9,11 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use disk::Reserve;
+use disk::FreeSpaceReserve;
 use engine::config::StorageMode;
 use engine::metadata::image::BrokerState;
-use engine::partition::{DiskRoom, Standing};
-use engine::raft::{Doubt, Verdict, away};
+use engine::partition::{DiskSpaceState, PartitionHealth};
+use engine::raft::{ClockUncertainty, PeerLiveness, format_skew};
 use engine::runtime::{memory_limit, memory_used};
 use futures::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
@@ -21,19 +21,19 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER;
-use crate::cluster::health::recent::Lately;
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::cluster::health::recent::RecentCounts;
 use crate::routes::brokers::unknown_broker;
-use crate::{Api, ApiParts, Operation, RequestContext};
-use component::timestamp;
+use crate::{Api, ApiDependencies, Operation, RequestContext};
+use component::format_timestamp;
 
-pub use certificate::certificate_trouble;
+pub use certificate::check_certificate_expiry;
 pub use component::{ComponentHealth, Health, HealthChange};
-pub(crate) use history::History;
-pub(crate) use recent::Recent;
+pub(crate) use history::HealthHistory;
+pub(crate) use recent::CounterHistory;
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
-const WAL_PRESSED_PERCENT: u64 = 90;
+const WAL_BACKPRESSURE_PERCENT: u64 = 90;
 
 /// A broker is degraded once it hosts this percentage of its replica limit.
 const REPLICA_LIMIT_WARNING_PERCENT: u64 = 90;
@@ -72,14 +72,14 @@ impl HealthReport {
             "details": component.details,
             "rates": component.rates,
             "thresholds": component.thresholds,
-            "last_check": timestamp(self.timestamp_ms),
+            "last_check": format_timestamp(self.timestamp_ms),
             "history": component.history.iter().map(change_json).collect::<Vec<_>>(),
         })
     }
 
     /// Serializes the report as JSON.
     pub fn to_json(&self) -> serde_json::Value {
-        let count = |wanted| self.components.values().filter(|component| component.health == wanted).count();
+        let count = |health| self.components.values().filter(|component| component.health == health).count();
         let components: serde_json::Map<_, _> = self
             .components
             .iter()
@@ -87,7 +87,7 @@ impl HealthReport {
             .collect();
         json!({
             "status": self.overall().name(),
-            "timestamp": timestamp(self.timestamp_ms),
+            "timestamp": format_timestamp(self.timestamp_ms),
             "uptime": humantime::format_duration(Duration::from_secs(self.uptime.as_secs())).to_string(),
             "uptime_seconds": self.uptime.as_secs(),
             "broker": self.broker,
@@ -110,7 +110,7 @@ impl HealthReport {
 
 fn change_json(change: &HealthChange) -> serde_json::Value {
     json!({
-        "time": timestamp(change.time_ms),
+        "time": format_timestamp(change.time_ms),
         "status": change.health.name(),
         "message": change.message,
     })
@@ -122,7 +122,7 @@ impl Api {
     /// # Cancel safety
     /// Cancel safe: this method has no effects that cancellation could leave incomplete.
     pub fn health(&self) -> BoxFuture<'_, HealthReport> {
-        Box::pin(self.examine())
+        Box::pin(self.run_health_checks())
     }
 
     /// The document of `/health` of any broker.
@@ -135,43 +135,43 @@ impl Api {
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<serde_json::Value, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::BrokerHealth, &[CLUSTER]), async move {
-            if broker == self.me {
-                return Ok(self.examine().await.to_json());
+        self.run_admitted(self.admit(context, Operation::BrokerHealth, &[CLUSTER_RESOURCE]), async move {
+            if broker == self.broker_id {
+                return Ok(self.run_health_checks().await.to_json());
             }
-            if self.parts().metadata.image().broker(broker).is_none() {
+            if self.deps().metadata.image().broker(broker).is_none() {
                 return Err(unknown_broker(broker));
             }
-            self.ask_health(broker, deadline).await
+            self.request_health(broker, deadline).await
         })
     }
 
-    async fn examine(&self) -> HealthReport {
-        let (parts, lately) = (self.parts(), self.lately());
+    async fn run_health_checks(&self) -> HealthReport {
+        let (parts, recent) = (self.deps(), self.recent_counts());
         let mut components = BTreeMap::from([
-            ("wal", wal(parts, lately)),
-            ("writes", self.writes_health(lately)),
-            ("connections", self.connections_health(lately)),
-            ("push", self.push_health(lately)),
-            ("caches", self.caches_health(lately)),
-            ("partition_logs", self.partition_logs()),
-            ("raft_groups", self.raft_groups()),
+            ("wal", wal_health(parts, recent)),
+            ("writes", self.writes_health(recent)),
+            ("connections", self.connections_health(recent)),
+            ("push", self.push_health(recent)),
+            ("caches", self.caches_health(recent)),
+            ("partition_logs", self.partition_logs_health()),
+            ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
             ("peers", self.peers_health()),
             ("clock", self.clock_health()),
-            ("disk", disk(parts).await),
+            ("disk", disk_health(parts).await),
         ]);
-        let timestamp_ms = parts.seams.clock.now_ms();
+        let timestamp_ms = parts.env.clock.now_ms();
         if let Some(tls) = &parts.tls {
-            components.insert("certificate", certificate::certificate(tls.ends_ms(), timestamp_ms));
+            components.insert("certificate", certificate::certificate_health(tls.expires_ms(), timestamp_ms));
         }
-        self.0.history.note(timestamp_ms, &mut components);
+        self.0.health_history.record(timestamp_ms, &mut components);
         HealthReport {
             components,
             timestamp_ms,
             uptime: self.started.elapsed(),
-            broker: self.me.0,
-            is_secured: self.is_secured(),
+            broker: self.broker_id.0,
+            is_secured: self.is_security_enabled(),
             storage: parts.config.storage.mode,
         }
     }
@@ -181,44 +181,46 @@ impl Api {
     /// # Errors
     /// A human-readable reason why the broker is not ready.
     pub fn readiness(&self) -> Result<(), String> {
-        self.check_service()?;
+        self.check_serving()?;
         if self.is_leaving() {
             return Err("the broker is about to stop".to_owned());
         }
-        match self.parts().metadata.quorum().trouble() {
+        match self.deps().metadata.quorum().describe_problem() {
             // Without a metadata quorum, topics cannot change but produce and fetch still work. They would
             // stop as well if every broker reported that it is not ready.
-            Some(trouble) if !self.hosts_a_working_partition() => Err(trouble),
+            Some(problem) if !self.hosts_available_partition() => Err(problem),
             _ => Ok(()),
         }
     }
 
     /// Returns true if, as seen from this broker, at least one local partition has a reachable leader and a
     /// reachable majority of its voters.
-    fn hosts_a_working_partition(&self) -> bool {
-        let groups = &self.parts().groups;
-        let is_heard = |broker| broker == self.me || groups.peers().verdict(broker) != Verdict::Dead;
-        self.parts().partitions.all().iter().any(|replica| {
+    fn hosts_available_partition(&self) -> bool {
+        let groups = &self.deps().groups;
+        let is_reachable =
+            |broker| broker == self.broker_id || groups.peers().liveness(broker) != PeerLiveness::Dead;
+        self.deps().partitions.all().iter().any(|replica| {
             groups.status(replica.group()).is_some_and(|status| {
-                let voters = status.members.iter().filter(|member| member.votes);
-                let heard = voters.clone().filter(|member| is_heard(member.broker)).count();
-                status.leader.is_some_and(|(_, leader)| is_heard(leader)) && heard > voters.count() / 2
+                let voters = status.members.iter().filter(|member| member.is_voter);
+                let reachable = voters.clone().filter(|member| is_reachable(member.broker)).count();
+                status.leader.is_some_and(|(_, leader)| is_reachable(leader))
+                    && reachable > voters.count() / 2
             })
         })
     }
 
     /// Checks whether this broker itself can serve requests, regardless of the state of other brokers.
-    pub(crate) fn check_service(&self) -> Result<(), String> {
+    pub(crate) fn check_serving(&self) -> Result<(), String> {
         if self.is_stopping() {
             return Err("the broker is stopping".to_owned());
         }
         self.startup()?;
-        if !self.parts().metadata.is_joined() {
+        if !self.deps().metadata.is_joined() {
             return Err("the broker has not rejoined its cluster yet".to_owned());
         }
-        let image = self.parts().metadata.image();
-        match image.broker(self.me).map(|entry| entry.state()) {
-            Some(BrokerState::Alive) if !self.parts().partitions.is_ready() => {
+        let image = self.deps().metadata.image();
+        match image.broker(self.broker_id).map(|entry| entry.state()) {
+            Some(BrokerState::Alive) if !self.deps().partitions.is_ready() => {
                 Err("the broker is still opening its replicas".to_owned())
             }
             None => Err("the broker is not registered in its cluster yet".to_owned()),
@@ -235,7 +237,7 @@ impl Api {
     /// # Errors
     /// A human-readable reason why startup is not complete.
     pub fn startup(&self) -> Result<(), String> {
-        if self.parts().metadata.image().is_formed() {
+        if self.deps().metadata.image().is_formed() {
             Ok(())
         } else {
             Err("the broker has not joined a cluster yet".to_owned())
@@ -244,47 +246,47 @@ impl Api {
 
     /// Returns all metrics in the OpenMetrics text format.
     pub fn metrics_text(&self) -> BoxFuture<'_, String> {
-        Box::pin(self.measure())
+        Box::pin(self.collect_metrics())
     }
 
-    async fn measure(&self) -> String {
-        let report = self.examine().await;
+    async fn collect_metrics(&self) -> String {
+        let report = self.run_health_checks().await;
         let metrics = self.metrics();
         metrics.health_status.set(report.overall().as_metric());
         for (name, component) in report.components() {
-            metrics.component(name, component.health.as_metric());
+            metrics.set_component_health(name, component.health.as_metric());
         }
-        let number = |component: &str, key: &str| {
+        let detail = |component: &str, key: &str| {
             report
                 .components()
                 .get(component)
-                .and_then(|found| found.details.get(key)?.as_i64())
+                .and_then(|entry| entry.details.get(key)?.as_i64())
                 .unwrap_or_default()
         };
-        metrics.disk_free_bytes.set(number("disk", "free_bytes"));
-        metrics.disk_total_bytes.set(number("disk", "total_bytes"));
-        metrics.segment_wal_bytes.set(number("partition_logs", "wal_bytes"));
-        metrics.raft_groups.set(number("raft_groups", "groups"));
-        metrics.raft_leaders.set(number("raft_groups", "leaders"));
-        metrics.raft_apply_lag.set(number("raft_groups", "apply_lag"));
+        metrics.disk_free_bytes.set(detail("disk", "free_bytes"));
+        metrics.disk_total_bytes.set(detail("disk", "total_bytes"));
+        metrics.segment_wal_bytes.set(detail("partition_logs", "wal_bytes"));
+        metrics.raft_groups.set(detail("raft_groups", "groups"));
+        metrics.raft_leaders.set(detail("raft_groups", "leaders"));
+        metrics.raft_apply_lag.set(detail("raft_groups", "apply_lag"));
         metrics.uptime_seconds.set(i64::try_from(report.uptime.as_secs()).unwrap_or(i64::MAX));
         let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         metrics.memory_bytes.set(bytes(memory_used()));
         metrics.memory_limit_bytes.set(bytes(memory_limit().bytes));
-        self.measure_topics(&metrics.topics);
-        self.measure_groups(&metrics.groups).await;
-        self.measure_queues(&metrics.queues).await;
+        self.update_topic_metrics(&metrics.topics);
+        self.update_group_metrics(&metrics.groups).await;
+        self.update_queue_metrics(&metrics.queues).await;
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = encode(&mut text, &self.parts().registry);
+        let _ = encode(&mut text, &self.deps().registry);
         text
     }
 
     /// Returns the number of replicas that this broker hosts and its replica limit, if it is near or above
     /// that limit.
     pub(super) fn replicas_near_limit(&self) -> Option<(u64, u64)> {
-        let hosted = self.parts().metadata.image().local_replicas(self.me).len() as u64;
-        let limit = u64::from(self.parts().metadata.replica_limit());
+        let hosted = self.deps().metadata.image().local_replicas(self.broker_id).len() as u64;
+        let limit = u64::from(self.deps().metadata.replica_limit());
         (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT).then_some((hosted, limit))
     }
 
@@ -294,11 +296,11 @@ impl Api {
         Some(format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)"))
     }
 
-    fn partition_logs(&self) -> ComponentHealth {
-        let image = self.parts().metadata.image();
+    fn partition_logs_health(&self) -> ComponentHealth {
+        let image = self.deps().metadata.image();
         let (mut logs, mut missing, mut bytes) = (0_u64, 0_u64, 0_u64);
-        for local in image.local_replicas(self.me) {
-            match self.parts().partitions.get(local.topic.id, local.partition.index) {
+        for local in image.local_replicas(self.broker_id) {
+            match self.deps().partitions.get(local.topic.id, local.partition.index) {
                 Some(replica) => {
                     logs += 1;
                     bytes += replica.status().size_bytes;
@@ -306,44 +308,44 @@ impl Api {
                 None => missing += 1,
             }
         }
-        let room = match self.parts().partitions.gate().room() {
-            DiskRoom::Ample => "ample",
-            DiskRoom::Low => "low",
-            DiskRoom::Refusing => "refusing",
-            DiskRoom::Critical => "critical",
+        let disk_space = match self.deps().partitions.disk_guard().space_state() {
+            DiskSpaceState::Ample => "ample",
+            DiskSpaceState::Low => "low",
+            DiskSpaceState::Refusing => "refusing",
+            DiskSpaceState::Critical => "critical",
         };
-        let failures = self.parts().partitions.failures();
+        let failures = self.deps().partitions.failures();
         let failure = failures.iter().next().map(|(group, reason)| format!("group {group}: {reason}"));
-        let flushed_ms = self.parts().partitions.last_flush().map(|flushed| {
+        let flushed_ms = self.deps().partitions.last_flush().map(|flushed| {
             let ago = i64::try_from(flushed.elapsed().as_millis()).unwrap_or(i64::MAX);
-            self.parts().seams.clock.now_ms().saturating_sub(ago)
+            self.deps().env.clock.now_ms().saturating_sub(ago)
         });
         let near_limit = self.replica_limit_warning();
         let details = json!({
             "logs": logs,
-            "replica_limit": self.parts().metadata.replica_limit(),
+            "replica_limit": self.deps().metadata.replica_limit(),
             "not_open": missing,
             "size_bytes": bytes,
-            "wal_bytes": self.parts().partitions.wal_bytes(),
-            "room": room,
-            "last_flush": flushed_ms.map(timestamp),
+            "wal_bytes": self.deps().partitions.wal_bytes(),
+            "room": disk_space,
+            "last_flush": flushed_ms.map(format_timestamp),
         });
         ComponentHealth::new(details)
-            .worse(near_limit.is_some(), Health::Degraded, || near_limit.unwrap_or_default())
-            .worse(missing > 0, Health::Degraded, || format!("{missing} replicas are not open"))
-            .worse(failure.is_some(), Health::Unhealthy, || failure.unwrap_or_default())
+            .degrade_if(near_limit.is_some(), Health::Degraded, || near_limit.unwrap_or_default())
+            .degrade_if(missing > 0, Health::Degraded, || format!("{missing} replicas are not open"))
+            .degrade_if(failure.is_some(), Health::Unhealthy, || failure.unwrap_or_default())
     }
 
-    fn raft_groups(&self) -> ComponentHealth {
-        let groups = self.parts().groups.ids();
+    fn raft_groups_health(&self) -> ComponentHealth {
+        let groups = self.deps().groups.ids();
         let (mut leaders, mut leaderless, mut apply_lag) = (0_u64, 0_u64, 0_u64);
         let mut stopped = None;
-        let peers = self.parts().groups.peers();
-        let is_gone = |(_, broker)| peers.verdict(broker) == Verdict::Dead;
+        let peers = self.deps().groups.peers();
+        let is_dead = |(_, broker)| peers.liveness(broker) == PeerLiveness::Dead;
         for id in &groups {
-            let Some(status) = self.parts().groups.status(*id) else { continue };
+            let Some(status) = self.deps().groups.status(*id) else { continue };
             leaders += u64::from(status.is_leader());
-            leaderless += u64::from(status.leader.is_none_or(is_gone));
+            leaderless += u64::from(status.leader.is_none_or(is_dead));
             let (committed, applied) =
                 (status.committed.unwrap_or_default(), status.applied.unwrap_or_default());
             apply_lag += committed.saturating_sub(applied);
@@ -351,27 +353,30 @@ impl Api {
                 stopped = Some(format!("group {id}: {reason}"));
             }
         }
-        let led = self.parts().partitions.all();
-        let stuck = led.iter().filter(|replica| replica.standing() == Standing::NoMajority).count();
+        let replicas = self.deps().partitions.all();
+        let without_majority =
+            replicas.iter().filter(|replica| replica.health() == PartitionHealth::NoMajority).count();
         let details = json!({
             "groups": groups.len(),
             "leaders": leaders,
             "leaderless": leaderless,
-            "without_majority": stuck,
+            "without_majority": without_majority,
             "apply_lag": apply_lag,
         });
         ComponentHealth::new(details)
-            .worse(leaderless > 0, Health::Degraded, || format!("{leaderless} Raft groups have no leader"))
-            .worse(stuck > 0, Health::Unhealthy, || {
-                format!("{stuck} partitions led by this broker lack a majority of their replicas")
+            .degrade_if(leaderless > 0, Health::Degraded, || {
+                format!("{leaderless} Raft groups have no leader")
             })
-            .worse(stopped.is_some(), Health::Unhealthy, || stopped.unwrap_or_default())
+            .degrade_if(without_majority > 0, Health::Unhealthy, || {
+                format!("{without_majority} partitions led by this broker lack a majority of their replicas")
+            })
+            .degrade_if(stopped.is_some(), Health::Unhealthy, || stopped.unwrap_or_default())
     }
 
     fn metadata_health(&self) -> ComponentHealth {
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         let controller = self.controller();
-        let lost = self.parts().metadata.quorum().trouble();
+        let quorum_problem = self.deps().metadata.quorum().describe_problem();
         let stale = self.stale_for();
         let details = json!({
             "cluster_id": image.cluster_id.to_string(),
@@ -382,84 +387,90 @@ impl Api {
             "partitions": image.partition_count(),
         });
         ComponentHealth::new(details)
-            .worse(controller.is_none(), Health::Degraded, || "the metadata group has no leader".to_owned())
-            .worse(!image.is_formed(), Health::Unhealthy, || {
-                format!("the broker has not joined a cluster yet: {}", self.waits_for())
+            .degrade_if(controller.is_none(), Health::Degraded, || {
+                "the metadata group has no leader".to_owned()
             })
-            .worse(lost.is_some(), Health::Unhealthy, || lost.unwrap_or_default())
+            .degrade_if(!image.is_formed(), Health::Unhealthy, || {
+                format!("the broker has not joined a cluster yet: {}", self.join_wait_reason())
+            })
+            .degrade_if(quorum_problem.is_some(), Health::Unhealthy, || quorum_problem.unwrap_or_default())
     }
 
     fn clock_health(&self) -> ComponentHealth {
-        let time = self.parts().groups.peers().time();
+        let time = self.deps().groups.peers().time();
         // Pausing retention after a long downtime is not a fault, but report it so that an operator can see
         // why disk space is not being freed.
-        let kept_for = match time.for_removal() {
-            Err(Doubt::New(left)) => left.as_secs(),
+        let retention_delay_secs = match time.for_removal() {
+            Err(ClockUncertainty::UnconfirmedJump(remaining)) => remaining.as_secs(),
             _ => 0,
         };
-        let wrong = self.wrong_clocks();
-        let details = json!({ "time": timestamp(time.now_ms()), "removal_waits_seconds": kept_for });
-        ComponentHealth::new(details).worse(!wrong.is_empty(), Health::Degraded, || wrong.join("; "))
+        let problems = self.clock_skew_problems();
+        let details =
+            json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": retention_delay_secs });
+        ComponentHealth::new(details)
+            .degrade_if(!problems.is_empty(), Health::Degraded, || problems.join("; "))
     }
 
     /// Returns one message for each clock skew problem in the cluster.
-    pub(crate) fn wrong_clocks(&self) -> Vec<String> {
-        let time = self.parts().groups.peers().time();
-        let mut apart = time.apart();
+    pub(crate) fn clock_skew_problems(&self) -> Vec<String> {
+        let time = self.deps().groups.peers().time();
+        let mut skews = time.skewed_peers();
         match time.for_removal() {
-            Err(Doubt::Divided) => {
+            Err(ClockUncertainty::NoMajority) => {
                 let reason = "the brokers' clocks disagree and no majority agrees on the time: time-based \
                          retention is suspended";
                 return vec![reason.to_owned()];
             }
-            Err(Doubt::Apart(by)) => drop(apart.insert(self.me, by)),
-            Err(Doubt::New(_)) | Ok(_) => {}
+            Err(ClockUncertainty::LocalSkew(skew_ms)) => drop(skews.insert(self.broker_id, skew_ms)),
+            Err(ClockUncertainty::UnconfirmedJump(_)) | Ok(_) => {}
         }
-        let named = apart.into_iter().map(|(broker, by)| {
-            let away = away(by);
+        let messages = skews.into_iter().map(|(broker, skew_ms)| {
+            let skew = format_skew(skew_ms);
             format!(
-                "the clock of broker {broker} is {away} the other brokers: time-based retention is \
+                "the clock of broker {broker} is {skew} the other brokers: time-based retention is \
                  suspended on it"
             )
         });
-        named.collect()
+        messages.collect()
     }
 
     fn peers_health(&self) -> ComponentHealth {
-        let peers = self.parts().groups.peers();
-        let (health, strangers) = (peers.health(), peers.strangers());
+        let peers = self.deps().groups.peers();
+        let (health, foreign_peers) = (peers.health(), peers.foreign_peers());
         let dead: Vec<u32> = health
             .iter()
-            .filter(|(_, peer)| peer.verdict == Verdict::Dead)
+            .filter(|(_, peer)| peer.liveness == PeerLiveness::Dead)
             .map(|(broker, _)| broker.0)
             .collect();
-        let suspect = health.values().filter(|peer| peer.verdict == Verdict::Suspect).count();
-        let joining = self.parts().metadata.joining();
+        let suspect = health.values().filter(|peer| peer.liveness == PeerLiveness::Suspect).count();
+        let joining = self.deps().metadata.joining_brokers();
         let ids: Vec<u32> = joining.iter().map(|broker| broker.0).collect();
-        let silent = health.values().map(|peer| peer.silent.as_millis()).max().unwrap_or_default();
+        let silent_ms = health.values().map(|peer| peer.silence.as_millis()).max().unwrap_or_default();
         let details = json!({
             "known": health.len(),
             "suspect": suspect,
             "dead": dead,
             "joining": ids,
-            "strangers": strangers.iter().map(|broker| broker.0).collect::<Vec<u32>>(),
-            "silent_ms": u64::try_from(silent).unwrap_or(u64::MAX),
+            "strangers": foreign_peers.iter().map(|broker| broker.0).collect::<Vec<u32>>(),
+            "silent_ms": u64::try_from(silent_ms).unwrap_or(u64::MAX),
         });
         ComponentHealth::new(details)
-            .thresholds(json!({ "silent_ms": self.parts().config.peer.dead_ms }))
-            .worse(!strangers.is_empty(), Health::Degraded, || misplaced(&strangers))
-            .worse(suspect > 0, Health::Degraded, || format!("{suspect} brokers have missed heartbeats"))
-            .worse(!dead.is_empty(), Health::Degraded, || format!("brokers {dead:?} are down"))
-            .worse(!joining.is_empty(), Health::Degraded, || {
-                joining.into_iter().map(not_joined).collect::<Vec<_>>().join("; ")
+            .thresholds(json!({ "silent_ms": self.deps().config.peer.dead_ms }))
+            .degrade_if(!foreign_peers.is_empty(), Health::Degraded, || {
+                foreign_cluster_warning(&foreign_peers)
+            })
+            .degrade_if(suspect > 0, Health::Degraded, || format!("{suspect} brokers have missed heartbeats"))
+            .degrade_if(!dead.is_empty(), Health::Degraded, || format!("brokers {dead:?} are down"))
+            .degrade_if(!joining.is_empty(), Health::Degraded, || {
+                joining.into_iter().map(not_joined_message).collect::<Vec<_>>().join("; ")
             })
     }
 }
 
 /// Returns the warning shown when brokers of another cluster connect to this address, expecting one of their
 /// own.
-fn misplaced(strangers: &BTreeSet<BrokerId>) -> String {
-    let ids: Vec<String> = strangers.iter().map(BrokerId::to_string).collect();
+fn foreign_cluster_warning(foreign_peers: &BTreeSet<BrokerId>) -> String {
+    let ids: Vec<String> = foreign_peers.iter().map(BrokerId::to_string).collect();
     let ids = ids.join(", ");
     format!(
         "this broker's data directory belongs to a different cluster than the brokers that connect to it \
@@ -468,40 +479,44 @@ fn misplaced(strangers: &BTreeSet<BrokerId>) -> String {
 }
 
 /// Returns the message for a broker that is still joining the cluster.
-pub(crate) fn not_joined(broker: BrokerId) -> String {
+pub(crate) fn not_joined_message(broker: BrokerId) -> String {
     format!("broker {broker} has not joined yet")
 }
 
-fn wal(parts: &ApiParts, lately: Lately) -> ComponentHealth {
+fn wal_health(parts: &ApiDependencies, recent: RecentCounts) -> ComponentHealth {
     let pressure = parts.wal.pressure();
-    let pressed = pressure.max / 100 * WAL_PRESSED_PERCENT;
-    let failed = parts.wal.failed().borrow().clone();
+    let backpressure_bytes = pressure.max / 100 * WAL_BACKPRESSURE_PERCENT;
+    let failed = parts.wal.watch_failure().borrow().clone();
     ComponentHealth::new(json!({ "outstanding_bytes": pressure.outstanding, "max_bytes": pressure.max }))
-        .rates(lately.wal_rates())
-        .thresholds(json!({ "outstanding_bytes": pressed }))
-        .worse(pressure.outstanding > pressed, Health::Degraded, || {
+        .rates(recent.wal_rates())
+        .thresholds(json!({ "outstanding_bytes": backpressure_bytes }))
+        .degrade_if(pressure.outstanding > backpressure_bytes, Health::Degraded, || {
             "producers are throttled until segments are flushed".to_owned()
         })
-        .worse(pressure.disk_full, Health::Degraded, || {
+        .degrade_if(pressure.disk_full, Health::Degraded, || {
             "not enough disk space above the reserve for a new write-ahead log file: writes wait until \
                  old files are freed"
                 .to_owned()
         })
-        .worse(failed.is_some(), Health::Unhealthy, || failed.unwrap_or_default())
+        .degrade_if(failed.is_some(), Health::Unhealthy, || failed.unwrap_or_default())
 }
 
-async fn disk(parts: &ApiParts) -> ComponentHealth {
-    let (disk, dir) = (parts.seams.disk.clone(), parts.config.storage.data_dir.clone());
-    let space = parts.seams.io.run(move || disk.space(&dir)).await;
-    let trouble = parts.partitions.refusal();
+async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
+    let (disk, dir) = (parts.env.disk.clone(), parts.config.storage.data_dir.clone());
+    let space = parts.env.io.run(move || disk.space(&dir)).await;
+    let problem = parts.partitions.rejection_reason();
     let storage = &parts.config.storage;
-    let reserve =
-        Reserve { bytes: storage.reject_free_bytes, percent: u64::from(storage.reject_free_percent) };
+    let reserve = FreeSpaceReserve {
+        bytes: storage.reject_free_bytes,
+        percent: u64::from(storage.reject_free_percent),
+    };
     match space {
         Ok(space) => ComponentHealth::new(json!({ "free_bytes": space.free, "total_bytes": space.total }))
-            .thresholds(json!({ "free_bytes": reserve.on(space.total) }))
-            .worse(trouble.is_some(), Health::Unhealthy, || trouble.unwrap_or_default()),
-        Err(error) => ComponentHealth::new(json!({})).worse(true, Health::Unhealthy, || error.to_string()),
+            .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
+            .degrade_if(problem.is_some(), Health::Unhealthy, || problem.unwrap_or_default()),
+        Err(error) => {
+            ComponentHealth::new(json!({})).degrade_if(true, Health::Unhealthy, || error.to_string())
+        }
     }
 }
 
@@ -509,8 +524,8 @@ async fn disk(parts: &ApiParts) -> ComponentHealth {
 mod tests {
     use super::*;
 
-    fn report(healths: [Health; 3]) -> HealthReport {
-        let [a, b, c] = healths.map(|health| ComponentHealth { health, ..ComponentHealth::new(json!({})) });
+    fn report(states: [Health; 3]) -> HealthReport {
+        let [a, b, c] = states.map(|health| ComponentHealth { health, ..ComponentHealth::new(json!({})) });
         HealthReport {
             components: BTreeMap::from([("a", a), ("b", b), ("c", c)]),
             timestamp_ms: 1_700_000_000_123,
@@ -522,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_component_decides_and_the_summary_counts() {
+    fn report_has_worst_component_status_and_summary_counts() {
         let document = report([Health::Healthy, Health::Degraded, Health::Unhealthy]).to_json();
         assert_eq!(document["status"], "unhealthy");
         assert_eq!(document["timestamp"], "2023-11-14T22:13:20.123Z");

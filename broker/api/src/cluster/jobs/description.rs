@@ -6,7 +6,7 @@ use wire::ids::{BrokerId, TopicPartition};
 
 /// The action that a job should perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum JobOrder {
+pub enum JobAction {
     /// Moves all replicas off a broker.
     Drain(BrokerId),
     /// Moves all replicas off a broker and removes it from the cluster (decommission).
@@ -14,7 +14,7 @@ pub enum JobOrder {
     /// Reassigns a partition's replicas to the given brokers. The first one becomes the leader.
     Move {
         /// The partition.
-        of: TopicPartition,
+        topic_partition: TopicPartition,
         /// The target brokers.
         to: Vec<BrokerId>,
     },
@@ -61,45 +61,45 @@ pub struct JobDescription {
     /// The job number; 0 for automatic reassignments.
     pub number: u64,
     /// A human-readable summary of the job.
-    pub what: String,
+    pub summary: String,
     /// For a job that moves one partition, that partition and its target brokers; otherwise `None`.
-    pub moves: Option<(TopicPartition, Vec<BrokerId>)>,
+    pub partition_move: Option<(TopicPartition, Vec<BrokerId>)>,
     /// The state of the job.
     pub state: JobState,
     /// The user who started the job; empty if the request was not authenticated.
-    pub by: String,
+    pub started_by: String,
     /// When the job started, as Unix time in milliseconds.
-    pub since_ms: i64,
+    pub started_ms: i64,
     /// When the job ended, as Unix time in milliseconds.
     pub ended_ms: Option<i64>,
     /// Number of replicas that remain to be added, removed or moved.
-    pub left: u64,
+    pub remaining_replicas: u64,
     /// Number of bytes that remain to be copied.
-    pub left_bytes: u64,
+    pub remaining_bytes: u64,
     /// What the job is blocked on; empty if it is making progress.
-    pub waits_for: String,
+    pub blocked_on: String,
 }
 
 /// The estimated effect of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Foreseen {
+pub struct JobEstimate {
     /// The replicas that will be added, removed or moved, in order.
-    pub steps: Vec<ForeseenStep>,
+    pub steps: Vec<ReassignmentStep>,
     /// Number of leadership transfers between existing replicas.
-    pub leaders: u64,
+    pub leader_transfers: u64,
     /// Total number of bytes to copy.
     pub bytes: u64,
     /// The approximate duration of the job.
-    pub takes: Duration,
+    pub duration: Duration,
     /// Warnings that the operator should read before starting the job.
     pub warnings: Vec<String>,
 }
 
 /// One replica that a job will add, remove or move.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForeseenStep {
+pub struct ReassignmentStep {
     /// The partition that the replica belongs to.
-    pub of: TopicPartition,
+    pub topic_partition: TopicPartition,
     /// The broker that loses the replica; `None` if a replica is only added.
     pub from: Option<BrokerId>,
     /// The broker that receives the replica; `None` if a replica is only removed.

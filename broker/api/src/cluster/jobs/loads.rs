@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::metadata::loads::{Loads, PartitionLoad};
+use engine::metadata::loads::{ClusterLoad, PartitionLoad};
 use engine::runtime::Tasks;
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -11,66 +11,69 @@ use wire::ids::BrokerId;
 use crate::Api;
 
 /// How often the controller collects the load of all brokers.
-const ASK_EVERY: Duration = Duration::from_secs(30);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(30);
 /// How often a broker checks whether it has become the controller. A new controller collects the load
 /// immediately and moves no replicas until it has.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for collecting the load of all brokers.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Api {
     /// Spawns the task that supplies the controller with the brokers' load while this broker leads the
     /// metadata group.
-    pub fn serve_loads(&self, tasks: &Tasks) {
+    pub fn spawn_load_collector(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("loads", 0, async move {
-            let (metadata, mut asked) = (&api.parts().metadata, None::<Instant>);
+            let (metadata, mut collected_at) = (&api.deps().metadata, None::<Instant>);
             loop {
-                if !metadata.leads() {
+                if !metadata.is_leader() {
                     // Discard the load data, which would be stale by the time this broker leads again.
-                    if asked.take().is_some() {
-                        metadata.set_loads(Loads::default());
+                    if collected_at.take().is_some() {
+                        metadata.set_loads(ClusterLoad::default());
                     }
-                } else if asked.is_none_or(|asked| asked.elapsed() >= ASK_EVERY) {
-                    metadata.set_loads(api.ask_loads(Instant::now() + ANSWER_WITHIN).await);
-                    asked = Some(Instant::now());
+                } else if collected_at.is_none_or(|collected_at| collected_at.elapsed() >= COLLECT_INTERVAL) {
+                    metadata.set_loads(api.collect_loads(Instant::now() + COLLECT_TIMEOUT).await);
+                    collected_at = Some(Instant::now());
                 }
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(LOOK_EVERY) => {}
+                    () = tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL) => {}
                 }
             }
         });
     }
 
     /// Collects the load of this broker and of every other broker that responds.
-    pub(super) async fn ask_loads(&self, deadline: Instant) -> Loads {
-        let image = self.parts().metadata.image();
-        let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != self.me);
+    pub(super) async fn collect_loads(&self, deadline: Instant) -> ClusterLoad {
+        let image = self.deps().metadata.image();
+        let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != self.broker_id);
         let others: Vec<BrokerId> = others.map(|broker| broker.id).collect();
-        let until = deadline.min(Instant::now() + ANSWER_WITHIN);
-        let asked = others.into_iter().map(|broker| self.ask_load(broker, until));
-        let mut all = self.load_here();
-        for loads in join_all(asked).await.into_iter().flatten() {
-            all.disks.extend(loads.disks);
-            all.room.extend(loads.room);
-            all.partitions.extend(loads.partitions);
+        let request_deadline = deadline.min(Instant::now() + COLLECT_TIMEOUT);
+        let requests = others.into_iter().map(|broker| self.request_load(broker, request_deadline));
+        let mut merged = self.local_load();
+        for loads in join_all(requests).await.into_iter().flatten() {
+            merged.disk_sizes.extend(loads.disk_sizes);
+            merged.free_bytes.extend(loads.free_bytes);
+            merged.partitions.extend(loads.partitions);
         }
-        all
+        merged
     }
 
     /// Returns this broker's load: its disk size and free space, and the size and rate of the partitions that
     /// it leads.
-    pub(crate) fn load_here(&self) -> Loads {
-        let mut loads = Loads::default();
-        let partitions = &self.parts().partitions;
-        if let Some(bytes) = partitions.gate().disk_bytes() {
-            loads.disks.insert(self.me, bytes);
+    pub(crate) fn local_load(&self) -> ClusterLoad {
+        let mut loads = ClusterLoad::default();
+        let partitions = &self.deps().partitions;
+        if let Some(bytes) = partitions.disk_guard().disk_bytes() {
+            loads.disk_sizes.insert(self.broker_id, bytes);
         }
-        loads.room.extend(partitions.gate().room_for_newcomers().map(|bytes| (self.me, bytes)));
+        loads
+            .free_bytes
+            .extend(partitions.disk_guard().space_for_new_replicas().map(|bytes| (self.broker_id, bytes)));
         for replica in partitions.all().into_iter().filter(|replica| replica.is_leader()) {
-            let (bytes, rate) = (replica.status().size_bytes, self.0.traffic.rate(replica.group()));
+            let (bytes, rate) =
+                (replica.status().size_bytes, self.0.traffic.bytes_per_second(replica.group()));
             loads.partitions.insert(replica.group(), PartitionLoad { bytes, rate });
         }
         loads

@@ -13,28 +13,28 @@ use std::sync::Arc;
 
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::image::MetadataImage;
-use engine::metadata::job::{Job, JobEnd, Order, Outcome, StartJob};
+use engine::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
 use engine::metadata::level;
-use engine::metadata::loads::Loads;
+use engine::metadata::loads::ClusterLoad;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
-use why::words::counted;
+use why::words::pluralize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER;
-use crate::access::upgrade::NEWS_WITHIN;
+use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::upgrade::LEVEL_REFRESH_TIMEOUT;
 use crate::routes::{brokers, route};
 use crate::{Api, Operation, RequestContext, invalid};
 
-pub use description::{Foreseen, ForeseenStep, JobDescription, JobOrder, JobState};
+pub use description::{JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep};
 
 /// A request to start a job.
 #[derive(Debug, Clone)]
 pub struct StartJobRequest {
     /// The job to run.
-    pub order: JobOrder,
+    pub action: JobAction,
     /// Return the estimate without changing anything.
     pub dry_run: bool,
 }
@@ -45,7 +45,7 @@ pub struct StartedJob {
     /// The job number; `None` for a dry run.
     pub number: Option<u64>,
     /// The estimated effect of the job.
-    pub foreseen: Foreseen,
+    pub estimate: JobEstimate,
 }
 
 impl Api {
@@ -60,20 +60,24 @@ impl Api {
         request: StartJobRequest,
     ) -> BoxFuture<'_, Result<StartedJob, ApiError>> {
         let (deadline, by) = (context.deadline, context.principal.name().to_owned());
-        self.serve(self.admit(context, Operation::StartJob, &[CLUSTER]), async move {
-            self.knows_level(level::MOVES, "the cluster does not support replica reassignment yet", deadline)
-                .await?;
-            let image = self.newest_image(deadline).await;
-            let order = order_of(&image, &request.order)?;
-            let loads = self.ask_loads(deadline).await;
-            let foreseen = self.foresee(&image, loads, &order).await?;
+        self.run_admitted(self.admit(context, Operation::StartJob, &[CLUSTER_RESOURCE]), async move {
+            self.require_feature_level(
+                level::REPLICA_MOVES,
+                "the cluster does not support replica reassignment yet",
+                deadline,
+            )
+            .await?;
+            let image = self.refreshed_image(deadline).await;
+            let spec = resolve_job_spec(&image, &request.action)?;
+            let loads = self.collect_loads(deadline).await;
+            let estimate = self.estimate_job(&image, loads, &spec).await?;
             if request.dry_run {
-                return Ok(StartedJob { number: None, foreseen });
+                return Ok(StartedJob { number: None, estimate });
             }
-            let (id, time_ms) = (self.parts().seams.random.uuid(), self.now_ms());
-            let start = StartJob { id, order, by, time_ms };
-            match self.change(Command::StartJob(start), deadline).await? {
-                CommandReply::JobStarted { number } => Ok(StartedJob { number: Some(number), foreseen }),
+            let (id, time_ms) = (self.deps().env.random.uuid(), self.now_ms());
+            let start = StartJob { id, spec, started_by: by, time_ms };
+            match self.propose_metadata(Command::StartJob(start), deadline).await? {
+                CommandReply::JobStarted { number } => Ok(StartedJob { number: Some(number), estimate }),
                 _ => Err(ApiError::new(
                     ErrorCode::Internal,
                     "unexpected reply to the command that starts a job",
@@ -91,15 +95,19 @@ impl Api {
         context: &RequestContext,
     ) -> BoxFuture<'_, Result<Vec<JobDescription>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::ListJobs, &[CLUSTER]), async move {
-            let image = self.newest_image(deadline).await;
-            let moving = image.live_topics().flat_map(|topic| &topic.partitions).any(|one| one.is_moving());
+        self.run_admitted(self.admit(context, Operation::ListJobs, &[CLUSTER_RESOURCE]), async move {
+            let image = self.refreshed_image(deadline).await;
+            let moving = image
+                .live_topics()
+                .flat_map(|topic| &topic.partitions)
+                .any(|partition| partition.is_moving());
             let busy = moving || image.running_jobs().next().is_some();
-            let loads = if busy { self.ask_loads(deadline).await } else { Loads::default() };
-            let full = self.parts().metadata.full();
-            let by_itself = foresee::unordered(&image, &loads, &full, self.now_ms());
-            let jobs = image.jobs.values().rev().map(|job| foresee::describe(&image, &loads, &full, job));
-            Ok(by_itself.into_iter().chain(jobs).collect())
+            let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
+            let full_brokers = self.deps().metadata.full_brokers();
+            let automatic = foresee::describe_automatic_moves(&image, &loads, &full_brokers, self.now_ms());
+            let jobs =
+                image.jobs.values().rev().map(|job| foresee::describe(&image, &loads, &full_brokers, job));
+            Ok(automatic.into_iter().chain(jobs).collect())
         })
     }
 
@@ -114,21 +122,21 @@ impl Api {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<JobDescription, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::CancelJob, &[CLUSTER]), async move {
-            let image = self.newest_image(deadline).await;
+        self.run_admitted(self.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]), async move {
+            let image = self.refreshed_image(deadline).await;
             let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
             let job = image.jobs.get(&number).ok_or_else(unknown)?;
-            if job.end.as_ref().is_some_and(|end| end.outcome == Outcome::Cancelled) {
+            if job.end.as_ref().is_some_and(|end| end.outcome == JobOutcome::Cancelled) {
                 // The job is already cancelled. Succeed, so that retries are idempotent.
-                return Ok(foresee::describe(&image, &Loads::default(), &BTreeSet::new(), job));
+                return Ok(foresee::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
             }
-            may_be_taken_back(&image, job)?;
-            let end = JobEnd { time_ms: self.now_ms(), outcome: Outcome::Cancelled };
+            check_cancellable(&image, job)?;
+            let end = JobEnd { time_ms: self.now_ms(), outcome: JobOutcome::Cancelled };
             if !dry_run {
-                self.change(Command::EndJob { number, end: end.clone() }, deadline).await?;
+                self.propose_metadata(Command::EndJob { number, end: end.clone() }, deadline).await?;
             }
             let ended = Job { end: Some(end), ..Job::clone(job) };
-            Ok(foresee::describe(&image, &Loads::default(), &BTreeSet::new(), &ended))
+            Ok(foresee::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
         })
     }
 
@@ -143,8 +151,8 @@ impl Api {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::UndrainBroker, &[CLUSTER]), async move {
-            let image = self.newest_image(deadline).await;
+        self.run_admitted(self.admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE]), async move {
+            let image = self.refreshed_image(deadline).await;
             let entry = image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
             if !entry.draining {
                 return Err(ApiError::new(ErrorCode::Conflict, format!("broker {broker} is not drained"))
@@ -152,7 +160,7 @@ impl Api {
             }
             if !dry_run {
                 let command = Command::SetDraining { broker, draining: false, time_ms: self.now_ms() };
-                self.change(command, deadline).await?;
+                self.propose_metadata(command, deadline).await?;
             }
             Ok(())
         })
@@ -162,27 +170,28 @@ impl Api {
 impl Api {
     /// Returns a metadata image that includes every change acknowledged by any broker so far. Without a
     /// quorum, returns the local image.
-    async fn newest_image(&self, deadline: Instant) -> Arc<MetadataImage> {
-        let metadata = &self.parts().metadata;
+    async fn refreshed_image(&self, deadline: Instant) -> Arc<MetadataImage> {
+        let metadata = &self.deps().metadata;
         // A stale image is better than none, so ignore the error.
-        let _: Result<(), ApiError> = metadata.refresh(deadline.min(Instant::now() + NEWS_WITHIN)).await;
+        let _: Result<(), ApiError> =
+            metadata.refresh(deadline.min(Instant::now() + LEVEL_REFRESH_TIMEOUT)).await;
         metadata.image()
     }
 }
 
 /// Validates a requested job and resolves its topic and partition names to ids, because names can be reused.
-fn order_of(image: &MetadataImage, order: &JobOrder) -> Result<Order, ApiError> {
-    let known = |broker: BrokerId| match image.broker(broker) {
+fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec, ApiError> {
+    let check_broker = |broker: BrokerId| match image.broker(broker) {
         Some(_) => Ok(broker),
         None => Err(brokers::unknown_broker(broker)),
     };
-    Ok(match order {
-        JobOrder::Drain(broker) => Order::Drain { broker: known(*broker)? },
-        JobOrder::Remove(broker) => Order::Remove { broker: known(*broker)? },
-        JobOrder::Move { of, to } => {
-            let topic = route::topic(image, &of.topic)?;
-            let group = route::partition(topic, of.partition)?.group;
-            to.iter().try_for_each(|broker| known(*broker).map(drop))?;
+    Ok(match action {
+        JobAction::Drain(broker) => JobSpec::Drain { broker: check_broker(*broker)? },
+        JobAction::Remove(broker) => JobSpec::Remove { broker: check_broker(*broker)? },
+        JobAction::Move { topic_partition, to } => {
+            let topic = route::topic(image, &topic_partition.topic)?;
+            let group = route::partition(topic, topic_partition.partition)?.group;
+            to.iter().try_for_each(|broker| check_broker(*broker).map(drop))?;
             if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
                 return Err(invalid(
                     "the same broker is listed more than once",
@@ -192,34 +201,34 @@ fn order_of(image: &MetadataImage, order: &JobOrder) -> Result<Order, ApiError> 
             if u32::try_from(to.len()) != Ok(topic.replication_factor) {
                 let message = format!(
                     "the request lists {}, but topic {:?} has",
-                    counted(to.len() as u64, "broker"),
+                    pluralize(to.len() as u64, "broker"),
                     topic.name
                 );
                 return Err(ApiError::new(
                     ErrorCode::InvalidRequest,
                     format!(
                         "{message} {} per partition",
-                        counted(topic.replication_factor.into(), "replica")
+                        pluralize(topic.replication_factor.into(), "replica")
                     ),
                 )
                 .hint("list one broker per replica, or change the topic's replication factor"));
             }
-            Order::Move { group, to: to.clone() }
+            JobSpec::Reassign { group, to: to.clone() }
         }
-        JobOrder::Replicas { topic, factor } => {
-            Order::Replicas { topic: route::topic(image, topic)?.id, factor: *factor }
+        JobAction::Replicas { topic, factor } => {
+            JobSpec::SetReplication { topic: route::topic(image, topic)?.id, factor: *factor }
         }
-        JobOrder::Rebalance => Order::Rebalance,
+        JobAction::Rebalance => JobSpec::Rebalance,
     })
 }
 
-fn may_be_taken_back(image: &MetadataImage, job: &Job) -> Result<(), ApiError> {
+fn check_cancellable(image: &MetadataImage, job: &Job) -> Result<(), ApiError> {
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     if let Some(end) = &job.end {
-        let state = foresee::state(&end.outcome);
+        let state = foresee::job_state(&end.outcome);
         return Err(conflict(format!("job {} has already ended with state {}", job.number, state.name())));
     }
-    if let Order::Replicas { topic, .. } = &job.start.order {
+    if let JobSpec::SetReplication { topic, .. } = &job.start.spec {
         let name = image.topics.get(topic).map(|topic| topic.name.clone()).unwrap_or_default();
         return Err(conflict(
             "a replication factor change cannot be cancelled while it is in progress".to_owned(),

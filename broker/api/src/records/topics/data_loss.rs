@@ -6,19 +6,19 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::cleanup::Cleanup;
+use engine::metadata::cleanup::CleanupPolicy;
 use engine::metadata::image::Topic;
 use engine::partition::Replica;
 use futures::future::join_all;
 use tokio::time::Instant;
-use why::words::{count_text, counted};
+use why::words::{format_count, pluralize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
 use crate::records::Records;
 
 /// Start of every warning about deleted records. Clients match on it, so it must not change.
-const PREFIX: &str = "data loss: ";
+const WARNING_PREFIX: &str = "data loss: ";
 /// A record that expires within this time counts as deleted by the change: the user has no time to react.
 const HORIZON_MS: i64 = 60_000;
 
@@ -53,8 +53,8 @@ impl Records {
         deadline: Instant,
     ) -> Vec<String> {
         let (old, new) = (retention_limits(before), retention_limits(after));
-        let (retention_ms, retention_bytes) = (tightened(old.0, new.0), tightened(old.1, new.1));
-        let compaction = compaction_effect(&before.cleanup(), &after.cleanup());
+        let (retention_ms, retention_bytes) = (tightened_limit(old.0, new.0), tightened_limit(old.1, new.1));
+        let compaction = compaction_effect(&before.cleanup_policy(), &after.cleanup_policy());
         if retention_ms.is_none() && retention_bytes.is_none() && compaction.is_none() {
             return Vec::new();
         }
@@ -68,22 +68,24 @@ impl Records {
         // Half of the remaining time is left for the change itself.
         let deadline = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
         let (total, unchecked) = self.count_expired(before, &limits, deadline).await;
-        let stored = counted(total.stored, "record");
+        let stored = pluralize(total.stored, "record");
         let mut warnings = Vec::new();
         if total.expired > 0 {
             let precision = if before.is_compacted() { "up to" } else { "about" };
-            let expired = count_text(total.expired);
+            let expired = format_count(total.expired);
             warnings.push(format!(
-                "{PREFIX}the new retention deletes {precision} {expired} of {stored} in topic {name:?}"
+                "{WARNING_PREFIX}the new retention deletes {precision} {expired} of {stored} in topic {name:?}"
             ));
         }
         if let Some(effect) = compaction.filter(|_| total.stored > 0) {
-            warnings.push(format!("{PREFIX}compaction deletes up to {stored} in topic {name:?}: {effect}"));
+            warnings.push(format!(
+                "{WARNING_PREFIX}compaction deletes up to {stored} in topic {name:?}: {effect}"
+            ));
         }
         if unchecked > 0 {
-            let partitions = counted(unchecked, "partition");
+            let partitions = pluralize(unchecked, "partition");
             warnings.push(format!(
-                "{PREFIX}the change may delete any number of records in {partitions} of topic {name:?} that could not be checked"
+                "{WARNING_PREFIX}the change may delete any number of records in {partitions} of topic {name:?} that could not be checked"
             ));
         }
         warnings
@@ -103,7 +105,7 @@ impl Records {
         let requests = by_leader.into_iter().map(|(leader, partitions)| async move {
             let request = CountExpiredRequest { partitions, ..limits.clone() };
             let response = match leader {
-                Some(leader) if leader == self.me => self.count_expired_local(&request).ok(),
+                Some(leader) if leader == self.broker_id => self.count_expired_local(&request).ok(),
                 Some(leader) => self.request_expired_count(leader, &request, deadline).await.ok(),
                 None => None,
             };
@@ -124,7 +126,7 @@ impl Records {
         &self,
         request: &CountExpiredRequest,
     ) -> Result<CountExpiredResponse, ApiError> {
-        let image = self.parts().metadata.image();
+        let image = self.deps().metadata.image();
         let topic = self.topic(&image, &request.topic)?;
         let mut total = CountExpiredResponse::default();
         for partition in &request.partitions {
@@ -151,7 +153,7 @@ impl CountExpiredResponse {
 
 /// The time and size limits in effect. A topic that is only compacted has none.
 fn retention_limits(topic: &Topic) -> (Option<u64>, Option<u64>) {
-    if topic.cleanup().deletes {
+    if topic.cleanup_policy().deletes {
         (topic.config.retention_ms, topic.config.retention_bytes)
     } else {
         (None, None)
@@ -159,12 +161,12 @@ fn retention_limits(topic: &Topic) -> (Option<u64>, Option<u64>) {
 }
 
 /// The new limit, if it is lower than the old one.
-fn tightened(old: Option<u64>, new: Option<u64>) -> Option<u64> {
+fn tightened_limit(old: Option<u64>, new: Option<u64>) -> Option<u64> {
     new.filter(|new| old.is_none_or(|old| *new < old))
 }
 
 /// Describes the records that compaction removes under `after` but keeps under `before`.
-fn compaction_effect(before: &Cleanup, after: &Cleanup) -> Option<&'static str> {
+fn compaction_effect(before: &CleanupPolicy, after: &CleanupPolicy) -> Option<&'static str> {
     if !after.compacts {
         None
     } else if !before.compacts {
@@ -183,7 +185,7 @@ fn expired_by_time(replica: &Replica, (start, end): (u64, u64), retention_ms: u6
     while low < high {
         let middle = low + (high - low) / 2;
         // After a restart, the recorded time is an upper bound that can be in the future.
-        if replica.taken_ms(Offset(middle), i64::MIN).min(now_ms) <= cutoff_ms {
+        if replica.append_time_ms(Offset(middle), i64::MIN).min(now_ms) <= cutoff_ms {
             low = middle + 1;
         } else {
             high = middle;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
-use engine::metadata::topic_config::name_of;
+use engine::metadata::topic_config::override_key;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 use wire::topic_name;
 
-use crate::access::doubt::told;
+use crate::access::doubt::qualify_not_found;
 use crate::records::Records;
 use crate::routes::route::topic;
 use crate::{Operation, RequestContext};
@@ -59,7 +59,7 @@ pub struct PartitionDescription {
 
 /// The result of describing one topic name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamedTopic {
+pub struct DescribeTopicResult {
     /// The requested topic name.
     pub name: String,
     /// The topic's description, or the error if the topic cannot be described.
@@ -68,9 +68,9 @@ pub struct NamedTopic {
 
 /// Watches the local metadata image for changes to topics, partitions and leaders.
 #[derive(Debug, Clone)]
-pub struct TopicChanges(watch::Receiver<Arc<MetadataImage>>);
+pub struct TopicWatcher(watch::Receiver<Arc<MetadataImage>>);
 
-impl TopicChanges {
+impl TopicWatcher {
     /// Waits for a change that has not been reported yet. One wakeup can cover several changes, or be caused
     /// by an unrelated change.
     ///
@@ -91,10 +91,10 @@ impl From<&Topic> for TopicDescription {
             id: Some(topic.id),
             replication_factor: topic.replication_factor,
             partitions: topic.partitions.iter().map(|partition| (&**partition).into()).collect(),
-            config: topic.config.all(&topic.overridden),
-            overridden: topic.overridden.iter().map(|entry| name_of(entry).to_owned()).collect(),
-            labels: topic.marks.labels.clone(),
-            protected: topic.marks.protected,
+            config: topic.config.all_entries(&topic.overridden),
+            overridden: topic.overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
+            labels: topic.attributes.labels.clone(),
+            protected: topic.attributes.protected,
         }
         .with_label_settings()
     }
@@ -117,8 +117,8 @@ impl From<&Partition> for PartitionDescription {
 
 impl Records {
     /// Returns a watcher for topic changes from this point on.
-    pub fn topic_changes(&self) -> TopicChanges {
-        TopicChanges(self.parts().metadata.watch_topology())
+    pub fn watch_topics(&self) -> TopicWatcher {
+        TopicWatcher(self.deps().metadata.watch_topology())
     }
 
     /// Describes the given topics, or all topics if `names` is empty.
@@ -129,16 +129,16 @@ impl Records {
         &self,
         context: &RequestContext,
         names: &[String],
-    ) -> Result<Vec<NamedTopic>, ApiError> {
+    ) -> Result<Vec<DescribeTopicResult>, ApiError> {
         self.admit(context, Operation::DescribeTopics, &[])?;
-        Ok(self.visible_topics(context, &self.parts().metadata.image(), names))
+        Ok(self.visible_topics(context, &self.deps().metadata.image(), names))
     }
 
     /// Returns a topic's creation time in Unix milliseconds, or `None` if this broker does not know the
     /// topic.
     #[must_use]
     pub fn topic_created_ms(&self, name: &str) -> Option<i64> {
-        self.parts().metadata.image().topic(name).map(|topic| topic.created_ms)
+        self.deps().metadata.image().topic(name).map(|topic| topic.created_ms)
     }
 
     /// Describes topics subject to the caller's permissions. A listing omits topics that the caller may not
@@ -148,13 +148,13 @@ impl Records {
         context: &RequestContext,
         image: &MetadataImage,
         names: &[String],
-    ) -> Vec<NamedTopic> {
-        let mut topics = self.named_topics(image, names);
+    ) -> Vec<DescribeTopicResult> {
+        let mut topics = self.describe_topics_unchecked(image, names);
         if names.is_empty() {
-            topics.retain(|topic| self.sees(context, ResourceKind::Topic, &topic.name));
+            topics.retain(|topic| self.may_describe(context, ResourceKind::Topic, &topic.name));
         }
         for topic in topics.iter_mut().filter(|_| !names.is_empty()) {
-            if let Err(denied) = self.may(context, Operation::DescribeTopics, &topic.name) {
+            if let Err(denied) = self.authorize(context, Operation::DescribeTopics, &topic.name) {
                 topic.result = Err(denied);
             }
         }
@@ -162,20 +162,24 @@ impl Records {
     }
 
     /// Describes topics by name, or all user topics if `names` is empty. Does not check permissions.
-    pub(crate) fn named_topics(&self, image: &MetadataImage, names: &[String]) -> Vec<NamedTopic> {
+    pub(crate) fn describe_topics_unchecked(
+        &self,
+        image: &MetadataImage,
+        names: &[String],
+    ) -> Vec<DescribeTopicResult> {
         if names.is_empty() {
             // Internal topics are returned only when they are requested by name.
             let all = image.live_topics().filter(|topic| !topic_name::is_own(&topic.name));
             return all
-                .map(|topic| NamedTopic { name: topic.name.clone(), result: Ok((&**topic).into()) })
+                .map(|topic| DescribeTopicResult { name: topic.name.clone(), result: Ok((&**topic).into()) })
                 .collect();
         }
         // Check for stale metadata only once, because a request may name many topics that do not exist.
-        let doubt = self.doubt();
+        let staleness = self.stale_metadata();
         let describe = |name: &String| {
-            let result = topic(image, name).map_err(|error| told(error, doubt.as_ref()));
+            let result = topic(image, name).map_err(|error| qualify_not_found(error, staleness.as_ref()));
             let result = result.map(|topic| (&**topic).into());
-            NamedTopic { name: name.clone(), result }
+            DescribeTopicResult { name: name.clone(), result }
         };
         names.iter().map(describe).collect()
     }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::metadata::cleanup::{self, COMPACTION_LAG_MS, Cleanup, MAX_COMPACTION_LAG_MS};
+use engine::metadata::cleanup::{self, COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
 use engine::metadata::command::ChangeTopic;
 use engine::metadata::image::Topic;
-use engine::metadata::state::topics::altered;
+use engine::metadata::state::topics::compute_topic_change;
 use engine::metadata::topic_config::kafka::{self, MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
 use engine::metadata::topic_config::parse_setting;
 use wire::api_error::ApiError;
@@ -18,7 +18,7 @@ pub(super) fn convert_create(
     config: &mut BTreeMap<String, String>,
     labels: &mut BTreeMap<String, String>,
 ) -> Result<Vec<String>, ApiError> {
-    extract(config, |label, value| _ = labels.insert(label, value))
+    extract_label_settings(config, |label, value| _ = labels.insert(label, value))
 }
 
 /// Turns changes of settings into changes of labels. Returns warnings.
@@ -30,17 +30,19 @@ pub(super) fn convert_update(
 ) -> Result<Vec<String>, ApiError> {
     reset.retain(|key| {
         let Some(name) = kafka::canonical_name(key) else { return true };
-        if let Some(label) = kafka::label(name).filter(|label| topic.marks.labels.contains_key(label)) {
+        if let Some(label) =
+            kafka::label_key(name).filter(|label| topic.attributes.labels.contains_key(label))
+        {
             // A new value in the same request wins, as with other settings.
             labels.entry(label).or_insert(None);
         }
         false
     });
-    extract(set, |label, value| _ = labels.insert(label, Some(value)))
+    extract_label_settings(set, |label, value| _ = labels.insert(label, Some(value)))
 }
 
 /// Removes the settings that are stored in labels from `settings`, and passes each label with its value to `store`.
-fn extract(
+fn extract_label_settings(
     settings: &mut BTreeMap<String, String>,
     mut store: impl FnMut(String, String),
 ) -> Result<Vec<String>, ApiError> {
@@ -55,10 +57,14 @@ fn extract(
         } else {
             warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
             // The CLI sends Kafka's -1 as "none".
-            if value == "none" && kafka::check(name, "-1").is_ok() { "-1".to_owned() } else { value }
+            if value == "none" && kafka::validate_setting(name, "-1").is_ok() {
+                "-1".to_owned()
+            } else {
+                value
+            }
         };
-        kafka::check(name, &value)?;
-        if let Some(label) = kafka::label(name) {
+        kafka::validate_setting(name, &value)?;
+        if let Some(label) = kafka::label_key(name) {
             store(label, value);
         }
     }
@@ -67,17 +73,17 @@ fn extract(
 
 fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
     let mut parsed = BTreeSet::new();
-    parse_setting(MAX_COMPACTION_LAG_MS, text)?.note(&mut parsed);
-    let lag_ms = cleanup::value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
+    parse_setting(MAX_COMPACTION_LAG_MS, text)?.add_override(&mut parsed);
+    let lag_ms = cleanup::override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
     Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
 }
 
 /// Rejects a minimum compaction lag above the maximum: the deadline could never be met.
-pub(super) fn check_lags(
+pub(super) fn check_compaction_lags(
     overridden: &BTreeSet<String>,
     labels: &BTreeMap<String, String>,
 ) -> Result<(), ApiError> {
-    let min_ms = Cleanup::of(overridden).compaction_lag_ms;
+    let min_ms = CleanupPolicy::from_overrides(overridden).compaction_lag_ms;
     let Some(max_ms) = kafka::max_compaction_lag_ms(labels).filter(|max_ms| min_ms > *max_ms) else {
         return Ok(());
     };
@@ -87,11 +93,17 @@ pub(super) fn check_lags(
 
 /// Like [`check_compaction_lags`], for an update. Older brokers accepted inconsistent lags, so a topic that
 /// has them can still be changed in other ways, and restored from a backup.
-pub(super) fn check_changed_lags(topic: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
-    let (_, overridden, marks) = altered(topic, change)?;
-    let is_unchanged = Cleanup::of(&overridden).compaction_lag_ms == topic.cleanup().compaction_lag_ms
-        && kafka::max_compaction_lag_ms(&marks.labels) == kafka::max_compaction_lag_ms(&topic.marks.labels);
-    if is_unchanged || topic.is_restoring() { Ok(()) } else { check_lags(&overridden, &marks.labels) }
+pub(super) fn check_changed_compaction_lags(topic: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
+    let (_, overridden, attributes) = compute_topic_change(topic, change)?;
+    let is_unchanged = CleanupPolicy::from_overrides(&overridden).compaction_lag_ms
+        == topic.cleanup_policy().compaction_lag_ms
+        && kafka::max_compaction_lag_ms(&attributes.labels)
+            == kafka::max_compaction_lag_ms(&topic.attributes.labels);
+    if is_unchanged || topic.is_restoring() {
+        Ok(())
+    } else {
+        check_compaction_lags(&overridden, &attributes.labels)
+    }
 }
 
 impl TopicDescription {

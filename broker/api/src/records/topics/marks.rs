@@ -4,51 +4,53 @@
 use std::collections::BTreeMap;
 
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::marks::Marks;
+use engine::metadata::marks::TopicAttributes;
 use engine::metadata::state::topics::check_labels;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_label;
 
 /// The error message if the feature level does not support topic attributes.
-pub(super) const LACKS: &str = "the cluster does not support topic labels and topic protection yet";
+pub(super) const UNSUPPORTED_MESSAGE: &str =
+    "the cluster does not support topic labels and topic protection yet";
 
 /// Validates and builds the attributes of a new topic.
-pub(super) fn of_new_topic(
+pub(super) fn for_new_topic(
     name: &str,
     (labels, protected): (BTreeMap<String, String>, bool),
-) -> Result<Marks, ApiError> {
+) -> Result<TopicAttributes, ApiError> {
     for (key, value) in &labels {
         check_label(key, Some(value))?;
     }
-    let marks = Marks::new(labels, protected);
-    check_labels(name, &marks)?;
-    Ok(marks)
+    let attributes = TopicAttributes::new(labels, protected);
+    check_labels(name, &attributes)?;
+    Ok(attributes)
 }
 
 /// Builds the command that creates a topic with its attributes. Without attributes, uses the command that
 /// older brokers understand.
-pub(super) fn create(topic: CreateTopic, marks: &Marks) -> Result<Command, ApiError> {
-    if marks.is_empty() {
+pub(super) fn create_command(topic: CreateTopic, attributes: &TopicAttributes) -> Result<Command, ApiError> {
+    if attributes.is_empty() {
         return Ok(Command::CreateTopic(topic));
     }
-    let gained = marks.fields().map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-    Ok(Command::CreateMarkedTopic { topic, gained })
+    let tagged_fields =
+        attributes.to_fields().map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
+    Ok(Command::CreateTopicWithAttributes { topic, tagged_fields })
 }
 
 /// Validates the label keys and values of a change. These checks do not depend on the topic's current state.
-pub(super) fn check(change: &ChangeTopic) -> Result<(), ApiError> {
-    for (key, value) in &change.marks.labels {
+pub(super) fn validate_change(change: &ChangeTopic) -> Result<(), ApiError> {
+    for (key, value) in &change.attributes.labels {
         check_label(key, value.as_deref())?;
     }
     Ok(())
 }
 
 /// Builds the command that applies a change. Returns `None` if there is nothing to change.
-pub(super) fn command(change: ChangeTopic) -> Option<Command> {
-    let ChangeTopic { id, set, reset, marks } = change;
-    if !marks.is_empty() {
-        return Some(Command::ChangeTopic(ChangeTopic { id, set, reset, marks }));
+pub(super) fn update_command(change: ChangeTopic) -> Option<Command> {
+    let ChangeTopic { id, set, reset, attributes } = change;
+    if !attributes.is_empty() {
+        return Some(Command::ChangeTopic(ChangeTopic { id, set, reset, attributes }));
     }
     (!set.is_empty() || !reset.is_empty()).then_some(Command::AlterTopic { id, set, reset })
 }

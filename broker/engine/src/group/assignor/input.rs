@@ -6,16 +6,16 @@ use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
 /// The members, topics and current owners from which an assignment is computed.
 #[derive(Debug)]
-pub(in crate::group) struct Input<'a> {
+pub(in crate::group) struct AssignorInput<'a> {
     /// The members in join order, each with its subscribed topics.
     pub(in crate::group) members: &'a [(MemberId, BTreeSet<TopicId>)],
     /// The partition count of every topic that has a subscriber.
     pub(in crate::group) topics: &'a BTreeMap<TopicId, u32>,
     /// The current owner of each partition.
-    pub(in crate::group) holders: &'a BTreeMap<TopicIdPartition, MemberId>,
+    pub(in crate::group) current_owners: &'a BTreeMap<TopicIdPartition, MemberId>,
 }
 
-impl Input<'_> {
+impl AssignorInput<'_> {
     /// All partitions, in order.
     pub(super) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
         self.topics.iter().flat_map(|(topic, count)| {

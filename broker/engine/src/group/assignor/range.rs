@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use wire::ids::{MemberId, PartitionIndex, TopicIdPartition};
 
-use super::input::Input;
+use super::input::AssignorInput;
 
-pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
+pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
     let mut targets = BTreeMap::new();
     for (topic, count) in input.topics {
-        let readers: Vec<MemberId> =
+        let subscribers: Vec<MemberId> =
             input.members.iter().filter(|(_, topics)| topics.contains(topic)).map(|(id, _)| *id).collect();
-        let Ok(readers_count) = u32::try_from(readers.len()) else { continue };
-        if readers_count == 0 {
+        let Ok(subscriber_count) = u32::try_from(subscribers.len()) else { continue };
+        if subscriber_count == 0 {
             continue;
         }
-        let (each, rest) = (count / readers_count, count % readers_count);
+        let (per_member, remainder) = (count / subscriber_count, count % subscriber_count);
         let mut next = 0;
-        for (place, reader) in (0..).zip(readers) {
-            let end = next + each + u32::from(place < rest);
+        for (index, subscriber) in (0..).zip(subscribers) {
+            let end = next + per_member + u32::from(index < remainder);
             for n in next..end {
-                targets.insert(TopicIdPartition { topic: *topic, partition: PartitionIndex(n) }, reader);
+                targets.insert(TopicIdPartition { topic: *topic, partition: PartitionIndex(n) }, subscriber);
             }
             next = end;
         }

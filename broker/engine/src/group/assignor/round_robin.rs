@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use wire::ids::{MemberId, TopicIdPartition};
 
-use super::input::Input;
+use super::input::AssignorInput;
 
-pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
+pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
     let mut targets = BTreeMap::new();
-    let mut turn = 0;
-    for at in input.partitions() {
+    let mut cursor = 0;
+    for tp in input.partitions() {
         let count = input.members.len();
         let next = (0..count)
-            .map(|step| (turn + step) % count)
-            .find(|place| input.members.get(*place).is_some_and(|(_, topics)| topics.contains(&at.topic)));
-        if let Some((place, (member, _))) = next.and_then(|place| Some((place, input.members.get(place)?))) {
-            targets.insert(at, *member);
-            turn = place + 1;
+            .map(|step| (cursor + step) % count)
+            .find(|index| input.members.get(*index).is_some_and(|(_, topics)| topics.contains(&tp.topic)));
+        if let Some((index, (member, _))) = next.and_then(|index| Some((index, input.members.get(index)?))) {
+            targets.insert(tp, *member);
+            cursor = index + 1;
         }
     }
     targets

@@ -14,188 +14,191 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
-use super::input::Input;
+use super::input::AssignorInput;
 
-pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
-    share_out(input).targets()
+pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
+    balance(input).into_targets()
 }
 
 /// Assigns all partitions, then moves partitions until no move improves the balance.
-pub(super) fn share_out<'a>(input: &Input<'a>) -> Shares<'a> {
-    let mut shares = Shares::new(input);
-    let mut free = Vec::new();
-    for at in input.partitions() {
-        let holder = input.holders.get(&at).and_then(|member| shares.place(*member));
-        match holder.filter(|place| shares.reads(*place, at.topic)) {
-            Some(place) => shares.give(place, at),
-            None => free.push(at),
+pub(super) fn balance<'a>(input: &AssignorInput<'a>) -> StickyState<'a> {
+    let mut state = StickyState::new(input);
+    let mut unassigned = Vec::new();
+    for tp in input.partitions() {
+        let owner = input.current_owners.get(&tp).and_then(|member| state.member_index(*member));
+        match owner.filter(|index| state.is_subscribed(*index, tp.topic)) {
+            Some(index) => state.add_partition(index, tp),
+            None => unassigned.push(tp),
         }
     }
-    for at in free {
-        if let Some((_, place)) = shares.least_reader(at.topic) {
-            shares.give(place, at);
+    for tp in unassigned {
+        if let Some((_, index)) = state.least_loaded_subscriber(tp.topic) {
+            state.add_partition(index, tp);
         }
     }
-    while let Some((from, to, at)) = shares.worthwhile_move() {
+    while let Some((from, to, tp)) = state.next_move() {
         assert!(
-            shares.loads[to] + 2 <= shares.loads[from],
+            state.loads[to] + 2 <= state.loads[from],
             "each move must improve the balance, so that the loop terminates"
         );
-        shares.take(from, at);
-        shares.give(to, at);
+        state.remove_partition(from, tp);
+        state.add_partition(to, tp);
     }
-    shares
+    state
 }
 
 /// The working state of the sticky assignor. Members are indexed by load, so the cost of a move does not grow
 /// with the number of partitions. Members with the same subscription form a class, so finding a topic's least
 /// loaded subscriber examines a few classes instead of all members.
-pub(super) struct Shares<'a> {
+pub(super) struct StickyState<'a> {
     members: &'a [(MemberId, BTreeSet<TopicId>)],
-    holders: &'a BTreeMap<TopicIdPartition, MemberId>,
-    places: BTreeMap<MemberId, usize>,
-    held: Vec<Held>,
+    current_owners: &'a BTreeMap<TopicIdPartition, MemberId>,
+    member_indexes: BTreeMap<MemberId, usize>,
+    assigned: Vec<MemberPartitions>,
     loads: Vec<usize>,
-    class_of: Vec<usize>,
+    class_by_member: Vec<usize>,
     classes: Vec<BTreeSet<(usize, usize)>>,
-    classes_of: BTreeMap<TopicId, Vec<usize>>,
-    all: BTreeSet<(usize, usize)>,
+    classes_by_topic: BTreeMap<TopicId, Vec<usize>>,
+    members_by_load: BTreeSet<(usize, usize)>,
     /// Members that may have a partition to give up, as `(load, index)`: all members except the `stuck` ones.
-    givers: BTreeSet<(usize, usize)>,
+    donors: BTreeSet<(usize, usize)>,
     /// Members that have no partition that another member could take. This remains true until the minimum
     /// load of some class decreases.
     stuck: Vec<usize>,
     /// Number of topics examined while looking for moves.
-    pub(super) looks: Cell<usize>,
+    pub(super) topics_examined: Cell<usize>,
 }
 
 /// The partitions assigned to one member.
 #[derive(Clone, Default)]
-struct Held {
-    topics: BTreeMap<TopicId, OfTopic>,
+struct MemberPartitions {
+    topics: BTreeMap<TopicId, TopicPartitions>,
     /// The member's topics, ordered by the number of partitions that it has of each.
     by_count: BTreeSet<(usize, TopicId)>,
 }
 
 /// A member's partitions of one topic.
 #[derive(Clone, Default)]
-struct OfTopic {
+struct TopicPartitions {
     /// Partitions that the member owned before this rebalance.
     kept: BTreeSet<PartitionIndex>,
     /// Partitions that are newly assigned in this rebalance, which the member is not reading yet.
-    fresh: BTreeSet<PartitionIndex>,
+    added: BTreeSet<PartitionIndex>,
 }
 
-impl OfTopic {
+impl TopicPartitions {
     fn len(&self) -> usize {
-        self.kept.len() + self.fresh.len()
+        self.kept.len() + self.added.len()
     }
 }
 
-impl Held {
-    fn change(&mut self, topic: TopicId, change: impl FnOnce(&mut OfTopic)) {
-        let of_topic = self.topics.entry(topic).or_default();
-        self.by_count.remove(&(of_topic.len(), topic));
-        change(of_topic);
-        if of_topic.len() > 0 {
-            self.by_count.insert((of_topic.len(), topic));
+impl MemberPartitions {
+    fn change(&mut self, topic: TopicId, change: impl FnOnce(&mut TopicPartitions)) {
+        let topic_partitions = self.topics.entry(topic).or_default();
+        self.by_count.remove(&(topic_partitions.len(), topic));
+        change(topic_partitions);
+        if topic_partitions.len() > 0 {
+            self.by_count.insert((topic_partitions.len(), topic));
         }
     }
 }
 
-impl<'a> Shares<'a> {
-    fn new(input: &Input<'a>) -> Self {
-        let mut known: BTreeMap<&BTreeSet<TopicId>, usize> = BTreeMap::new();
-        let mut shares = Self {
+impl<'a> StickyState<'a> {
+    fn new(input: &AssignorInput<'a>) -> Self {
+        let mut class_by_topics: BTreeMap<&BTreeSet<TopicId>, usize> = BTreeMap::new();
+        let mut state = Self {
             members: input.members,
-            holders: input.holders,
-            places: BTreeMap::new(),
-            held: vec![Held::default(); input.members.len()],
+            current_owners: input.current_owners,
+            member_indexes: BTreeMap::new(),
+            assigned: vec![MemberPartitions::default(); input.members.len()],
             loads: vec![0; input.members.len()],
-            class_of: Vec::new(),
+            class_by_member: Vec::new(),
             classes: Vec::new(),
-            classes_of: BTreeMap::new(),
-            all: BTreeSet::new(),
-            givers: BTreeSet::new(),
+            classes_by_topic: BTreeMap::new(),
+            members_by_load: BTreeSet::new(),
+            donors: BTreeSet::new(),
             stuck: Vec::new(),
-            looks: Cell::default(),
+            topics_examined: Cell::default(),
         };
-        for (place, (member, topics)) in input.members.iter().enumerate() {
-            shares.places.insert(*member, place);
-            let class = *known.entry(topics).or_insert_with(|| {
-                shares.classes.push(BTreeSet::new());
+        for (index, (member, topics)) in input.members.iter().enumerate() {
+            state.member_indexes.insert(*member, index);
+            let class = *class_by_topics.entry(topics).or_insert_with(|| {
+                state.classes.push(BTreeSet::new());
                 for topic in topics {
-                    shares.classes_of.entry(*topic).or_default().push(shares.classes.len() - 1);
+                    state.classes_by_topic.entry(*topic).or_default().push(state.classes.len() - 1);
                 }
-                shares.classes.len() - 1
+                state.classes.len() - 1
             });
-            shares.class_of.push(class);
-            for set in [&mut shares.all, &mut shares.givers, &mut shares.classes[class]] {
-                set.insert((0, place));
+            state.class_by_member.push(class);
+            for set in [&mut state.members_by_load, &mut state.donors, &mut state.classes[class]] {
+                set.insert((0, index));
             }
         }
-        shares
+        state
     }
 
-    fn place(&self, member: MemberId) -> Option<usize> {
-        self.places.get(&member).copied()
+    fn member_index(&self, member: MemberId) -> Option<usize> {
+        self.member_indexes.get(&member).copied()
     }
 
-    fn reads(&self, place: usize, topic: TopicId) -> bool {
-        self.members[place].1.contains(&topic)
+    fn is_subscribed(&self, index: usize, topic: TopicId) -> bool {
+        self.members[index].1.contains(&topic)
     }
 
     /// Returns the load and index of a topic's least loaded subscriber. Ties go to the member that joined
     /// first.
-    fn least_reader(&self, topic: TopicId) -> Option<(usize, usize)> {
-        let classes = self.classes_of.get(&topic)?;
+    fn least_loaded_subscriber(&self, topic: TopicId) -> Option<(usize, usize)> {
+        let classes = self.classes_by_topic.get(&topic)?;
         classes.iter().filter_map(|class| self.classes[*class].first().copied()).min()
     }
 
-    fn give(&mut self, place: usize, at: TopicIdPartition) {
-        let had_it = self.holders.get(&at) == Some(&self.members[place].0);
-        self.held[place].change(at.topic, |of_topic| {
-            let set = if had_it { &mut of_topic.kept } else { &mut of_topic.fresh };
-            set.insert(at.partition);
+    fn add_partition(&mut self, index: usize, tp: TopicIdPartition) {
+        let was_owner = self.current_owners.get(&tp) == Some(&self.members[index].0);
+        self.assigned[index].change(tp.topic, |topic_partitions| {
+            let set = if was_owner { &mut topic_partitions.kept } else { &mut topic_partitions.added };
+            set.insert(tp.partition);
         });
-        self.set_load(place, self.loads[place] + 1);
+        self.set_load(index, self.loads[index] + 1);
     }
 
-    fn take(&mut self, place: usize, at: TopicIdPartition) {
-        self.held[place].change(at.topic, |of_topic| {
-            of_topic.kept.remove(&at.partition);
-            of_topic.fresh.remove(&at.partition);
+    fn remove_partition(&mut self, index: usize, tp: TopicIdPartition) {
+        self.assigned[index].change(tp.topic, |topic_partitions| {
+            topic_partitions.kept.remove(&tp.partition);
+            topic_partitions.added.remove(&tp.partition);
         });
-        let least = |shares: &Self| shares.classes[shares.class_of[place]].first().map(|(load, _)| *load);
-        let before = least(self);
-        assert!(self.loads[place] > 0, "cannot remove a partition from a member that has none");
-        self.set_load(place, self.loads[place] - 1);
-        if least(self) < before {
+        let min_load =
+            |state: &Self| state.classes[state.class_by_member[index]].first().map(|(load, _)| *load);
+        let before = min_load(self);
+        assert!(self.loads[index] > 0, "cannot remove a partition from a member that has none");
+        self.set_load(index, self.loads[index] - 1);
+        if min_load(self) < before {
             let stuck = std::mem::take(&mut self.stuck);
-            self.givers.extend(stuck.into_iter().map(|place| (self.loads[place], place)));
+            self.donors.extend(stuck.into_iter().map(|index| (self.loads[index], index)));
         }
     }
 
-    fn set_load(&mut self, place: usize, load: usize) {
-        let old = std::mem::replace(&mut self.loads[place], load);
-        for set in [&mut self.all, &mut self.givers, &mut self.classes[self.class_of[place]]] {
-            set.remove(&(old, place));
-            set.insert((load, place));
+    fn set_load(&mut self, index: usize, load: usize) {
+        let old = std::mem::replace(&mut self.loads[index], load);
+        for set in
+            [&mut self.members_by_load, &mut self.donors, &mut self.classes[self.class_by_member[index]]]
+        {
+            set.remove(&(old, index));
+            set.insert((load, index));
         }
     }
 
     /// Finds a move from the most loaded possible donor to a subscriber with at least two fewer partitions.
-    fn worthwhile_move(&mut self) -> Option<(usize, usize, TopicIdPartition)> {
-        let (least, _) = *self.all.first()?;
+    fn next_move(&mut self) -> Option<(usize, usize, TopicIdPartition)> {
+        let (min_load, _) = *self.members_by_load.first()?;
         loop {
-            let (load, from) = *self.givers.last()?;
-            if load < least + 2 {
+            let (load, from) = *self.donors.last()?;
+            if load < min_load + 2 {
                 return None;
             }
-            if let Some((to, at)) = self.gift(from, load) {
-                return Some((from, to, at));
+            if let Some((to, tp)) = self.pick_partition_to_move(from, load) {
+                return Some((from, to, tp));
             }
-            self.givers.remove(&(load, from));
+            self.donors.remove(&(load, from));
             self.stuck.push(from);
         }
     }
@@ -203,24 +206,26 @@ impl<'a> Shares<'a> {
     /// Picks a partition to move away from member `from`, and its recipient. Starts with the topic of which
     /// the member has the most partitions, so that every topic is spread out, and prefers newly assigned
     /// partitions.
-    fn gift(&self, from: usize, load: usize) -> Option<(usize, TopicIdPartition)> {
-        for (_, topic) in self.held[from].by_count.iter().rev() {
-            self.looks.set(self.looks.get() + 1);
-            let Some((_, to)) = self.least_reader(*topic).filter(|(least, _)| least + 2 <= load) else {
+    fn pick_partition_to_move(&self, from: usize, load: usize) -> Option<(usize, TopicIdPartition)> {
+        for (_, topic) in self.assigned[from].by_count.iter().rev() {
+            self.topics_examined.set(self.topics_examined.get() + 1);
+            let Some((_, to)) =
+                self.least_loaded_subscriber(*topic).filter(|(min_load, _)| min_load + 2 <= load)
+            else {
                 continue;
             };
-            let of_topic = self.held[from].topics.get(topic)?;
-            let partition = *of_topic.fresh.last().or_else(|| of_topic.kept.last())?;
+            let topic_partitions = self.assigned[from].topics.get(topic)?;
+            let partition = *topic_partitions.added.last().or_else(|| topic_partitions.kept.last())?;
             return Some((to, TopicIdPartition { topic: *topic, partition }));
         }
         None
     }
 
-    pub(super) fn targets(self) -> BTreeMap<TopicIdPartition, MemberId> {
+    pub(super) fn into_targets(self) -> BTreeMap<TopicIdPartition, MemberId> {
         let mut targets = BTreeMap::new();
-        for ((member, _), held) in self.members.iter().zip(self.held) {
-            for (topic, of_topic) in held.topics {
-                let partitions = of_topic.kept.into_iter().chain(of_topic.fresh);
+        for ((member, _), assigned) in self.members.iter().zip(self.assigned) {
+            for (topic, topic_partitions) in assigned.topics {
+                let partitions = topic_partitions.kept.into_iter().chain(topic_partitions.added);
                 targets.extend(partitions.map(|partition| (TopicIdPartition { topic, partition }, *member)));
             }
         }

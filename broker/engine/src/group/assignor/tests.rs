@@ -19,75 +19,75 @@ fn topic(n: u128) -> TopicId {
     TopicId(Uuid::from_u128(1_000 + n))
 }
 
-fn at(of: u128, partition: u32) -> TopicIdPartition {
-    TopicIdPartition { topic: topic(of), partition: PartitionIndex(partition) }
+fn tp(topic_number: u128, partition: u32) -> TopicIdPartition {
+    TopicIdPartition { topic: topic(topic_number), partition: PartitionIndex(partition) }
 }
 
 type Members = Vec<(MemberId, BTreeSet<TopicId>)>;
 type Targets = BTreeMap<TopicIdPartition, MemberId>;
 
-fn readers(count: u128, topics: &[u128]) -> Members {
+fn subscribers(count: u128, topics: &[u128]) -> Members {
     (1..=count).map(|n| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect()
 }
 
-fn run(assignor: Assignor, members: &Members, topics: &[(u128, u32)], holders: &Targets) -> Targets {
+fn run(assignor: Assignor, members: &Members, topics: &[(u128, u32)], owners: &Targets) -> Targets {
     let topics = topics.iter().map(|(t, n)| (topic(*t), *n)).collect();
-    assignor.assign(&Input { members, topics: &topics, holders })
+    assignor.assign(&AssignorInput { members, topics: &topics, current_owners: owners })
 }
 
-fn of(targets: &Targets, n: u128) -> Vec<(u128, u32)> {
-    let mine = targets.iter().filter(|(_, m)| **m == member(n));
-    mine.map(|(at, _)| (at.topic.0.as_u128() - 1_000, at.partition.0)).collect()
-}
-
-#[test]
-fn range_keeps_equal_numbers_of_topics_together() {
-    let targets = run(Assignor::Range, &readers(2, &[1, 2]), &[(1, 5), (2, 5)], &Targets::new());
-    assert_eq!(of(&targets, 1), [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2)]);
-    assert_eq!(of(&targets, 2), [(1, 3), (1, 4), (2, 3), (2, 4)]);
+fn partitions_of(targets: &Targets, n: u128) -> Vec<(u128, u32)> {
+    let owned = targets.iter().filter(|(_, m)| **m == member(n));
+    owned.map(|(tp, _)| (tp.topic.0.as_u128() - 1_000, tp.partition.0)).collect()
 }
 
 #[test]
-fn round_robin_goes_around_the_readers() {
-    let mut members = readers(2, &[1, 2]);
+fn range_colocates_equal_partition_numbers_across_topics() {
+    let targets = run(Assignor::Range, &subscribers(2, &[1, 2]), &[(1, 5), (2, 5)], &Targets::new());
+    assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2)]);
+    assert_eq!(partitions_of(&targets, 2), [(1, 3), (1, 4), (2, 3), (2, 4)]);
+}
+
+#[test]
+fn round_robin_cycles_through_subscribers() {
+    let mut members = subscribers(2, &[1, 2]);
     members.push((member(3), BTreeSet::from([topic(2)])));
     let targets = run(Assignor::RoundRobin, &members, &[(1, 3), (2, 3)], &Targets::new());
-    assert_eq!(of(&targets, 1), [(1, 0), (1, 2), (2, 2)]);
-    assert_eq!(of(&targets, 2), [(1, 1), (2, 0)]);
-    assert_eq!(of(&targets, 3), [(2, 1)]);
+    assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 2), (2, 2)]);
+    assert_eq!(partitions_of(&targets, 2), [(1, 1), (2, 0)]);
+    assert_eq!(partitions_of(&targets, 3), [(2, 1)]);
 }
 
 #[test]
-fn sticky_spreads_every_topic_when_a_second_member_comes() {
-    let alone = run(Assignor::Sticky, &readers(1, &[1, 2]), &[(1, 2), (2, 2)], &Targets::new());
+fn sticky_spreads_every_topic_when_second_member_joins() {
+    let alone = run(Assignor::Sticky, &subscribers(1, &[1, 2]), &[(1, 2), (2, 2)], &Targets::new());
     assert_eq!(alone.len(), 4);
-    let both = run(Assignor::Sticky, &readers(2, &[1, 2]), &[(1, 2), (2, 2)], &alone);
-    assert_eq!(of(&both, 1), [(1, 0), (2, 0)]);
-    assert_eq!(of(&both, 2), [(1, 1), (2, 1)]);
+    let both = run(Assignor::Sticky, &subscribers(2, &[1, 2]), &[(1, 2), (2, 2)], &alone);
+    assert_eq!(partitions_of(&both, 1), [(1, 0), (2, 0)]);
+    assert_eq!(partitions_of(&both, 2), [(1, 1), (2, 1)]);
 }
 
 #[test]
-fn sticky_leaves_a_topic_with_its_only_reader_and_evens_the_rest() {
+fn sticky_keeps_topic_with_sole_subscriber_and_balances_the_rest() {
     let members =
         vec![(member(1), BTreeSet::from([topic(1), topic(2)])), (member(2), BTreeSet::from([topic(2)]))];
-    let held = run(Assignor::Sticky, &members[..1].to_vec(), &[(1, 4), (2, 4)], &Targets::new());
-    let targets = run(Assignor::Sticky, &members, &[(1, 4), (2, 4)], &held);
-    assert_eq!(of(&targets, 1), [(1, 0), (1, 1), (1, 2), (1, 3)]);
-    assert_eq!(of(&targets, 2).len(), 4);
+    let initial = run(Assignor::Sticky, &members[..1].to_vec(), &[(1, 4), (2, 4)], &Targets::new());
+    let targets = run(Assignor::Sticky, &members, &[(1, 4), (2, 4)], &initial);
+    assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 1), (1, 2), (1, 3)]);
+    assert_eq!(partitions_of(&targets, 2).len(), 4);
 }
 
 #[test]
-fn one_of_fifty_members_that_leaves_moves_only_what_it_had() {
-    let fifty = readers(50, &[1]);
+fn sticky_moves_only_partitions_of_leaving_member() {
+    let fifty = subscribers(50, &[1]);
     let before = run(Assignor::Sticky, &fifty, &[(1, 500)], &Targets::new());
     let rest: Members = fifty.into_iter().filter(|(id, _)| *id != member(7)).collect();
     let after = run(Assignor::Sticky, &rest, &[(1, 500)], &before);
-    let moved = before.iter().filter(|(at, id)| after.get(at) != Some(id)).count();
+    let moved = before.iter().filter(|(tp, id)| after.get(tp) != Some(id)).count();
     assert_eq!((moved, after.len()), (10, 500));
 }
 
 #[test]
-fn unknown_assignors_have_a_named_error() {
+fn unknown_assignor_name_is_rejected() {
     for known in [Assignor::Sticky, Assignor::Range, Assignor::RoundRobin] {
         assert_eq!(known.name().parse::<Assignor>(), Ok(known));
     }
@@ -99,39 +99,46 @@ fn unknown_assignors_have_a_named_error() {
 }
 
 /// Computes the minimum number of partitions that must change owner to reach a balanced assignment.
-fn fewest_moves(held: &[usize], partitions: usize) -> usize {
-    let (each, more) = (partitions / held.len(), partitions % held.len());
-    let mut sorted = held.to_vec();
+fn fewest_moves(loads: &[usize], partitions: usize) -> usize {
+    let (per_member, remainder) = (partitions / loads.len(), partitions % loads.len());
+    let mut sorted = loads.to_vec();
     sorted.sort_unstable_by(|a, b| b.cmp(a));
-    sorted.iter().enumerate().map(|(n, has)| has.saturating_sub(each + usize::from(n < more))).sum()
+    sorted
+        .iter()
+        .enumerate()
+        .map(|(n, load)| load.saturating_sub(per_member + usize::from(n < remainder)))
+        .sum()
 }
 
-fn any_holders(members: u128, partitions: u32) -> impl Strategy<Value = Targets> {
+fn any_owners(members: u128, partitions: u32) -> impl Strategy<Value = Targets> {
     // Some partitions are unassigned, and some belong to a member that has left.
-    proptest::collection::vec(0..=members + 1, partitions as usize).prop_map(move |holders| {
-        let held = (0..).zip(holders).filter(|(_, holder)| *holder > 0);
-        held.map(|(n, holder)| (at(1, n), member(holder))).collect()
+    proptest::collection::vec(0..=members + 1, partitions as usize).prop_map(move |owners| {
+        let owned = (0..).zip(owners).filter(|(_, owner)| *owner > 0);
+        owned.map(|(n, owner)| (tp(1, n), member(owner))).collect()
     })
 }
 
 #[test]
-fn a_move_costs_the_same_however_much_there_is() {
+fn sticky_cost_per_move_is_independent_of_group_size() {
     // One member owns all partitions, and then others join: some with the same topics, and some with an
     // additional topic of their own.
     for (partitions, others) in [(200, 9), (2_000, 9), (2_000, 99)] {
-        let mut members = readers(others + 1, &[1, 2]);
+        let mut members = subscribers(others + 1, &[1, 2]);
         for (n, (_, topics)) in (10..).zip(&mut members).skip(1).step_by(9) {
             topics.insert(topic(n));
         }
         let topics = (1..=150).map(|t| (topic(t), if t < 3 { partitions } else { 1 })).collect();
-        let holders = (0..partitions).flat_map(|n| [at(1, n), at(2, n)]).map(|at| (at, member(1))).collect();
-        let input = Input { members: &members, topics: &topics, holders: &holders };
-        let shares = sticky::share_out(&input);
-        let looks = shares.looks.get();
-        let moved =
-            shares.targets().iter().filter(|(at, id)| holders.get(at).is_some_and(|had| had != *id)).count();
+        let owners = (0..partitions).flat_map(|n| [tp(1, n), tp(2, n)]).map(|tp| (tp, member(1))).collect();
+        let input = AssignorInput { members: &members, topics: &topics, current_owners: &owners };
+        let state = sticky::balance(&input);
+        let examined = state.topics_examined.get();
+        let moved = state
+            .into_targets()
+            .iter()
+            .filter(|(tp, id)| owners.get(tp).is_some_and(|previous| previous != *id))
+            .count();
         assert!(moved > partitions as usize, "{moved} moves");
-        assert!(looks <= 2 * moved + 2 * members.len(), "examined {looks} topics for {moved} moves");
+        assert!(examined <= 2 * moved + 2 * members.len(), "examined {examined} topics for {moved} moves");
     }
 }
 
@@ -153,49 +160,49 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn sticky_chooses_as_brokers_of_the_first_level_do((reads, counts, holders) in any_group()) {
-        let members: Members = (1..).zip(&reads)
+    fn sticky_matches_feature_level_1_reference((subscriptions, counts, owners) in any_group()) {
+        let members: Members = (1..).zip(&subscriptions)
             .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
         let topics = (0..).zip(counts).map(|(t, count)| (topic(t), count)).collect();
-        let holders = holders.into_iter().map(|(t, n, holder)| (at(t, n), member(holder))).collect();
-        let input = Input { members: &members, topics: &topics, holders: &holders };
+        let owners = owners.into_iter().map(|(t, n, owner)| (tp(t, n), member(owner))).collect();
+        let input = AssignorInput { members: &members, topics: &topics, current_owners: &owners };
         prop_assert_eq!(sticky::assign(&input), by_looking::assign(&input));
     }
 }
 
 proptest! {
     #[test]
-    fn sticky_ends_even_with_the_fewest_moves(
-        (members, partitions, holders) in (1..9_u128, 0..40_u32)
-            .prop_flat_map(|(m, p)| (Just(m), Just(p), any_holders(m, p)))
+    fn sticky_balances_with_fewest_moves(
+        (members, partitions, owners) in (1..9_u128, 0..40_u32)
+            .prop_flat_map(|(m, p)| (Just(m), Just(p), any_owners(m, p)))
     ) {
-        let targets = run(Assignor::Sticky, &readers(members, &[1]), &[(1, partitions)], &holders);
+        let targets = run(Assignor::Sticky, &subscribers(members, &[1]), &[(1, partitions)], &owners);
         prop_assert_eq!(targets.len(), partitions as usize);
-        let count = |of: &Targets, n| of.values().filter(|id| **id == member(n)).count();
-        let ends: Vec<usize> = (1..=members).map(|n| count(&targets, n)).collect();
-        prop_assert!(ends.iter().max().unwrap() - ends.iter().min().unwrap() <= 1, "{:?}", ends);
-        let begins: Vec<usize> = (1..=members).map(|n| count(&holders, n)).collect();
-        let stays = |at: &TopicIdPartition, id: &MemberId| targets.get(at) == Some(id);
+        let count = |assignment: &Targets, n| assignment.values().filter(|id| **id == member(n)).count();
+        let final_loads: Vec<usize> = (1..=members).map(|n| count(&targets, n)).collect();
+        prop_assert!(final_loads.iter().max().unwrap() - final_loads.iter().min().unwrap() <= 1, "{:?}", final_loads);
+        let initial_loads: Vec<usize> = (1..=members).map(|n| count(&owners, n)).collect();
+        let stays = |tp: &TopicIdPartition, id: &MemberId| targets.get(tp) == Some(id);
         let alive = |id: &MemberId| (1..=members).any(|n| member(n) == *id);
-        let moved = holders.iter().filter(|(at, id)| alive(id) && !stays(at, id)).count();
-        prop_assert_eq!(moved, fewest_moves(&begins, partitions as usize));
+        let moved = owners.iter().filter(|(tp, id)| alive(id) && !stays(tp, id)).count();
+        prop_assert_eq!(moved, fewest_moves(&initial_loads, partitions as usize));
     }
 
     #[test]
-    fn every_assignor_gives_each_partition_to_one_reader_of_its_topic(
-        reads in proptest::collection::vec(proptest::collection::btree_set(0..4_u128, 0..4), 0..7),
+    fn every_assignor_assigns_each_partition_to_one_subscriber(
+        subscriptions in proptest::collection::vec(proptest::collection::btree_set(0..4_u128, 0..4), 0..7),
         counts in proptest::collection::vec(0..9_u32, 4),
         assignor in prop::sample::select(vec![Assignor::Sticky, Assignor::Range, Assignor::RoundRobin]),
     ) {
-        let members: Members = (1..).zip(&reads)
+        let members: Members = (1..).zip(&subscriptions)
             .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
         let topics: Vec<(u128, u32)> = (0..).zip(counts).collect();
         let targets = run(assignor, &members, &topics, &Targets::new());
         for (t, count) in topics {
-            let has_reader = reads.iter().any(|topics| topics.contains(&t));
+            let has_subscriber = subscriptions.iter().any(|topics| topics.contains(&t));
             for n in 0..count {
-                let target = targets.get(&at(t, n));
-                prop_assert_eq!(target.is_some(), has_reader);
+                let target = targets.get(&tp(t, n));
+                prop_assert_eq!(target.is_some(), has_subscriber);
                 if let Some(target) = target {
                     let (_, topics) = members.iter().find(|(id, _)| id == target).unwrap();
                     prop_assert!(topics.contains(&topic(t)));

@@ -9,8 +9,8 @@ use wire::ids::PartitionIndex;
 #[must_use]
 pub fn member_topics(metadata: &[u8]) -> Option<Vec<String>> {
     let mut reader = Reader(metadata);
-    reader.version()?;
-    (0..reader.count()?).map(|_| reader.text()).collect()
+    reader.read_version()?;
+    (0..reader.read_array_len()?).map(|_| reader.read_string()).collect()
 }
 
 /// Decodes the partitions assigned to a consumer, by topic. Returns `None` if the bytes are not a consumer
@@ -21,40 +21,41 @@ pub fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<Partiti
         return Some(Vec::new());
     }
     let mut reader = Reader(assignment);
-    reader.version()?;
+    reader.read_version()?;
     let topic = |reader: &mut Reader<'_>| {
-        let topic = reader.text()?;
-        let partitions = (0..reader.count()?).map(|_| reader.number().and_then(|n| u32::try_from(n).ok()));
+        let topic = reader.read_string()?;
+        let partitions =
+            (0..reader.read_array_len()?).map(|_| reader.read_i32().and_then(|n| u32::try_from(n).ok()));
         Some((topic, partitions.map(|partition| partition.map(PartitionIndex)).collect::<Option<_>>()?))
     };
-    (0..reader.count()?).map(|_| topic(&mut reader)).collect()
+    (0..reader.read_array_len()?).map(|_| topic(&mut reader)).collect()
 }
 
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk::<N>()?;
+    fn read_bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
-        Some(*taken)
+        Some(*bytes)
     }
 
-    fn version(&mut self) -> Option<i16> {
-        self.take().map(i16::from_be_bytes).filter(|version| *version >= 0)
+    fn read_version(&mut self) -> Option<i16> {
+        self.read_bytes().map(i16::from_be_bytes).filter(|version| *version >= 0)
     }
 
-    fn number(&mut self) -> Option<i32> {
-        self.take().map(i32::from_be_bytes)
+    fn read_i32(&mut self) -> Option<i32> {
+        self.read_bytes().map(i32::from_be_bytes)
     }
 
     /// Reads an array length. Lengths above the number of remaining bytes are rejected, so invalid input
     /// fails quickly.
-    fn count(&mut self) -> Option<usize> {
-        self.number().and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= self.0.len())
+    fn read_array_len(&mut self) -> Option<usize> {
+        self.read_i32().and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= self.0.len())
     }
 
-    fn text(&mut self) -> Option<String> {
-        let length = usize::try_from(i16::from_be_bytes(self.take()?)).ok()?;
+    fn read_string(&mut self) -> Option<String> {
+        let length = usize::try_from(i16::from_be_bytes(self.read_bytes()?)).ok()?;
         let (text, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         String::from_utf8(text.to_vec()).ok()
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_java_writes_is_read_and_anything_else_is_nothing() {
+    fn java_client_encoding_is_decoded_and_invalid_input_is_rejected() {
         // Version 3, topics [a, b], followed by fields that later versions add.
         let subscription = b"\0\x03\0\0\0\x02\0\x01a\0\x01b\xff\xff\xff\xff\0\0\0\0";
         assert_eq!(member_topics(subscription), Some(vec!["a".into(), "b".into()]));
@@ -74,14 +75,14 @@ mod tests {
         let expected = vec![("ab".to_owned(), vec![PartitionIndex(0), PartitionIndex(7)])];
         assert_eq!(assigned_partitions(assignment), Some(expected));
         assert_eq!(assigned_partitions(b""), Some(Vec::new()));
-        for wrong in [
+        for invalid in [
             &b"\0"[..],
             b"\0\0\x7f\xff\xff\xff",
             b"\xff\xff\0\0\0\0",
             b"\0\0\0\0\0\x01\0\x05a",
             b"connect's own",
         ] {
-            assert_eq!((member_topics(wrong), assigned_partitions(wrong)), (None, None), "{wrong:?}");
+            assert_eq!((member_topics(invalid), assigned_partitions(invalid)), (None, None), "{invalid:?}");
         }
         for end in 0..assignment.len() - 4 {
             assert_eq!(assigned_partitions(&assignment[..end]).filter(|_| end > 0), None, "{end}");

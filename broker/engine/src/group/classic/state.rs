@@ -8,7 +8,7 @@ use wire::ids::MemberId;
 use super::stored::{ClassicGroup, ClassicMember};
 
 /// Identifies a request that is waiting for its response.
-pub type Ticket = u64;
+pub type RequestTicket = u64;
 
 /// The state of a classic group, with Kafka's state names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl ClassicPhase {
 
 /// The result of a successful `JoinGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinResult {
     /// The group's generation.
     pub generation: i32,
     /// The group's protocol type.
@@ -68,11 +68,11 @@ pub struct JoinedMember {
 
 /// The response to a `JoinGroup`, `SyncGroup` or `LeaveGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ClassicResponse {
     /// The member has joined the group.
-    Joined(Joined),
+    Joined(JoinResult),
     /// The client was given a member ID and must join again with it.
-    IdRequired(MemberId),
+    MemberIdRequired(MemberId),
     /// The member's assignment.
     Synced {
         /// The group's protocol type.
@@ -85,14 +85,14 @@ pub enum Answer {
     /// One result for each member in the leave request.
     Left(Vec<Result<(), ApiError>>),
     /// The request was rejected.
-    Refused(ApiError),
+    Rejected(ApiError),
 }
 
 /// A change to a classic group's stored state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredChange {
     /// Replaces the stored group.
-    Keep(ClassicGroup),
+    Replace(ClassicGroup),
     /// Removes these members from the stored group.
     Remove(Vec<MemberId>),
 }
@@ -100,20 +100,20 @@ pub enum StoredChange {
 /// A request to persist a change. Writes must be applied in sequence order, and each result reported to
 /// [`super::ClassicGroupMachine::on_write_complete`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct ClassicWrite {
     /// The sequence number of the write within its group.
-    pub number: u64,
+    pub sequence: u64,
     /// The change to persist.
     pub change: StoredChange,
 }
 
 /// The responses and writes that the state machine produced while handling requests and timeouts.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Step {
+pub struct ClassicOutput {
     /// Responses that are ready to be sent.
-    pub answers: Vec<(Ticket, Answer)>,
+    pub responses: Vec<(RequestTicket, ClassicResponse)>,
     /// Changes that must be persisted.
-    pub orders: Vec<Order>,
+    pub writes: Vec<ClassicWrite>,
 }
 
 /// The coordinator's in-memory state for one member.
@@ -122,16 +122,16 @@ pub(super) struct LiveMember {
     /// The part of the member's state that is persisted.
     pub(super) details: ClassicMember,
     /// When the member was last active. Its session timeout runs from this time.
-    pub(super) heard: Duration,
+    pub(super) last_seen: Duration,
     /// The member's `JoinGroup` requests that are waiting for the join phase to complete.
-    pub(super) joining: Vec<Ticket>,
+    pub(super) pending_joins: Vec<RequestTicket>,
     /// The member's `SyncGroup` requests that are waiting for the leader's assignment.
-    pub(super) syncing: Vec<Ticket>,
+    pub(super) pending_syncs: Vec<RequestTicket>,
     /// When the member's connection closed while it had a pending request. `None` if it has been active
     /// since.
-    pub(super) hung_up: Option<Duration>,
+    pub(super) disconnected_at: Option<Duration>,
     /// True if the member has received the current generation but has not sent `SyncGroup` yet.
-    pub(super) owes_sync: bool,
+    pub(super) needs_sync: bool,
     /// True if the member has not received a successful join response yet.
     pub(super) is_new: bool,
     /// True if the member may be part of the stored state.
@@ -141,27 +141,28 @@ pub(super) struct LiveMember {
 impl LiveMember {
     /// Returns true if the join phase need not wait for this member, because it has joined or has been
     /// disconnected for too long.
-    pub(super) fn has_come(&self, now: Duration) -> bool {
-        let is_gone = |hung_up: Duration| now.saturating_sub(hung_up) >= COMES_AT_ONCE;
-        !self.joining.is_empty() || self.hung_up.is_some_and(is_gone)
+    pub(super) fn has_joined_or_disconnected(&self, now: Duration) -> bool {
+        let is_past_grace_period =
+            |disconnected_at: Duration| now.saturating_sub(disconnected_at) >= REJOIN_GRACE_PERIOD;
+        !self.pending_joins.is_empty() || self.disconnected_at.is_some_and(is_past_grace_period)
     }
 
     /// Returns true if the member's session has expired. A member with a pending request cannot send
     /// heartbeats, so it does not expire, except that a new member is limited by `NEW_MEMBER_JOIN_TIMEOUT`.
-    pub(super) fn is_silent(&self, now: Duration) -> bool {
-        let silence = now.saturating_sub(self.heard);
-        if !self.joining.is_empty() && self.is_new {
-            return silence >= NEW_MEMBER_WAITS;
+    pub(super) fn is_expired(&self, now: Duration) -> bool {
+        let idle_time = now.saturating_sub(self.last_seen);
+        if !self.pending_joins.is_empty() && self.is_new {
+            return idle_time >= NEW_MEMBER_JOIN_TIMEOUT;
         }
-        let waits = !self.joining.is_empty() || !self.syncing.is_empty();
-        !waits && silence >= Duration::from_millis(u64::from(self.details.session_timeout_ms))
+        let has_pending_request = !self.pending_joins.is_empty() || !self.pending_syncs.is_empty();
+        !has_pending_request && idle_time >= Duration::from_millis(u64::from(self.details.session_timeout_ms))
     }
 }
 
 /// How long the join phase waits for a client that has disconnected or has just been given a member ID. A
 /// live client rejoins immediately.
-pub(super) const COMES_AT_ONCE: Duration = Duration::from_secs(2);
+pub(super) const REJOIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// How long a new member may wait in its first join. A client that abandons that request does not know its
 /// member ID, so without this limit each retry would leak a member.
-const NEW_MEMBER_WAITS: Duration = Duration::from_mins(5);
+const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_mins(5);

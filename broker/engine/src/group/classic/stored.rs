@@ -44,10 +44,11 @@ impl ClassicMember {
 
     /// Returns an upper bound of the member's stored size, in bytes.
     pub(in crate::group) fn bytes(&self) -> usize {
-        let texts = self.instance.as_ref().map_or(0, String::len) + self.client_id.len() + self.host.len();
+        let string_bytes =
+            self.instance.as_ref().map_or(0, String::len) + self.client_id.len() + self.host.len();
         let protocols: usize =
             self.protocols.iter().map(|offered| offered.name.len() + offered.metadata.len() + 10).sum();
-        64 + texts + protocols + self.assignment.len()
+        64 + string_bytes + protocols + self.assignment.len()
     }
 }
 
@@ -58,7 +59,7 @@ pub struct ClassicGroup {
     pub generation: i32,
     /// False if a member has been removed since this generation was stored, in which case the group must
     /// rebalance.
-    pub settled: bool,
+    pub is_stable: bool,
     /// The protocol type shared by all members, such as `consumer` or `connect`.
     pub protocol_type: String,
     /// The assignment protocol selected for this generation.
@@ -81,8 +82,8 @@ impl ClassicGroup {
         let before = self.members.len();
         self.members.retain(|id, _| !members.contains(id));
         self.leader = self.leader.filter(|leader| self.members.contains_key(leader));
-        let some = self.members.len() < before;
-        self.settled &= !some;
-        some
+        let any_removed = self.members.len() < before;
+        self.is_stable &= !any_removed;
+        any_removed
     }
 }

@@ -31,334 +31,368 @@ pub(super) fn details(name: &str, instance: Option<&str>, protocols: &[(&str, &s
 }
 
 /// A group with a manual clock. Requests get the tickets 1, 2, 3 and so on.
-struct Table {
-    group: LiveGroup,
+struct Fixture {
+    group: ClassicGroupMachine,
     now: Duration,
-    ticket: Ticket,
+    ticket: RequestTicket,
     /// The most recently stored state.
-    kept: ClassicGroup,
+    stored: ClassicGroup,
 }
 
 const RANGE: &[(&str, &str)] = &[("range", "r")];
 
-impl Table {
+impl Fixture {
     fn new() -> Self {
-        let group = LiveGroup::restored(&ClassicGroup::default(), Duration::ZERO);
-        Self { group, now: Duration::ZERO, ticket: 0, kept: ClassicGroup::default() }
+        let group = ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO);
+        Self { group, now: Duration::ZERO, ticket: 0, stored: ClassicGroup::default() }
     }
 
     /// Collects the pending responses. Requested writes are applied immediately.
-    fn answers(&mut self) -> Vec<(Ticket, Answer)> {
-        let mut answers = Vec::new();
+    fn drain_responses(&mut self) -> Vec<(RequestTicket, ClassicResponse)> {
+        let mut responses = Vec::new();
         loop {
-            let step = self.group.take_step();
-            answers.extend(step.answers);
-            if step.orders.is_empty() {
-                return answers;
+            let output = self.group.take_output();
+            responses.extend(output.responses);
+            if output.writes.is_empty() {
+                return responses;
             }
-            for order in step.orders {
-                match order.change {
-                    StoredChange::Keep(group) => self.kept = group,
-                    StoredChange::Remove(members) => drop(self.kept.remove(&members)),
+            for write in output.writes {
+                match write.change {
+                    StoredChange::Replace(group) => self.stored = group,
+                    StoredChange::Remove(members) => drop(self.stored.remove(&members)),
                 }
-                self.group.stored(order.number, Ok(()));
+                self.group.on_write_complete(write.sequence, Ok(()));
             }
         }
     }
 
-    fn pass(&mut self, seconds: u64) -> Vec<(Ticket, Answer)> {
-        let mut answers = Vec::new();
+    fn advance_seconds(&mut self, seconds: u64) -> Vec<(RequestTicket, ClassicResponse)> {
+        let mut responses = Vec::new();
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            self.group.at(self.now).pass();
-            answers.extend(self.answers());
+            self.group.set_time(self.now).tick();
+            responses.extend(self.drain_responses());
         }
-        answers
+        responses
     }
 
-    fn join(&mut self, n: u128, known: bool, details: ClassicMember) -> Vec<(Ticket, Answer)> {
+    fn join(
+        &mut self,
+        n: u128,
+        has_member_id: bool,
+        details: ClassicMember,
+    ) -> Vec<(RequestTicket, ClassicResponse)> {
         self.ticket += 1;
-        let call = JoinCall {
-            member: known.then(|| id(n)),
-            fresh: id(n),
-            takes_id_first: false,
-            takes_skip: true,
+        let request = ClassicJoinRequest {
+            member: has_member_id.then(|| id(n)),
+            new_member_id: id(n),
+            requires_known_member_id: false,
+            supports_skip_assignment: true,
             protocol_type: "consumer".into(),
             details,
         };
-        self.group.join(self.ticket, call);
-        self.answers()
+        self.group.join(self.ticket, request);
+        self.drain_responses()
     }
 
-    fn sync(&mut self, n: u128, generation: i32, assignments: &[(u128, &str)]) -> Vec<(Ticket, Answer)> {
+    fn sync(
+        &mut self,
+        n: u128,
+        generation: i32,
+        assignments: &[(u128, &str)],
+    ) -> Vec<(RequestTicket, ClassicResponse)> {
         self.ticket += 1;
-        let call = SyncCall {
+        let request = ClassicSyncRequest {
             member: id(n),
             instance: None,
             generation,
             protocol_type: None,
             protocol: None,
-            assignments: assignments.iter().map(|(n, work)| (id(*n), work.as_bytes().to_vec())).collect(),
+            assignments: assignments
+                .iter()
+                .map(|(n, assignment)| (id(*n), assignment.as_bytes().to_vec()))
+                .collect(),
         };
-        self.group.sync(self.ticket, call);
-        self.answers()
+        self.group.sync(self.ticket, request);
+        self.drain_responses()
     }
 
     /// Builds a stable group with members 1 to `count` in generation 1. Member n has the assignment "n".
-    fn settled(count: u128) -> Self {
-        let mut table = Self::new();
-        (1..=count).for_each(|n| assert_eq!(table.join(n, false, details("c", None, RANGE)), []));
-        assert_eq!(table.pass(6).len(), usize::try_from(count).unwrap());
-        let work: Vec<(u128, String)> = (1..=count).map(|n| (n, n.to_string())).collect();
-        let work: Vec<(u128, &str)> = work.iter().map(|(n, work)| (*n, work.as_str())).collect();
-        (2..=count).for_each(|n| assert_eq!(table.sync(n, 1, &[]), []));
-        assert_eq!(table.sync(1, 1, &work).len(), usize::try_from(count).unwrap());
-        assert_eq!(table.group.phase(), ClassicPhase::Stable);
-        table
+    fn stable(count: u128) -> Self {
+        let mut fixture = Self::new();
+        (1..=count).for_each(|n| assert_eq!(fixture.join(n, false, details("c", None, RANGE)), []));
+        assert_eq!(fixture.advance_seconds(6).len(), usize::try_from(count).unwrap());
+        let assignments: Vec<(u128, String)> = (1..=count).map(|n| (n, n.to_string())).collect();
+        let assignments: Vec<(u128, &str)> =
+            assignments.iter().map(|(n, assignments)| (*n, assignments.as_str())).collect();
+        (2..=count).for_each(|n| assert_eq!(fixture.sync(n, 1, &[]), []));
+        assert_eq!(fixture.sync(1, 1, &assignments).len(), usize::try_from(count).unwrap());
+        assert_eq!(fixture.group.phase(), ClassicPhase::Stable);
+        fixture
     }
 
-    fn beat(&mut self, n: u128, generation: i32) -> Result<(), ErrorCode> {
+    fn heartbeat(&mut self, n: u128, generation: i32) -> Result<(), ErrorCode> {
         self.group.heartbeat(id(n), None, generation).map_err(|error| error.code())
     }
 }
 
-fn refused(answers: &[(Ticket, Answer)]) -> Vec<(Ticket, ErrorCode)> {
-    let refusal = |(ticket, answer): &(Ticket, Answer)| match answer {
-        Answer::Refused(error) => Some((*ticket, error.code)),
+fn rejections(responses: &[(RequestTicket, ClassicResponse)]) -> Vec<(RequestTicket, ErrorCode)> {
+    let to_rejection = |(ticket, response): &(RequestTicket, ClassicResponse)| match response {
+        ClassicResponse::Rejected(error) => Some((*ticket, error.code)),
         _ => None,
     };
-    answers.iter().filter_map(refusal).collect()
+    responses.iter().filter_map(to_rejection).collect()
 }
 
-fn joined(answers: &[(Ticket, Answer)]) -> Vec<&Joined> {
-    let joined = |(_, answer): &'_ (Ticket, Answer)| matches!(answer, Answer::Joined(_));
-    let all = answers.iter().filter(|answer| joined(answer));
-    all.filter_map(|(_, answer)| if let Answer::Joined(joined) = answer { Some(joined) } else { None })
-        .collect()
+fn join_results(responses: &[(RequestTicket, ClassicResponse)]) -> Vec<&JoinResult> {
+    let is_joined =
+        |(_, response): &'_ (RequestTicket, ClassicResponse)| matches!(response, ClassicResponse::Joined(_));
+    let all = responses.iter().filter(|response| is_joined(response));
+    all.filter_map(
+        |(_, response)| if let ClassicResponse::Joined(joined) = response { Some(joined) } else { None },
+    )
+    .collect()
 }
 
 #[test]
-fn members_meet_and_the_leader_shares_out_the_work() {
-    let mut table = Table::new();
-    assert_eq!(table.join(1, false, details("a", None, &[("range", "ra"), ("sticky", "sa")])), []);
-    assert_eq!(table.pass(2), [], "the initial delay waits for more members");
-    assert_eq!(table.join(2, false, details("b", None, &[("sticky", "sb"), ("range", "rb")])), []);
-    assert_eq!(table.join(3, false, details("c", None, &[("sticky", "sc")])), []);
-    let answers = table.pass(4);
-    let met = joined(&answers);
-    assert_eq!(met.len(), 3);
-    assert!(met.iter().all(|one| (one.generation, one.leader) == (1, id(1)) && one.protocol == "sticky"));
-    let seen: Vec<&[u8]> = met[0].members.iter().map(|member| member.metadata.as_slice()).collect();
-    assert_eq!((seen, met[1].members.len()), (vec![&b"sa"[..], b"sb", b"sc"], 0));
-    assert_eq!(table.sync(2, 1, &[]), []);
-    assert_eq!(refused(&table.sync(3, 2, &[])), [(5, ErrorCode::IllegalGeneration)]);
-    let answers = table.sync(1, 1, &[(1, "x"), (2, "y"), (9, "nobody's")]);
-    let work = |ticket: Ticket, assignment: &str| {
+fn members_join_and_receive_leader_assignment() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.join(1, false, details("a", None, &[("range", "ra"), ("sticky", "sa")])), []);
+    assert_eq!(fixture.advance_seconds(2), [], "the initial delay waits for more members");
+    assert_eq!(fixture.join(2, false, details("b", None, &[("sticky", "sb"), ("range", "rb")])), []);
+    assert_eq!(fixture.join(3, false, details("c", None, &[("sticky", "sc")])), []);
+    let responses = fixture.advance_seconds(4);
+    let results = join_results(&responses);
+    assert_eq!(results.len(), 3);
+    assert!(
+        results
+            .iter()
+            .all(|result| (result.generation, result.leader) == (1, id(1)) && result.protocol == "sticky")
+    );
+    let seen: Vec<&[u8]> = results[0].members.iter().map(|member| member.metadata.as_slice()).collect();
+    assert_eq!((seen, results[1].members.len()), (vec![&b"sa"[..], b"sb", b"sc"], 0));
+    assert_eq!(fixture.sync(2, 1, &[]), []);
+    assert_eq!(rejections(&fixture.sync(3, 2, &[])), [(5, ErrorCode::IllegalGeneration)]);
+    let responses = fixture.sync(1, 1, &[(1, "x"), (2, "y"), (9, "nobody's")]);
+    let synced = |ticket: RequestTicket, assignment: &str| {
         let (protocol_type, protocol) = ("consumer".into(), "sticky".into());
-        (ticket, Answer::Synced { protocol_type, protocol, assignment: assignment.into() })
+        (ticket, ClassicResponse::Synced { protocol_type, protocol, assignment: assignment.into() })
     };
-    assert_eq!(answers, [work(6, "x"), work(4, "y")]);
-    assert_eq!(table.sync(3, 1, &[]), [work(7, "")]);
-    assert_eq!((table.kept.generation, table.kept.members.len()), (1, 3));
-    assert_eq!((table.beat(3, 1), table.beat(3, 0)), (Ok(()), Err(ErrorCode::IllegalGeneration)));
+    assert_eq!(responses, [synced(6, "x"), synced(4, "y")]);
+    assert_eq!(fixture.sync(3, 1, &[]), [synced(7, "")]);
+    assert_eq!((fixture.stored.generation, fixture.stored.members.len()), (1, 3));
+    assert_eq!(
+        (fixture.heartbeat(3, 1), fixture.heartbeat(3, 0)),
+        (Ok(()), Err(ErrorCode::IllegalGeneration))
+    );
 }
 
 #[test]
-fn a_client_gets_its_id_first_and_whoever_does_not_come_back_with_it_is_forgotten() {
-    let mut table = Table::new();
-    let mut call = JoinCall {
+fn pending_member_id_expires_unless_client_rejoins() {
+    let mut fixture = Fixture::new();
+    let mut request = ClassicJoinRequest {
         member: None,
-        fresh: id(1),
-        takes_id_first: true,
-        takes_skip: true,
+        new_member_id: id(1),
+        requires_known_member_id: true,
+        supports_skip_assignment: true,
         protocol_type: "consumer".into(),
         details: details("a", None, RANGE),
     };
-    table.group.join(1, call.clone());
-    assert_eq!(table.answers(), [(1, Answer::IdRequired(id(1)))]);
-    table.group.join(2, JoinCall { fresh: id(2), ..call.clone() });
-    assert_eq!(table.answers(), [(2, Answer::IdRequired(id(2)))]);
-    call.member = Some(id(1));
-    table.group.join(3, call.clone());
-    assert_eq!(joined(&table.pass(4)).len(), 1);
-    assert!(!table.group.is_idle());
-    table.pass(7);
-    table.group.join(4, JoinCall { member: Some(id(2)), ..call });
-    assert_eq!(refused(&table.answers()), [(4, ErrorCode::UnknownMember)]);
+    fixture.group.join(1, request.clone());
+    assert_eq!(fixture.drain_responses(), [(1, ClassicResponse::MemberIdRequired(id(1)))]);
+    fixture.group.join(2, ClassicJoinRequest { new_member_id: id(2), ..request.clone() });
+    assert_eq!(fixture.drain_responses(), [(2, ClassicResponse::MemberIdRequired(id(2)))]);
+    request.member = Some(id(1));
+    fixture.group.join(3, request.clone());
+    assert_eq!(join_results(&fixture.advance_seconds(4)).len(), 1);
+    assert!(!fixture.group.is_idle());
+    fixture.advance_seconds(7);
+    fixture.group.join(4, ClassicJoinRequest { member: Some(id(2)), ..request });
+    assert_eq!(rejections(&fixture.drain_responses()), [(4, ErrorCode::UnknownMember)]);
 }
 
 #[test]
-fn only_who_has_something_in_common_with_all_others_gets_in() {
-    let mut table = Table::settled(1);
+fn join_requires_protocol_supported_by_all_members() {
+    let mut fixture = Fixture::stable(1);
     let other = details("b", None, &[("sticky", "")]);
-    assert_eq!(refused(&table.join(2, false, other)), [(3, ErrorCode::OtherGroupProtocol)]);
-    assert_eq!(refused(&table.join(2, false, details("b", None, &[]))), [(4, ErrorCode::OtherGroupProtocol)]);
+    assert_eq!(rejections(&fixture.join(2, false, other)), [(3, ErrorCode::OtherGroupProtocol)]);
+    assert_eq!(
+        rejections(&fixture.join(2, false, details("b", None, &[]))),
+        [(4, ErrorCode::OtherGroupProtocol)]
+    );
     // The only member of a group can switch to any protocol.
-    assert_eq!(joined(&table.join(1, true, details("a", None, &[("sticky", "")]))).len(), 1);
+    assert_eq!(join_results(&fixture.join(1, true, details("a", None, &[("sticky", "")]))).len(), 1);
 }
 
 #[test]
-fn a_follower_that_missed_the_answer_disturbs_nobody_and_a_leader_calls_for_a_meeting() {
-    let mut table = Table::settled(2);
-    let again = table.join(2, true, details("c", None, RANGE));
-    assert_eq!(joined(&again).iter().map(|one| one.generation).collect::<Vec<_>>(), [1]);
-    assert_eq!(table.beat(1, 1), Ok(()));
-    assert_eq!(table.join(1, true, details("c", None, RANGE)), [], "the leader waits for the other member");
-    assert_eq!(table.beat(2, 1), Err(ErrorCode::RebalanceInProgress));
+fn leader_rejoin_triggers_rebalance_but_follower_retry_does_not() {
+    let mut fixture = Fixture::stable(2);
+    let retry = fixture.join(2, true, details("c", None, RANGE));
+    assert_eq!(join_results(&retry).iter().map(|result| result.generation).collect::<Vec<_>>(), [1]);
+    assert_eq!(fixture.heartbeat(1, 1), Ok(()));
+    assert_eq!(fixture.join(1, true, details("c", None, RANGE)), [], "the leader waits for the other member");
+    assert_eq!(fixture.heartbeat(2, 1), Err(ErrorCode::RebalanceInProgress));
     assert_eq!(
-        table.group.may_commit(Some((id(2), 1)), None),
+        fixture.group.validate_commit(Some((id(2), 1)), None),
         Ok(()),
         "commits are allowed during the join phase"
     );
-    let met = table.join(2, true, details("c", None, RANGE));
-    assert_eq!(joined(&met).iter().map(|one| one.generation).collect::<Vec<_>>(), [2, 2]);
-    let late = table.group.may_commit(Some((id(2), 1)), None).map_err(|error| error.code());
+    let results = fixture.join(2, true, details("c", None, RANGE));
+    assert_eq!(join_results(&results).iter().map(|result| result.generation).collect::<Vec<_>>(), [2, 2]);
+    let late = fixture.group.validate_commit(Some((id(2), 1)), None).map_err(|error| error.code());
     assert_eq!(late, Err(ErrorCode::IllegalGeneration));
 }
 
 #[test]
-fn whoever_is_silent_or_does_not_join_again_is_out() {
-    let mut table = Table::settled(3);
+fn member_is_removed_after_session_or_rebalance_timeout() {
+    let mut fixture = Fixture::stable(3);
     for _ in 0..2 {
-        table.pass(4);
-        assert_eq!((table.beat(1, 1), table.beat(2, 1)), (Ok(()), Ok(())));
+        fixture.advance_seconds(4);
+        assert_eq!((fixture.heartbeat(1, 1), fixture.heartbeat(2, 1)), (Ok(()), Ok(())));
     }
-    table.pass(4);
-    assert_eq!(table.beat(3, 1), Err(ErrorCode::UnknownMember));
-    assert_eq!((table.kept.members.len(), table.kept.settled), (2, false));
-    assert_eq!(table.join(1, true, details("c", None, RANGE)), []);
+    fixture.advance_seconds(4);
+    assert_eq!(fixture.heartbeat(3, 1), Err(ErrorCode::UnknownMember));
+    assert_eq!((fixture.stored.members.len(), fixture.stored.is_stable), (2, false));
+    assert_eq!(fixture.join(1, true, details("c", None, RANGE)), []);
     // Member 2 keeps sending heartbeats but never rejoins.
     for _ in 0..14 {
-        assert_eq!(table.beat(2, 1), Err(ErrorCode::RebalanceInProgress));
-        assert_eq!(table.pass(4), []);
+        assert_eq!(fixture.heartbeat(2, 1), Err(ErrorCode::RebalanceInProgress));
+        assert_eq!(fixture.advance_seconds(4), []);
     }
-    assert_eq!(table.beat(2, 1), Err(ErrorCode::RebalanceInProgress));
-    assert_eq!(joined(&table.pass(5)).len(), 1);
-    assert_eq!(table.kept.members.keys().copied().collect::<Vec<_>>(), [id(1)]);
+    assert_eq!(fixture.heartbeat(2, 1), Err(ErrorCode::RebalanceInProgress));
+    assert_eq!(join_results(&fixture.advance_seconds(5)).len(), 1);
+    assert_eq!(fixture.stored.members.keys().copied().collect::<Vec<_>>(), [id(1)]);
 }
 
 #[test]
-fn a_meeting_waits_a_moment_and_no_longer_for_who_hung_up_or_got_an_id() {
-    let mut table = Table::settled(3);
-    table.join(1, true, details("c", None, RANGE));
-    table.join(2, true, details("c", None, RANGE));
-    table.group.abandon(table.ticket);
+fn join_phase_waits_briefly_for_disconnected_and_pending_members() {
+    let mut fixture = Fixture::stable(3);
+    fixture.join(1, true, details("c", None, RANGE));
+    fixture.join(2, true, details("c", None, RANGE));
+    fixture.group.cancel_request(fixture.ticket);
     assert_eq!(
-        table.join(3, true, details("c", None, RANGE)),
+        fixture.join(3, true, details("c", None, RANGE)),
         [],
         "the disconnected member may still rejoin"
     );
-    assert_eq!(table.pass(1), []);
-    let met = table.pass(1);
-    assert_eq!(joined(&met).iter().map(|one| one.member).collect::<Vec<_>>(), [id(1), id(3)]);
-    let stranger = JoinCall {
+    assert_eq!(fixture.advance_seconds(1), []);
+    let results = fixture.advance_seconds(1);
+    assert_eq!(join_results(&results).iter().map(|result| result.member).collect::<Vec<_>>(), [id(1), id(3)]);
+    let newcomer = ClassicJoinRequest {
         member: None,
-        fresh: id(4),
-        takes_id_first: true,
-        takes_skip: true,
+        new_member_id: id(4),
+        requires_known_member_id: true,
+        supports_skip_assignment: true,
         protocol_type: "consumer".into(),
         details: details("d", None, RANGE),
     };
-    table.group.join(90, stranger.clone());
-    assert_eq!(table.answers(), [(90, Answer::IdRequired(id(4)))]);
-    table.join(1, true, details("c", None, &[("range", "more")]));
-    assert_eq!(table.join(3, true, details("c", None, RANGE)), [], "the pending member may still join");
-    assert_eq!(joined(&table.pass(2)).len(), 2);
-    table.group.join(91, JoinCall { member: Some(id(4)), ..stranger });
-    assert_eq!(table.answers(), [], "a late join with the pending ID is accepted");
+    fixture.group.join(90, newcomer.clone());
+    assert_eq!(fixture.drain_responses(), [(90, ClassicResponse::MemberIdRequired(id(4)))]);
+    fixture.join(1, true, details("c", None, &[("range", "more")]));
+    assert_eq!(fixture.join(3, true, details("c", None, RANGE)), [], "the pending member may still join");
+    assert_eq!(join_results(&fixture.advance_seconds(2)).len(), 2);
+    fixture.group.join(91, ClassicJoinRequest { member: Some(id(4)), ..newcomer });
+    assert_eq!(fixture.drain_responses(), [], "a late join with the pending ID is accepted");
 }
 
 #[test]
-fn a_leader_that_dies_with_the_work_leaves_nobody_waiting() {
-    let mut table = Table::settled(2);
-    table.join(3, false, details("c", None, RANGE));
-    table.join(1, true, details("c", None, RANGE));
-    assert_eq!(joined(&table.join(2, true, details("c", None, RANGE))).len(), 3);
-    assert_eq!((table.sync(2, 2, &[]), table.sync(3, 2, &[])), (vec![], vec![]));
-    let answers = table.pass(11);
+fn leader_crash_before_sync_fails_pending_syncs() {
+    let mut fixture = Fixture::stable(2);
+    fixture.join(3, false, details("c", None, RANGE));
+    fixture.join(1, true, details("c", None, RANGE));
+    assert_eq!(join_results(&fixture.join(2, true, details("c", None, RANGE))).len(), 3);
+    assert_eq!((fixture.sync(2, 2, &[]), fixture.sync(3, 2, &[])), (vec![], vec![]));
+    let responses = fixture.advance_seconds(11);
     assert_eq!(
-        refused(&answers).iter().map(|(_, code)| *code).collect::<Vec<_>>(),
+        rejections(&responses).iter().map(|(_, code)| *code).collect::<Vec<_>>(),
         [ErrorCode::RebalanceInProgress; 2]
     );
-    table.join(2, true, details("c", None, RANGE));
-    let answers = table.join(3, true, details("c", None, RANGE));
-    assert_eq!(joined(&answers).iter().map(|one| one.leader).collect::<Vec<_>>(), [id(2); 2]);
+    fixture.join(2, true, details("c", None, RANGE));
+    let responses = fixture.join(3, true, details("c", None, RANGE));
+    assert_eq!(join_results(&responses).iter().map(|result| result.leader).collect::<Vec<_>>(), [id(2); 2]);
 }
 
 #[test]
-fn a_static_member_comes_back_to_its_work_and_fences_the_earlier_one() {
-    let mut table = Table::new();
-    table.join(1, false, details("a", Some("i1"), RANGE));
-    table.join(2, false, details("b", Some("i2"), RANGE));
-    table.pass(6);
-    table.sync(2, 1, &[]);
-    table.sync(1, 1, &[(1, "x"), (2, "y")]);
-    let back = table.join(12, false, details("b", Some("i2"), RANGE));
+fn static_member_rejoin_keeps_assignment_and_fences_old_id() {
+    let mut fixture = Fixture::new();
+    fixture.join(1, false, details("a", Some("i1"), RANGE));
+    fixture.join(2, false, details("b", Some("i2"), RANGE));
+    fixture.advance_seconds(6);
+    fixture.sync(2, 1, &[]);
+    fixture.sync(1, 1, &[(1, "x"), (2, "y")]);
+    let rejoined = fixture.join(12, false, details("b", Some("i2"), RANGE));
     assert_eq!(
-        joined(&back).iter().map(|one| (one.generation, one.skip_assignment)).collect::<Vec<_>>(),
+        join_results(&rejoined)
+            .iter()
+            .map(|result| (result.generation, result.skip_assignment))
+            .collect::<Vec<_>>(),
         [(1, false)]
     );
     assert!(
-        matches!(&table.sync(12, 1, &[])[..], [(_, Answer::Synced { assignment, .. })] if assignment == b"y")
+        matches!(&fixture.sync(12, 1, &[])[..], [(_, ClassicResponse::Synced { assignment, .. })] if assignment == b"y")
     );
-    let fenced = table.group.heartbeat(id(2), Some("i2"), 1).map_err(|error| error.code());
-    assert_eq!((fenced, table.beat(1, 1)), (Err(ErrorCode::FencedInstanceId), Ok(())));
-    assert_eq!(table.kept.members.keys().copied().collect::<Vec<_>>(), [id(1), id(12)]);
-    let leader = table.join(11, false, details("a", Some("i1"), RANGE));
-    assert!(joined(&leader)[0].skip_assignment && joined(&leader)[0].members.len() == 2);
+    let fenced = fixture.group.heartbeat(id(2), Some("i2"), 1).map_err(|error| error.code());
+    assert_eq!((fenced, fixture.heartbeat(1, 1)), (Err(ErrorCode::FencedInstanceId), Ok(())));
+    assert_eq!(fixture.stored.members.keys().copied().collect::<Vec<_>>(), [id(1), id(12)]);
+    let leader = fixture.join(11, false, details("a", Some("i1"), RANGE));
+    assert!(join_results(&leader)[0].skip_assignment && join_results(&leader)[0].members.len() == 2);
     // The member may add protocols without a rebalance, as long as the same protocol is selected.
-    let more = table.join(22, false, details("b", Some("i2"), &[("sticky", ""), ("range", "r")]));
-    assert_eq!((joined(&more).len(), table.group.phase()), (1, ClassicPhase::Stable));
-    let alone = |name| [(name, "")];
-    table.group.leave(90, &[LeaveCall { member: Some(id(11)), instance: None }]);
-    table.answers();
-    assert_eq!(joined(&table.join(22, true, details("b", Some("i2"), &alone("sticky")))).len(), 1);
-    table.sync(22, 2, &[]);
-    assert_eq!(joined(&table.join(32, false, details("b", Some("i2"), &alone("range"))))[0].generation, 3);
+    let with_extra_protocol =
+        fixture.join(22, false, details("b", Some("i2"), &[("sticky", ""), ("range", "r")]));
+    assert_eq!((join_results(&with_extra_protocol).len(), fixture.group.phase()), (1, ClassicPhase::Stable));
+    let only = |name| [(name, "")];
+    fixture.group.leave(90, &[ClassicLeaveRequest { member: Some(id(11)), instance: None }]);
+    fixture.drain_responses();
+    assert_eq!(join_results(&fixture.join(22, true, details("b", Some("i2"), &only("sticky")))).len(), 1);
+    fixture.sync(22, 2, &[]);
+    assert_eq!(
+        join_results(&fixture.join(32, false, details("b", Some("i2"), &only("range"))))[0].generation,
+        3
+    );
 }
 
 #[test]
-fn members_leave_by_id_or_by_instance_and_the_last_one_leaves_an_empty_group() {
-    let mut table = Table::new();
-    table.join(1, false, details("a", Some("i1"), RANGE));
-    table.join(2, false, details("b", None, RANGE));
-    table.pass(6);
-    table.sync(2, 1, &[]);
-    table.sync(1, 1, &[]);
-    let by_id = |n| LeaveCall { member: Some(id(n)), instance: None };
-    let by_instance = LeaveCall { member: None, instance: Some("i1".into()) };
-    table.group.leave(90, &[by_id(7)]);
-    assert_eq!(table.beat(1, 1), Ok(()), "leaving with an unknown ID does not trigger a rebalance");
-    table.answers();
-    table.group.leave(91, &[by_instance.clone(), by_id(2), by_instance]);
-    let answers = table.answers();
-    let [(91, Answer::Left(results))] = &answers[..] else { panic!("{answers:?}") };
+fn members_leave_by_member_id_or_instance_id() {
+    let mut fixture = Fixture::new();
+    fixture.join(1, false, details("a", Some("i1"), RANGE));
+    fixture.join(2, false, details("b", None, RANGE));
+    fixture.advance_seconds(6);
+    fixture.sync(2, 1, &[]);
+    fixture.sync(1, 1, &[]);
+    let by_id = |n| ClassicLeaveRequest { member: Some(id(n)), instance: None };
+    let by_instance = ClassicLeaveRequest { member: None, instance: Some("i1".into()) };
+    fixture.group.leave(90, &[by_id(7)]);
+    assert_eq!(fixture.heartbeat(1, 1), Ok(()), "leaving with an unknown ID does not trigger a rebalance");
+    fixture.drain_responses();
+    fixture.group.leave(91, &[by_instance.clone(), by_id(2), by_instance]);
+    let responses = fixture.drain_responses();
+    let [(91, ClassicResponse::Left(results))] = &responses[..] else { panic!("{responses:?}") };
     assert!(results.iter().all(Result::is_ok), "{results:?}");
-    assert!(table.group.is_idle() && table.kept.members.is_empty());
-    assert_eq!(table.group.may_commit(None, None), Ok(()));
+    assert!(fixture.group.is_idle() && fixture.stored.members.is_empty());
+    assert_eq!(fixture.group.validate_commit(None, None), Ok(()));
 }
 
 #[test]
-fn the_next_coordinator_goes_on_as_if_nothing_had_been() {
-    let mut table = Table::settled(2);
-    table.group = LiveGroup::restored(&table.kept, table.now);
-    assert_eq!((table.beat(1, 1), table.beat(2, 1)), (Ok(()), Ok(())));
+fn new_coordinator_resumes_from_stored_state() {
+    let mut fixture = Fixture::stable(2);
+    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now);
+    assert_eq!((fixture.heartbeat(1, 1), fixture.heartbeat(2, 1)), (Ok(()), Ok(())));
     assert!(
-        matches!(&table.sync(2, 1, &[])[..], [(_, Answer::Synced { assignment, .. })] if assignment == b"2")
+        matches!(&fixture.sync(2, 1, &[])[..], [(_, ClassicResponse::Synced { assignment, .. })] if assignment == b"2")
     );
     // A member leaves, and the coordinator crashes before the group has rebalanced.
-    table.group.leave(90, &[LeaveCall { member: Some(id(2)), instance: None }]);
-    table.answers();
-    table.group = LiveGroup::restored(&table.kept, table.now);
-    assert_eq!(table.beat(1, 1), Err(ErrorCode::RebalanceInProgress));
-    assert_eq!(joined(&table.join(1, true, details("c", None, RANGE))).len(), 1);
+    fixture.group.leave(90, &[ClassicLeaveRequest { member: Some(id(2)), instance: None }]);
+    fixture.drain_responses();
+    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now);
+    assert_eq!(fixture.heartbeat(1, 1), Err(ErrorCode::RebalanceInProgress));
+    assert_eq!(join_results(&fixture.join(1, true, details("c", None, RANGE))).len(), 1);
 }
 
 #[test]
-fn what_cannot_be_stored_is_told_to_all_who_wait() {
-    let mut table = Table::settled(1);
-    assert_eq!(joined(&table.join(1, true, details("c", None, RANGE))).len(), 1);
-    let call = SyncCall {
+fn write_failure_is_returned_to_pending_syncs() {
+    let mut fixture = Fixture::stable(1);
+    assert_eq!(join_results(&fixture.join(1, true, details("c", None, RANGE))).len(), 1);
+    let request = ClassicSyncRequest {
         member: id(1),
         instance: None,
         generation: 2,
@@ -366,10 +400,10 @@ fn what_cannot_be_stored_is_told_to_all_who_wait() {
         protocol: None,
         assignments: vec![],
     };
-    table.group.sync(50, call);
-    let order = table.group.take_step().orders.remove(0);
+    fixture.group.sync(50, request);
+    let write = fixture.group.take_output().writes.remove(0);
     let error = wire::api_error::ApiError::new(ErrorCode::GroupLimit, "full");
-    table.group.stored(order.number, Err(error));
-    assert_eq!(refused(&table.answers()), [(50, ErrorCode::GroupLimit)]);
-    assert_eq!(table.group.phase(), ClassicPhase::PreparingRebalance);
+    fixture.group.on_write_complete(write.sequence, Err(error));
+    assert_eq!(rejections(&fixture.drain_responses()), [(50, ErrorCode::GroupLimit)]);
+    assert_eq!(fixture.group.phase(), ClassicPhase::PreparingRebalance);
 }

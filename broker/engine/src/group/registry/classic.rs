@@ -6,33 +6,33 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
-use super::{GroupEntry, Groups};
+use super::{ConsumerGroupRegistry, GroupEntry};
 use crate::group::classic::{ClassicGroup, member_topics};
 use crate::group::command::{Committer, GroupCommand, GroupReply};
 use crate::group::error::GroupError;
-use crate::group::one::{Group, limit};
+use crate::group::one::{Group, limit_error};
 use crate::group::{GROUP_BYTES_MAX, TopicCatalog};
 
 impl GroupEntry {
     /// Attaches classic-protocol state loaded from storage.
     #[must_use]
     pub fn with_classic(mut self, classic: Option<ClassicGroup>) -> Self {
-        self.weight.0 += classic.as_ref().map_or(0, ClassicGroup::bytes);
+        self.sizes.0 += classic.as_ref().map_or(0, ClassicGroup::bytes);
         self.classic = classic.map(Arc::new);
         self
     }
 
     /// Fails if the group has members.
     pub(super) fn check_empty(&self) -> Result<(), GroupError> {
-        match self.members() {
+        match self.member_count() {
             0 => Ok(()),
-            members => Err(GroupError::NotEmpty { members: count(members) }),
+            members => Err(GroupError::NotEmpty { members: saturating_u32(members) }),
         }
     }
 
     /// Fails if a classic member subscribes to the topic of one of these partitions, or if the members'
     /// subscriptions cannot be decoded.
-    pub(super) fn check_unread(
+    pub(super) fn check_not_subscribed(
         &self,
         partitions: &[TopicIdPartition],
         catalog: &dyn TopicCatalog,
@@ -40,88 +40,96 @@ impl GroupEntry {
         let Some(classic) = self.classic.as_ref().filter(|classic| !classic.members.is_empty()) else {
             return Ok(());
         };
-        let mut read: BTreeSet<TopicId> = BTreeSet::new();
+        let mut subscribed: BTreeSet<TopicId> = BTreeSet::new();
         for member in classic.members.values() {
             let topics = member_topics(member.metadata(&classic.protocol));
             let Some(topics) = topics.filter(|_| classic.protocol_type == "consumer") else {
                 return self.check_empty();
             };
-            read.extend(topics.iter().filter_map(|name| catalog.by_name(name)).map(|topic| topic.id));
+            subscribed.extend(topics.iter().filter_map(|name| catalog.by_name(name)).map(|topic| topic.id));
         }
-        match partitions.iter().find(|at| read.contains(&at.topic)) {
-            Some(at) => Err(GroupError::Owned { at: *at }),
+        match partitions.iter().find(|tp| subscribed.contains(&tp.topic)) {
+            Some(tp) => Err(GroupError::PartitionInUse { topic_partition: *tp }),
             None => Ok(()),
         }
     }
 }
 
-impl Groups {
+impl ConsumerGroupRegistry {
     /// Fails if the group has classic members and the command applies only to groups with broker-side
     /// assignment.
-    pub(super) fn check_own_protocol(&self, id: &GroupId, command: &GroupCommand) -> Result<(), GroupError> {
+    pub(super) fn check_no_classic_members(
+        &self,
+        id: &GroupId,
+        command: &GroupCommand,
+    ) -> Result<(), GroupError> {
         let classic = self.get(id).and_then(|entry| entry.classic.as_ref());
         let Some(classic) = classic.filter(|classic| !classic.members.is_empty()) else { return Ok(()) };
         match command {
             GroupCommand::Join(_) | GroupCommand::SetPaused { .. } => {
-                Err(GroupError::OtherProtocol { spoken: classic.protocol_type.clone() })
+                Err(GroupError::InconsistentProtocol { protocol_type: classic.protocol_type.clone() })
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn check_committer(&self, id: &GroupId, by: Committer) -> Result<(), GroupError> {
+    pub(super) fn check_committer(&self, id: &GroupId, committer: Committer) -> Result<(), GroupError> {
         let entry = self.get(id);
-        match by {
-            Committer::Nobody => match entry.map_or(0, |entry| entry.members()) {
+        match committer {
+            Committer::NonMember => match entry.map_or(0, |entry| entry.member_count()) {
                 0 => Ok(()),
-                members => Err(GroupError::MembersOnly { members: count(members) }),
+                members => Err(GroupError::MembersOnly { members: saturating_u32(members) }),
             },
             Committer::Member { member, epoch } => {
                 let entry = entry.ok_or_else(|| GroupError::UnknownGroup { group: id.clone() })?;
-                entry.group.fenced(member, epoch).map(drop)
+                entry.group.validate_member(member, epoch).map(drop)
             }
-            Committer::Classic { member, generation: given } => {
+            Committer::Classic { member, generation: requested } => {
                 let classic = entry.and_then(|entry| entry.classic.as_ref());
                 let classic = classic.filter(|classic| classic.members.contains_key(&member));
-                let known = classic.ok_or(GroupError::UnknownMember { member })?.generation;
+                let current = classic.ok_or(GroupError::UnknownMember { member })?.generation;
                 // A newer generation is accepted because the latest one may not be stored yet. The
                 // coordinator checks that it is current.
-                if given >= known { Ok(()) } else { Err(GroupError::IllegalGeneration { given, known }) }
+                if requested >= current {
+                    Ok(())
+                } else {
+                    Err(GroupError::IllegalGeneration { requested, current })
+                }
             }
         }
     }
 
     /// Replaces the group's classic-protocol state.
-    pub(super) fn keep_classic(
+    pub(super) fn store_classic(
         &mut self,
         id: &GroupId,
-        kept: &ClassicGroup,
+        new_state: &ClassicGroup,
         time_ms: i64,
     ) -> Result<GroupReply, GroupError> {
-        let known = self.get(id);
-        if known.is_some_and(|entry| !entry.group.members.is_empty()) {
-            return Err(GroupError::OtherProtocol { spoken: String::new() });
+        let existing = self.get(id);
+        if existing.is_some_and(|entry| !entry.group.members.is_empty()) {
+            return Err(GroupError::InconsistentProtocol { protocol_type: String::new() });
         }
-        let before = known.and_then(|entry| entry.classic.as_ref()).map_or(0, |classic| classic.bytes());
-        let after = kept.bytes();
+        let before = existing.and_then(|entry| entry.classic.as_ref()).map_or(0, |classic| classic.bytes());
+        let after = new_state.bytes();
         if after > before && after > GROUP_BYTES_MAX {
-            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
+            return Err(limit_error("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
-        self.check_total(after.saturating_sub(before))?;
-        let group = match known {
+        self.check_total_size(after.saturating_sub(before))?;
+        let group = match existing {
             Some(entry) => Group::clone(&entry.group),
-            None => self.room_for_one(time_ms)?,
+            None => self.try_new_group(time_ms)?,
         };
-        self.set_classic(id, group, kept.clone());
+        self.set_classic(id, group, new_state.clone());
         Ok(GroupReply::Done)
     }
 
     /// Removes members from the group's classic-protocol state.
     pub(super) fn remove_classic(&mut self, id: &GroupId, members: &[MemberId], time_ms: i64) -> GroupReply {
-        let known = self
+        let existing = self
             .get(id)
             .and_then(|entry| Some((Group::clone(&entry.group), entry.classic.as_deref()?.clone())));
-        if let Some((mut group, mut classic)) = known
+        if let Some((mut group, mut classic)) = existing
             && classic.remove(members)
         {
             if classic.members.is_empty() {
@@ -133,11 +141,11 @@ impl Groups {
     }
 
     fn set_classic(&mut self, id: &GroupId, group: Group, classic: ClassicGroup) {
-        self.change(id, |entry| entry.classic = Some(Arc::new(classic)));
+        self.update(id, |entry| entry.classic = Some(Arc::new(classic)));
         self.put(id, group);
     }
 }
 
-fn count(members: usize) -> u32 {
+fn saturating_u32(members: usize) -> u32 {
     u32::try_from(members).unwrap_or(u32::MAX)
 }

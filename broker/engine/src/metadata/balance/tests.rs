@@ -9,42 +9,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
-use super::{Ground, ended, leavers, next};
+use super::{PlannerInput, broker_removal_commands, finished_job_commands, plan_moves};
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, LeaderReport};
 use crate::metadata::error::MetaError;
-use crate::metadata::forecast::forecast;
+use crate::metadata::forecast::dry_run;
 use crate::metadata::image::{MetadataImage, Partition};
-use crate::metadata::job::{Order, Outcome, StartJob};
+use crate::metadata::job::{JobOutcome, JobSpec, StartJob};
 use crate::metadata::level;
-use crate::metadata::loads::{Loads, PartitionLoad};
-use crate::metadata::state::tests::{Cluster, create, registration};
+use crate::metadata::loads::{ClusterLoad, PartitionLoad};
+use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
 
 /// A plan that still produces commands after this many rounds is considered not to terminate.
-const ROUNDS_MAX: usize = 2_000;
+const MAX_ROUNDS: usize = 2_000;
 
-struct World {
-    cluster: Cluster,
-    loads: Loads,
-    gone: BTreeSet<BrokerId>,
+struct BalancerSim {
+    cluster: MetadataFixture,
+    loads: ClusterLoad,
+    failed_brokers: BTreeSet<BrokerId>,
     moves: usize,
 }
 
-impl World {
-    fn of(brokers: u32) -> Self {
-        let mut cluster = Cluster::of(brokers);
-        cluster.fine(Command::RaiseLevel { level: level::NEWEST });
-        Self { cluster, loads: Loads::default(), gone: BTreeSet::new(), moves: 0 }
+impl BalancerSim {
+    fn new(brokers: u32) -> Self {
+        let mut cluster = MetadataFixture::with_brokers(brokers);
+        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        Self { cluster, loads: ClusterLoad::default(), failed_brokers: BTreeSet::new(), moves: 0 }
     }
 
-    fn topic(&mut self, number: u128, partitions: u32, factor: u32) {
+    fn create_topic(&mut self, number: u128, partitions: u32, factor: u32) {
         let name = format!("t{number}");
-        self.cluster.fine(Command::CreateTopic(create(number, &name, partitions, factor)));
-        self.lead();
+        self.cluster.apply_ok(Command::CreateTopic(new_topic(number, &name, partitions, factor)));
+        self.elect_leaders();
     }
 
-    fn order(&mut self, spec: Order) -> Result<u64, MetaError> {
+    fn start_job(&mut self, spec: JobSpec) -> Result<u64, MetaError> {
         let id = Uuid::from_u128(u128::from(self.image().version) + 900);
-        match self.cluster.apply(Command::StartJob(StartJob { id, spec, by: String::new(), time_ms: 5 }))? {
+        match self.cluster.apply(Command::StartJob(StartJob {
+            id,
+            spec,
+            started_by: String::new(),
+            time_ms: 5,
+        }))? {
             CommandReply::JobStarted { number } => Ok(number),
             other => panic!("{other:?}"),
         }
@@ -54,49 +59,53 @@ impl World {
         self.cluster.state.image()
     }
 
-    fn outcome(&self, job: u64) -> Option<Outcome> {
+    fn job_outcome(&self, job: u64) -> Option<JobOutcome> {
         self.image().jobs[&job].end.as_ref().map(|end| end.outcome.clone())
     }
 
     /// Reports a leader on a live broker for each partition (the preferred replica if possible), and reports
     /// all live replicas as in sync.
-    fn lead(&mut self) {
+    fn elect_leaders(&mut self) {
         let image = self.image().clone();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
             let alive = |id: ReplicaId| {
                 let broker = partition.replica(id).map(|replica| replica.broker);
                 broker.is_some_and(|broker| image.broker(broker).is_some_and(|broker| !broker.fenced))
             };
-            let living = partition.replicas.iter().map(|replica| replica.id).filter(|id| alive(*id));
-            let isr: Vec<ReplicaId> = living.collect();
+            let live_replicas = partition.replicas.iter().map(|replica| replica.id).filter(|id| alive(*id));
+            let isr: Vec<ReplicaId> = live_replicas.collect();
             let Some(leader) = isr.iter().find(|id| **id == partition.preferred).or(isr.first()) else {
                 continue;
             };
             let (group, epoch) = (partition.group, wire::ids::LeaderEpoch(partition.leader_epoch.0 + 1));
-            self.cluster.fine(Command::ReportLeaders(vec![LeaderReport { group, replica: *leader, epoch }]));
+            self.cluster.apply_ok(Command::ReportLeaders(vec![LeaderReport {
+                group,
+                replica: *leader,
+                epoch,
+            }]));
             let report = crate::metadata::command::IsrReport { group, leader: *leader, epoch, isr };
-            self.cluster.fine(Command::ReportIsr(vec![report]));
+            self.cluster.apply_ok(Command::ReportIsr(vec![report]));
         }
     }
 
     /// Simulates the partition leaders: completes the moves in flight, and cancels those whose destination is
     /// dead.
-    fn settle_moves(&mut self) {
+    fn complete_moves(&mut self) {
         let image = self.image().clone();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
             let group = partition.group;
-            let lives = |broker| image.broker(broker).is_some_and(|broker| !broker.fenced);
+            let is_alive = |broker| image.broker(broker).is_some_and(|broker| !broker.fenced);
             match (partition.adding, partition.removing) {
-                (Some(adding), _) if lives(adding.broker) => {
-                    self.cluster.fine(Command::CompleteReplace { group, new: adding.id });
+                (Some(adding), _) if is_alive(adding.broker) => {
+                    self.cluster.apply_ok(Command::CompleteReplace { group, new: adding.id });
                     self.moves += 1;
                 }
                 (Some(adding), _) => {
                     let epoch = partition.leader_epoch;
-                    self.cluster.fine(Command::CancelArrival { group, new: adding.id, epoch });
+                    self.cluster.apply_ok(Command::CancelAddReplica { group, new: adding.id, epoch });
                 }
                 (None, Some(replica)) => {
-                    self.cluster.fine(Command::CompleteDrop { group, replica });
+                    self.cluster.apply_ok(Command::CompleteDrop { group, replica });
                 }
                 _ => {}
             }
@@ -104,112 +113,117 @@ impl World {
     }
 
     /// Runs the planner until it produces no more commands.
-    fn settle(&mut self) {
-        for _ in 0..ROUNDS_MAX {
+    fn run_until_stable(&mut self) {
+        for _ in 0..MAX_ROUNDS {
             let full = BTreeSet::new();
             let image = self.image().clone();
-            let mut commands = ended(&image, 7);
-            commands.extend(leavers(&image, 7));
-            commands.extend(next(&Ground {
+            let mut commands = finished_job_commands(&image, 7);
+            commands.extend(broker_removal_commands(&image, 7));
+            commands.extend(plan_moves(&PlannerInput {
                 image: &image,
                 loads: &self.loads,
-                full: &full,
-                gone: &self.gone,
-                evens: true,
-                bounded: true,
+                full_brokers: &full,
+                failed_brokers: &self.failed_brokers,
+                auto_rebalance: true,
+                limit_concurrency: true,
                 now_ms: 7,
             }));
-            let arriving = image.live_topics().flat_map(|topic| &topic.partitions).filter(|p| p.is_moving());
-            assert!(arriving.count() <= super::planner::MOVING_MAX);
+            let moving = image.live_topics().flat_map(|topic| &topic.partitions).filter(|p| p.is_moving());
+            assert!(moving.count() <= super::planner::MAX_CONCURRENT_MOVES);
             if commands.is_empty() {
                 return;
             }
             for command in commands {
-                self.cluster.fine(command);
+                self.cluster.apply_ok(command);
             }
-            self.settle_moves();
-            self.lead();
+            self.complete_moves();
+            self.elect_leaders();
         }
         panic!("the plan does not terminate");
     }
 
-    fn replicas(&self) -> BTreeMap<BrokerId, usize> {
-        self.count(|partition| partition.replicas.iter().map(|replica| replica.broker).collect())
+    fn replica_counts(&self) -> BTreeMap<BrokerId, usize> {
+        self.count_per_broker(|partition| partition.replicas.iter().map(|replica| replica.broker).collect())
     }
 
-    fn leaders(&self) -> BTreeMap<BrokerId, usize> {
-        self.count(|partition| super::weights::leads(partition).into_iter().collect())
+    fn leader_counts(&self) -> BTreeMap<BrokerId, usize> {
+        self.count_per_broker(|partition| {
+            super::weights::preferred_leader_broker(partition).into_iter().collect()
+        })
     }
 
-    fn count(&self, of: impl Fn(&Partition) -> Vec<BrokerId>) -> BTreeMap<BrokerId, usize> {
+    fn count_per_broker(
+        &self,
+        brokers_of: impl Fn(&Partition) -> Vec<BrokerId>,
+    ) -> BTreeMap<BrokerId, usize> {
         let mut counts: BTreeMap<BrokerId, usize> = self.image().brokers.keys().map(|id| (*id, 0)).collect();
         for partition in self.image().live_topics().flat_map(|topic| &topic.partitions) {
-            of(partition).into_iter().for_each(|broker| *counts.entry(broker).or_default() += 1);
+            brokers_of(partition).into_iter().for_each(|broker| *counts.entry(broker).or_default() += 1);
         }
         counts
     }
 
     /// Asserts that every partition has `factor` replicas on distinct brokers and no move in flight.
-    fn assert_whole(&self, factor: usize) {
+    fn assert_fully_replicated(&self, factor: usize) {
         for partition in self.image().live_topics().flat_map(|topic| &topic.partitions) {
             assert!(!partition.is_moving(), "{partition:?}");
-            assert_eq!((partition.replicas.len(), super::brokers_of(partition).len()), (factor, factor));
+            assert_eq!((partition.replicas.len(), super::replica_brokers(partition).len()), (factor, factor));
         }
     }
 
-    fn join(&mut self, id: u32, rack: &str) {
+    fn add_broker(&mut self, id: u32, rack: &str) {
         let broker = BrokerRegistration { rack: rack.to_owned(), ..registration(id, u128::from(id)) };
-        self.cluster.fine(Command::RegisterBroker { broker, time_ms: 6 });
+        self.cluster.apply_ok(Command::RegisterBroker { broker, time_ms: 6 });
     }
 
-    fn die(&mut self, id: u32) {
+    fn kill_broker(&mut self, id: u32) {
         let (broker, incarnation) = (BrokerId(id), Uuid::from_u128(u128::from(id)));
-        self.cluster.fine(Command::FenceBroker { broker, incarnation, time_ms: 6 });
-        self.gone.insert(broker);
-        self.lead();
+        self.cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 6 });
+        self.failed_brokers.insert(broker);
+        self.elect_leaders();
     }
 }
 
-fn gap(counts: &BTreeMap<BrokerId, usize>) -> usize {
+fn imbalance(counts: &BTreeMap<BrokerId, usize>) -> usize {
     counts.values().max().unwrap() - counts.values().min().unwrap()
 }
 
 #[test]
-fn a_new_broker_takes_its_share_and_no_more_than_that_moves() {
-    let mut world = World::of(3);
-    world.topic(1, 12, 3);
-    world.topic(2, 6, 1);
-    world.settle();
-    assert_eq!(world.moves, 0, "a balanced cluster needs no moves");
-    world.join(4, "");
-    world.settle();
-    assert!(gap(&world.replicas()) <= 2, "{:?}", world.replicas());
-    assert!(gap(&world.leaders()) <= 2, "{:?}", world.leaders());
-    assert!(world.moves <= 11, "{} moves for a share of 10 or 11", world.moves);
-    let job = world.order(Order::Rebalance).unwrap();
-    world.settle();
-    assert_eq!((gap(&world.replicas()), world.outcome(job)), (1, Some(Outcome::Done)));
-    assert!(gap(&world.leaders()) <= 1, "{:?}", world.leaders());
+fn new_broker_receives_its_share_with_minimal_moves() {
+    let mut sim = BalancerSim::new(3);
+    sim.create_topic(1, 12, 3);
+    sim.create_topic(2, 6, 1);
+    sim.run_until_stable();
+    assert_eq!(sim.moves, 0, "a balanced cluster needs no moves");
+    sim.add_broker(4, "");
+    sim.run_until_stable();
+    assert!(imbalance(&sim.replica_counts()) <= 2, "{:?}", sim.replica_counts());
+    assert!(imbalance(&sim.leader_counts()) <= 2, "{:?}", sim.leader_counts());
+    assert!(sim.moves <= 11, "{} moves for a share of 10 or 11", sim.moves);
+    let job = sim.start_job(JobSpec::Rebalance).unwrap();
+    sim.run_until_stable();
+    assert_eq!((imbalance(&sim.replica_counts()), sim.job_outcome(job)), (1, Some(JobOutcome::Done)));
+    assert!(imbalance(&sim.leader_counts()) <= 1, "{:?}", sim.leader_counts());
 }
 
 #[test]
-fn a_larger_disk_bears_more_and_large_partitions_count_as_such() {
-    let mut world = World::of(3);
-    world.loads.disks = (1..=3).map(|id| (BrokerId(id), if id == 3 { 2_000 } else { 1_000 })).collect();
-    world.topic(1, 40, 1);
-    world.settle();
-    let carried = world.replicas();
+fn balancing_is_weighted_by_disk_size_and_partition_size() {
+    let mut sim = BalancerSim::new(3);
+    sim.loads.disk_sizes = (1..=3).map(|id| (BrokerId(id), if id == 3 { 2_000 } else { 1_000 })).collect();
+    sim.create_topic(1, 40, 1);
+    sim.run_until_stable();
+    let counts = sim.replica_counts();
     assert!(
-        (18..=22).contains(&carried[&BrokerId(3)]),
-        "broker 3 has half of the total disk capacity: {carried:?}"
+        (18..=22).contains(&counts[&BrokerId(3)]),
+        "broker 3 has half of the total disk capacity: {counts:?}"
     );
 
-    let mut world = World::of(2);
-    world.topic(1, 10, 1);
-    let heavy = |partition: &&std::sync::Arc<Partition>| partition.replicas[0].broker == BrokerId(1);
+    let mut sim = BalancerSim::new(2);
+    sim.create_topic(1, 10, 1);
+    let is_on_broker_1 = |partition: &&std::sync::Arc<Partition>| partition.replicas[0].broker == BrokerId(1);
     let groups: Vec<RaftGroupId> =
-        world.image().topic("t1").unwrap().partitions.iter().filter(heavy).map(|p| p.group).collect();
-    world.loads.partitions = (1..=10)
+        sim.image().topic("t1").unwrap().partitions.iter().filter(is_on_broker_1).map(|p| p.group).collect();
+    sim.loads.partitions = (1..=10)
         .map(|id| {
             (
                 RaftGroupId(id),
@@ -220,107 +234,126 @@ fn a_larger_disk_bears_more_and_large_partitions_count_as_such() {
             )
         })
         .collect();
-    world.settle();
-    let here = world
+    sim.run_until_stable();
+    let large_on_broker_1 = sim
         .image()
         .topic("t1")
         .unwrap()
         .partitions
         .iter()
-        .filter(heavy)
+        .filter(is_on_broker_1)
         .filter(|p| groups.contains(&p.group));
     assert!(
-        (2..=3).contains(&here.count()),
+        (2..=3).contains(&large_on_broker_1.count()),
         "the five large partitions should be split between the two brokers"
     );
 }
 
 #[test]
-fn a_broker_gets_no_more_than_it_has_room_for() {
-    let mut world = World::of(3);
-    world.topic(1, 12, 1);
-    world.loads.partitions =
+fn broker_without_free_space_receives_no_replicas() {
+    let mut sim = BalancerSim::new(3);
+    sim.create_topic(1, 12, 1);
+    sim.loads.partitions =
         (1..=12).map(|id| (RaftGroupId(id), PartitionLoad { bytes: 10 << 20, rate: 0 })).collect();
-    let before = world.replicas()[&BrokerId(2)];
-    world.loads.room = BTreeMap::from([(BrokerId(2), 5 << 20), (BrokerId(3), 10 << 30)]);
-    world.order(Order::Drain { broker: BrokerId(1) }).unwrap();
-    world.settle();
-    assert_eq!((world.replicas()[&BrokerId(1)], world.replicas()[&BrokerId(2)]), (0, before));
+    let before = sim.replica_counts()[&BrokerId(2)];
+    sim.loads.free_bytes = BTreeMap::from([(BrokerId(2), 5 << 20), (BrokerId(3), 10 << 30)]);
+    sim.start_job(JobSpec::Drain { broker: BrokerId(1) }).unwrap();
+    sim.run_until_stable();
+    assert_eq!((sim.replica_counts()[&BrokerId(1)], sim.replica_counts()[&BrokerId(2)]), (0, before));
 }
 
 #[test]
 fn balancer_and_reassignments_respect_the_replica_limit() {
-    let mut world = World::of(3);
-    world.topic(1, 12, 1);
-    world.cluster.fine(crate::metadata::replica_limit::tests::register_with_limit(2, 5));
-    world.order(Order::Drain { broker: BrokerId(1) }).unwrap();
-    world.settle();
-    assert_eq!(world.replicas().into_values().collect::<Vec<_>>(), [0, 5, 7]);
-    let mut partitions = world.image().live_topics().flat_map(|topic| &topic.partitions);
+    let mut sim = BalancerSim::new(3);
+    sim.create_topic(1, 12, 1);
+    sim.cluster.apply_ok(crate::metadata::replica_limit::tests::register_with_limit(2, 5));
+    sim.start_job(JobSpec::Drain { broker: BrokerId(1) }).unwrap();
+    sim.run_until_stable();
+    assert_eq!(sim.replica_counts().into_values().collect::<Vec<_>>(), [0, 5, 7]);
+    let mut partitions = sim.image().live_topics().flat_map(|topic| &topic.partitions);
     let group = partitions.find(|partition| partition.replica_on(BrokerId(3)).is_some()).unwrap().group;
     drop(partitions);
-    let rejected = world.order(Order::Move { group, to: vec![BrokerId(2)] });
+    let rejected = sim.start_job(JobSpec::Reassign { group, to: vec![BrokerId(2)] });
     assert!(matches!(rejected, Err(MetaError::ReplicaLimit { hosted: 5, limit: 5, .. })), "{rejected:?}");
 }
 
 #[test]
-fn small_replicas_of_a_lost_disk_go_past_large_ones_that_wait_for_room() {
-    let (mut world, broker) = (World::of(3), BrokerId(2));
-    world.topic(1, 20, 3);
-    world.die(2);
-    world.gone.clear();
+fn small_rebuilds_overtake_large_ones_waiting_for_disk_space() {
+    let (mut sim, broker) = (BalancerSim::new(3), BrokerId(2));
+    sim.create_topic(1, 20, 3);
+    sim.kill_broker(2);
+    sim.failed_brokers.clear();
     let fresh = BrokerRegistration { metadata_replica: ReplicaId(2222), ..registration(2, 222) };
-    world.cluster.fine(Command::RegisterBroker { broker: fresh, time_ms: 7 });
-    let image = world.image().clone();
+    sim.cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 7 });
+    let image = sim.image().clone();
     let replace = |partition: &std::sync::Arc<Partition>| Command::ReplaceReplica {
         group: partition.group,
         old: partition.replica_on(broker).unwrap().id,
         to: broker,
     };
     let (large, small) = image.topic("t1").unwrap().partitions.split_at(16);
-    large.iter().for_each(|partition| drop(world.cluster.fine(replace(partition))));
-    let sizes = large.iter().map(|one| (one.group, 100)).chain(small.iter().map(|one| (one.group, 10)));
-    world.loads.partitions = sizes.map(|(group, bytes)| (group, PartitionLoad { bytes, rate: 0 })).collect();
-    world.loads.room = BTreeMap::from([(broker, 30)]);
-    let (image, full) = (world.image(), BTreeSet::new());
-    let (loads, gone) = (&world.loads, &world.gone);
-    let ground = Ground { image, loads, full: &full, gone, evens: true, bounded: true, now_ms: 7 };
-    assert_eq!(next(&ground), small[..3].iter().map(replace).collect::<Vec<_>>());
+    large.iter().for_each(|partition| drop(sim.cluster.apply_ok(replace(partition))));
+    let sizes = large
+        .iter()
+        .map(|partition| (partition.group, 100))
+        .chain(small.iter().map(|partition| (partition.group, 10)));
+    sim.loads.partitions = sizes.map(|(group, bytes)| (group, PartitionLoad { bytes, rate: 0 })).collect();
+    sim.loads.free_bytes = BTreeMap::from([(broker, 30)]);
+    let (image, full) = (sim.image(), BTreeSet::new());
+    let (loads, failed_brokers) = (&sim.loads, &sim.failed_brokers);
+    let input = PlannerInput {
+        image,
+        loads,
+        full_brokers: &full,
+        failed_brokers,
+        auto_rebalance: true,
+        limit_concurrency: true,
+        now_ms: 7,
+    };
+    assert_eq!(plan_moves(&input), small[..3].iter().map(replace).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_drained_broker_is_empty_and_stays_so_until_it_is_taken_back() {
-    let mut world = World::of(4);
-    world.topic(1, 12, 3);
-    let job = world.order(Order::Drain { broker: BrokerId(2) }).unwrap();
+fn drained_broker_stays_empty_until_draining_is_cleared() {
+    let mut sim = BalancerSim::new(4);
+    sim.create_topic(1, 12, 3);
+    let job = sim.start_job(JobSpec::Drain { broker: BrokerId(2) }).unwrap();
     assert_eq!(
-        world.order(Order::Drain { broker: BrokerId(2) }),
+        sim.start_job(JobSpec::Drain { broker: BrokerId(2) }),
         Ok(job),
         "a repeated request returns the same job"
     );
-    world.settle();
-    world.assert_whole(3);
-    assert_eq!((world.replicas()[&BrokerId(2)], world.outcome(job)), (0, Some(Outcome::Done)));
-    world.cluster.fine(Command::SetDraining { broker: BrokerId(2), draining: false, time_ms: 8 });
-    world.settle();
-    assert!(gap(&world.replicas()) <= 1, "{:?}", world.replicas());
+    sim.run_until_stable();
+    sim.assert_fully_replicated(3);
+    assert_eq!((sim.replica_counts()[&BrokerId(2)], sim.job_outcome(job)), (0, Some(JobOutcome::Done)));
+    sim.cluster.apply_ok(Command::SetDraining { broker: BrokerId(2), draining: false, time_ms: 8 });
+    sim.run_until_stable();
+    assert!(imbalance(&sim.replica_counts()) <= 1, "{:?}", sim.replica_counts());
 }
 
 #[test]
-fn partitions_that_others_lead_leave_a_broker_first() {
-    let mut world = World::of(4);
-    world.topic(1, 200, 3);
+fn drain_moves_follower_replicas_first() {
+    let mut sim = BalancerSim::new(4);
+    sim.create_topic(1, 200, 3);
     let broker = BrokerId(1);
-    world.order(Order::Drain { broker }).unwrap();
-    let image = world.image().clone();
+    sim.start_job(JobSpec::Drain { broker }).unwrap();
+    let image = sim.image().clone();
     let full = BTreeSet::new();
-    let (loads, gone) = (&world.loads, &world.gone);
-    let ground = Ground { image: &image, loads, full: &full, gone, evens: true, bounded: true, now_ms: 7 };
-    let leads = |group| image.group(group).unwrap().1.leader_broker() == Some(broker);
-    let moved: Vec<bool> = next(&ground)
+    let (loads, failed_brokers) = (&sim.loads, &sim.failed_brokers);
+    let input = PlannerInput {
+        image: &image,
+        loads,
+        full_brokers: &full,
+        failed_brokers,
+        auto_rebalance: true,
+        limit_concurrency: true,
+        now_ms: 7,
+    };
+    let is_leader = |group| image.group(group).unwrap().1.leader_broker() == Some(broker);
+    let moved: Vec<bool> = plan_moves(&input)
         .iter()
         .filter_map(|command| match command {
-            Command::ReplaceReplica { group, .. } => Some(leads(*group)),
+            Command::ReplaceReplica { group, .. } => Some(is_leader(*group)),
             _ => None,
         })
         .collect();
@@ -328,203 +361,217 @@ fn partitions_that_others_lead_leave_a_broker_first() {
 }
 
 #[test]
-fn removed_brokers_leave_and_their_directories_never_come_back() {
-    let mut world = World::of(5);
-    world.topic(1, 10, 3);
-    world.topic(2, 3, 1);
-    world.cluster.fine(Command::DeleteTopic { id: TopicId(Uuid::from_u128(2)), time_ms: 5 });
-    let jobs = [4, 5].map(|id| world.order(Order::Remove { broker: BrokerId(id) }).unwrap());
-    world.settle();
-    world.assert_whole(3);
-    assert_eq!(world.image().brokers.len(), 3);
-    assert!(jobs.iter().all(|job| world.outcome(*job) == Some(Outcome::Done)));
-    let back = Command::RegisterBroker { broker: registration(4, 4), time_ms: 9 };
-    assert_eq!(world.cluster.refused(back), MetaError::Removed { broker: BrokerId(4) });
-    world.cluster.fine(Command::RegisterBroker { broker: registration(4, 44), time_ms: 9 });
-    world.settle();
+fn removed_broker_cannot_rejoin_with_its_old_data_directory() {
+    let mut sim = BalancerSim::new(5);
+    sim.create_topic(1, 10, 3);
+    sim.create_topic(2, 3, 1);
+    sim.cluster.apply_ok(Command::DeleteTopic { id: TopicId(Uuid::from_u128(2)), time_ms: 5 });
+    let jobs = [4, 5].map(|id| sim.start_job(JobSpec::Remove { broker: BrokerId(id) }).unwrap());
+    sim.run_until_stable();
+    sim.assert_fully_replicated(3);
+    assert_eq!(sim.image().brokers.len(), 3);
+    assert!(jobs.iter().all(|job| sim.job_outcome(*job) == Some(JobOutcome::Done)));
+    let reregister = Command::RegisterBroker { broker: registration(4, 4), time_ms: 9 };
+    assert_eq!(sim.cluster.apply_err(reregister), MetaError::Removed { broker: BrokerId(4) });
+    sim.cluster.apply_ok(Command::RegisterBroker { broker: registration(4, 44), time_ms: 9 });
+    sim.run_until_stable();
     assert!(
-        gap(&world.replicas()) <= 1,
+        imbalance(&sim.replica_counts()) <= 1,
         "a new broker with the same id receives its share: {:?}",
-        world.replicas()
+        sim.replica_counts()
     );
 }
 
 #[test]
-fn replicas_of_a_broker_that_is_gone_are_built_on_others_even_if_one_of_those_dies_too() {
-    let mut world = World::of(5);
-    world.topic(1, 20, 3);
-    world.die(1);
-    let image = world.image().clone();
-    let (full, loads) = (BTreeSet::new(), Loads::default());
-    let ground = Ground {
+fn failed_broker_replicas_are_rebuilt_even_if_a_destination_fails() {
+    let mut sim = BalancerSim::new(5);
+    sim.create_topic(1, 20, 3);
+    sim.kill_broker(1);
+    let image = sim.image().clone();
+    let (full, loads) = (BTreeSet::new(), ClusterLoad::default());
+    let input = PlannerInput {
         image: &image,
         loads: &loads,
-        full: &full,
-        gone: &world.gone,
-        evens: true,
-        bounded: true,
+        full_brokers: &full,
+        failed_brokers: &sim.failed_brokers,
+        auto_rebalance: true,
+        limit_concurrency: true,
         now_ms: 7,
     };
-    let first = next(&ground);
+    let first = plan_moves(&input);
     assert!(!first.is_empty());
-    first.into_iter().for_each(|command| drop(world.cluster.fine(command)));
-    world.die(2);
-    world.settle();
-    world.assert_whole(3);
-    assert_eq!((world.replicas()[&BrokerId(1)], world.replicas()[&BrokerId(2)]), (0, 0));
+    first.into_iter().for_each(|command| drop(sim.cluster.apply_ok(command)));
+    sim.kill_broker(2);
+    sim.run_until_stable();
+    sim.assert_fully_replicated(3);
+    assert_eq!((sim.replica_counts()[&BrokerId(1)], sim.replica_counts()[&BrokerId(2)]), (0, 0));
 }
 
 #[test]
-fn topics_get_more_and_fewer_replicas_and_partitions_go_where_they_are_sent() {
-    let mut world = World::of(5);
-    world.topic(1, 6, 3);
+fn replication_factor_changes_and_reassignments_complete() {
+    let mut sim = BalancerSim::new(5);
+    sim.create_topic(1, 6, 3);
     let topic = TopicId(Uuid::from_u128(1));
     for factor in [5, 1, 3] {
-        let job = world.order(Order::Replicas { topic, factor }).unwrap();
-        world.settle();
-        world.assert_whole(usize::try_from(factor).unwrap());
-        assert_eq!(world.outcome(job), Some(Outcome::Done));
+        let job = sim.start_job(JobSpec::SetReplication { topic, factor }).unwrap();
+        sim.run_until_stable();
+        sim.assert_fully_replicated(usize::try_from(factor).unwrap());
+        assert_eq!(sim.job_outcome(job), Some(JobOutcome::Done));
     }
-    let group = world.image().topic("t1").unwrap().partitions[3].group;
+    let group = sim.image().topic("t1").unwrap().partitions[3].group;
     let to: Vec<BrokerId> = [5, 1, 2].map(BrokerId).into();
-    let job = world.order(Order::Move { group, to: to.clone() }).unwrap();
-    world.settle();
-    let partition = world.image().group(group).unwrap().1.clone();
+    let job = sim.start_job(JobSpec::Reassign { group, to: to.clone() }).unwrap();
+    sim.run_until_stable();
+    let partition = sim.image().group(group).unwrap().1.clone();
     assert_eq!(
-        (super::brokers_of(&partition), world.outcome(job)),
-        (to.into_iter().collect(), Some(Outcome::Done))
+        (super::replica_brokers(&partition), sim.job_outcome(job)),
+        (to.into_iter().collect(), Some(JobOutcome::Done))
     );
     assert_eq!(
-        super::weights::leads(&partition),
+        super::weights::preferred_leader_broker(&partition),
         Some(BrokerId(5)),
         "the first broker is the preferred leader"
     );
     assert!(matches!(
-        world.order(Order::Move { group, to: vec![BrokerId(1)] }),
+        sim.start_job(JobSpec::Reassign { group, to: vec![BrokerId(1)] }),
         Err(MetaError::ReplaceConflict { .. })
     ));
     assert!(matches!(
-        world.order(Order::Replicas { topic, factor: 7 }),
+        sim.start_job(JobSpec::SetReplication { topic, factor: 7 }),
         Err(MetaError::NotEnoughBrokers { .. })
     ));
 }
 
 #[test]
-fn a_new_rack_gets_a_replica_of_each_partition() {
-    let mut world = World::of(0);
-    [(1, "a"), (2, "a"), (3, "b")].into_iter().for_each(|(id, rack)| world.join(id, rack));
-    world.topic(1, 9, 3);
-    [(4, "c"), (5, "c")].into_iter().for_each(|(id, rack)| world.join(id, rack));
-    world.settle();
-    for partition in &world.image().topic("t1").unwrap().partitions {
+fn new_rack_receives_a_replica_of_each_partition() {
+    let mut sim = BalancerSim::new(0);
+    [(1, "a"), (2, "a"), (3, "b")].into_iter().for_each(|(id, rack)| sim.add_broker(id, rack));
+    sim.create_topic(1, 9, 3);
+    [(4, "c"), (5, "c")].into_iter().for_each(|(id, rack)| sim.add_broker(id, rack));
+    sim.run_until_stable();
+    for partition in &sim.image().topic("t1").unwrap().partitions {
         let racks: BTreeSet<_> = partition
             .replicas
             .iter()
-            .map(|replica| world.image().broker(replica.broker).unwrap().rack.clone())
+            .map(|replica| sim.image().broker(replica.broker).unwrap().rack.clone())
             .collect();
         assert_eq!(racks.len(), 3, "{partition:?}");
     }
 }
 
 #[test]
-fn a_rack_without_room_makes_nothing_move() {
-    let mut world = World::of(0);
-    [(1, "a"), (2, "a"), (3, "b"), (4, "b")].into_iter().for_each(|(id, rack)| world.join(id, rack));
-    world.topic(1, 8, 3);
-    world.settle();
-    let before = world.moves;
-    world.loads.partitions =
+fn rack_without_free_space_causes_no_moves() {
+    let mut sim = BalancerSim::new(0);
+    [(1, "a"), (2, "a"), (3, "b"), (4, "b")].into_iter().for_each(|(id, rack)| sim.add_broker(id, rack));
+    sim.create_topic(1, 8, 3);
+    sim.run_until_stable();
+    let before = sim.moves;
+    sim.loads.partitions =
         (1..=8).map(|id| (RaftGroupId(id), PartitionLoad { bytes: 10 << 20, rate: 0 })).collect();
-    world.loads.room = BTreeMap::from([(BrokerId(5), 5 << 20)]);
-    world.join(5, "c");
-    world.settle();
-    assert_eq!((world.moves, world.replicas()[&BrokerId(5)]), (before, 0));
+    sim.loads.free_bytes = BTreeMap::from([(BrokerId(5), 5 << 20)]);
+    sim.add_broker(5, "c");
+    sim.run_until_stable();
+    assert_eq!((sim.moves, sim.replica_counts()[&BrokerId(5)]), (before, 0));
 }
 
 #[test]
-fn nothing_moves_below_the_level_that_knows_of_it_and_nothing_that_can_wait_while_a_replica_lags() {
-    let mut cluster = Cluster::of(4);
-    let (full, gone, loads) = (BTreeSet::new(), BTreeSet::from([BrokerId(1)]), Loads::default());
-    let plan = |image: &MetadataImage, gone: &BTreeSet<BrokerId>| {
-        next(&Ground { image, loads: &loads, full: &full, gone, evens: true, bounded: true, now_ms: 7 })
+fn moves_require_the_feature_level_and_drain_waits_for_a_full_isr() {
+    let mut cluster = MetadataFixture::with_brokers(4);
+    let (full, failed_brokers, loads) =
+        (BTreeSet::new(), BTreeSet::from([BrokerId(1)]), ClusterLoad::default());
+    let plan = |image: &MetadataImage, failed_brokers: &BTreeSet<BrokerId>| {
+        plan_moves(&PlannerInput {
+            image,
+            loads: &loads,
+            full_brokers: &full,
+            failed_brokers,
+            auto_rebalance: true,
+            limit_concurrency: true,
+            now_ms: 7,
+        })
     };
-    cluster.fine(Command::CreateTopic(create(1, "t", 6, 3)));
-    assert_eq!(plan(cluster.state.image(), &gone), []);
+    cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 6, 3)));
+    assert_eq!(plan(cluster.state.image(), &failed_brokers), []);
 
-    let mut world = World::of(3);
-    world.topic(1, 1, 3);
-    world.join(4, "");
-    let partition = world.image().topic("t1").unwrap().partitions[0].clone();
+    let mut sim = BalancerSim::new(3);
+    sim.create_topic(1, 1, 3);
+    sim.add_broker(4, "");
+    let partition = sim.image().topic("t1").unwrap().partitions[0].clone();
     let (leader, epoch) = (partition.leader.unwrap(), partition.leader_epoch);
     let report =
         crate::metadata::command::IsrReport { group: partition.group, leader, epoch, isr: vec![leader] };
-    world.cluster.fine(Command::ReportIsr(vec![report]));
-    world.order(Order::Drain { broker: partition.replicas[0].broker }).unwrap();
-    assert_eq!(plan(world.image(), &BTreeSet::new()), []);
+    sim.cluster.apply_ok(Command::ReportIsr(vec![report]));
+    sim.start_job(JobSpec::Drain { broker: partition.replicas[0].broker }).unwrap();
+    assert_eq!(plan(sim.image(), &BTreeSet::new()), []);
 }
 
 #[test]
-fn a_forecast_lets_arrive_what_is_on_its_way() {
-    let mut world = World::of(4);
-    world.topic(1, 4, 3);
-    let image = world.image().clone();
+fn dry_run_completes_moves_in_flight() {
+    let mut sim = BalancerSim::new(4);
+    sim.create_topic(1, 4, 3);
+    let image = sim.image().clone();
     for partition in &image.topic("t1").unwrap().partitions {
         if let Some(old) = partition.replicas.iter().find(|_| partition.replica_on(BrokerId(4)).is_none()) {
             let (group, to) = (partition.group, BrokerId(4));
-            world.cluster.fine(Command::ReplaceReplica { group, old: old.id, to });
+            sim.cluster.apply_ok(Command::ReplaceReplica { group, old: old.id, to });
         }
     }
-    assert!(world.image().live_topics().flat_map(|topic| &topic.partitions).any(|one| one.is_moving()));
+    assert!(
+        sim.image().live_topics().flat_map(|topic| &topic.partitions).any(|partition| partition.is_moving())
+    );
     let none = BTreeSet::new();
-    for order in [Order::Remove { broker: BrokerId(4) }, Order::Drain { broker: BrokerId(1) }] {
-        let found = forecast(world.image(), &world.loads, &none, &none, Some(&order)).unwrap();
-        assert!(found.ends, "{order:?}: {:?}", found.steps);
+    for order in [JobSpec::Remove { broker: BrokerId(4) }, JobSpec::Drain { broker: BrokerId(1) }] {
+        let result = dry_run(sim.image(), &sim.loads, &none, &none, Some(&order)).unwrap();
+        assert!(result.completes, "{order:?}: {:?}", result.moves);
     }
 }
 
 #[test]
-fn what_was_to_go_to_a_broker_that_is_emptied_is_called_off() {
-    let mut world = World::of(4);
-    world.topic(1, 1, 3);
-    let partition = world.image().topic("t1").unwrap().partitions[0].clone();
-    let away = (1..=4).map(BrokerId).find(|broker| partition.replica_on(*broker).is_none()).unwrap();
-    let to = vec![away, partition.replicas[0].broker, partition.replicas[1].broker];
-    let moved = world.order(Order::Move { group: partition.group, to }).unwrap();
-    let drained = world.order(Order::Drain { broker: away }).unwrap();
-    assert_eq!(world.outcome(moved), Some(Outcome::Cancelled));
-    world.settle();
-    assert_eq!(world.outcome(drained), Some(Outcome::Done));
+fn drain_cancels_reassignments_to_the_drained_broker() {
+    let mut sim = BalancerSim::new(4);
+    sim.create_topic(1, 1, 3);
+    let partition = sim.image().topic("t1").unwrap().partitions[0].clone();
+    let target = (1..=4).map(BrokerId).find(|broker| partition.replica_on(*broker).is_none()).unwrap();
+    let to = vec![target, partition.replicas[0].broker, partition.replicas[1].broker];
+    let moved = sim.start_job(JobSpec::Reassign { group: partition.group, to }).unwrap();
+    let drained = sim.start_job(JobSpec::Drain { broker: target }).unwrap();
+    assert_eq!(sim.job_outcome(moved), Some(JobOutcome::Cancelled));
+    sim.run_until_stable();
+    assert_eq!(sim.job_outcome(drained), Some(JobOutcome::Done));
 }
 
 #[test]
-fn deleted_topics_come_back_without_a_broker_that_was_removed_meanwhile() {
-    let mut world = World::of(3);
+fn undeleted_topic_excludes_replicas_on_removed_brokers() {
+    let mut sim = BalancerSim::new(3);
     let id = |number: u128| TopicId(Uuid::from_u128(number));
     // The first topic has two replicas, one of them on the broker that is removed. The second has a single
     // replica that was moving to that broker.
-    world.topic(1, 1, 2);
-    let [stays, leaves] = world.image().topic("t1").unwrap().partitions[0].replicas[..] else { panic!() };
-    let elsewhere = |number: &u128| {
-        world.topic(*number, 1, 1);
-        world.image().topic(&format!("t{number}")).unwrap().partitions[0].replicas[0].broker != leaves.broker
+    sim.create_topic(1, 1, 2);
+    let [kept, removed] = sim.image().topic("t1").unwrap().partitions[0].replicas[..] else { panic!() };
+    let is_on_other_broker = |number: &u128| {
+        sim.create_topic(*number, 1, 1);
+        sim.image().topic(&format!("t{number}")).unwrap().partitions[0].replicas[0].broker != removed.broker
     };
-    let number = (2..9).find(elsewhere).unwrap();
-    let lonely = world.image().topic(&format!("t{number}")).unwrap().partitions[0].clone();
-    let (group, old) = (lonely.group, lonely.replicas[0].id);
-    world.cluster.fine(Command::ReplaceReplica { group, old, to: leaves.broker });
+    let number = (2..9).find(is_on_other_broker).unwrap();
+    let single_replica = sim.image().topic(&format!("t{number}")).unwrap().partitions[0].clone();
+    let (group, old) = (single_replica.group, single_replica.replicas[0].id);
+    sim.cluster.apply_ok(Command::ReplaceReplica { group, old, to: removed.broker });
     for number in 1..=number {
-        world.cluster.fine(Command::DeleteTopic { id: id(number), time_ms: 7 });
+        sim.cluster.apply_ok(Command::DeleteTopic { id: id(number), time_ms: 7 });
     }
-    world.order(Order::Remove { broker: leaves.broker }).unwrap();
-    world.settle();
-    assert!(!world.image().brokers.contains_key(&leaves.broker));
+    sim.start_job(JobSpec::Remove { broker: removed.broker }).unwrap();
+    sim.run_until_stable();
+    assert!(!sim.image().brokers.contains_key(&removed.broker));
 
-    world.cluster.fine(Command::UndeleteTopic { id: id(1), time_ms: 8 });
-    let back = world.image().topic("t1").unwrap().partitions[0].clone();
-    assert_eq!(back.replicas, [stays]);
-    assert!(world.image().barred(back.group).has(leaves.id), "one of two voters could not elect a leader");
-    world.cluster.fine(Command::UndeleteTopic { id: id(number), time_ms: 8 });
-    let back = world.image().topic(&format!("t{number}")).unwrap().partitions[0].clone();
-    assert!(!back.is_moving());
-    assert_eq!(back.replicas, lonely.replicas);
+    sim.cluster.apply_ok(Command::UndeleteTopic { id: id(1), time_ms: 8 });
+    let restored = sim.image().topic("t1").unwrap().partitions[0].clone();
+    assert_eq!(restored.replicas, [kept]);
+    assert!(
+        sim.image().fenced_replicas(restored.group).contains(removed.id),
+        "one of two voters could not elect a leader"
+    );
+    sim.cluster.apply_ok(Command::UndeleteTopic { id: id(number), time_ms: 8 });
+    let restored = sim.image().topic(&format!("t{number}")).unwrap().partitions[0].clone();
+    assert!(!restored.is_moving());
+    assert_eq!(restored.replicas, single_replica.replicas);
 }

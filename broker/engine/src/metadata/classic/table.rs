@@ -8,16 +8,18 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use wire::ids::GroupId;
 
-use crate::group::classic::{Answer, LiveGroup, Order, StoredChange, Ticket};
-use crate::group::{GROUPS_BYTES_MAX, GROUPS_MAX, GroupError};
+use crate::group::classic::{
+    ClassicGroupMachine, ClassicResponse, ClassicWrite, RequestTicket, StoredChange,
+};
+use crate::group::{GROUPS_MAX, GroupError, TOTAL_GROUP_BYTES_MAX};
 use crate::metadata::image::MetadataImage;
 
 /// A group change that is waiting to be persisted.
 #[derive(Debug, Clone)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedGroupWrite {
     pub(crate) group: GroupId,
     /// Sequence numbers of the group's write requests that this change satisfies.
-    pub(crate) numbers: Vec<u64>,
+    pub(crate) sequences: Vec<u64>,
     pub(crate) change: StoredChange,
 }
 
@@ -25,111 +27,116 @@ pub(crate) struct Queued {
 /// changes.
 #[derive(Debug, Default)]
 pub(crate) struct ClassicGroups {
-    pub(crate) table: Mutex<Table>,
-    pub(crate) ordered: Notify,
+    pub(crate) table: Mutex<ClassicGroupTable>,
+    pub(crate) write_queued: Notify,
 }
 
 /// The classic protocol groups that this broker coordinates during one Raft term.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct ClassicGroupTable {
     /// The Raft term in which this broker leads the metadata group, or 0 if it is not the leader.
     pub(crate) term: u64,
     pub(crate) now: Duration,
-    pub(crate) groups: BTreeMap<GroupId, LiveGroup>,
-    pub(crate) calls: BTreeMap<Ticket, oneshot::Sender<Answer>>,
+    pub(crate) groups: BTreeMap<GroupId, ClassicGroupMachine>,
+    pub(crate) pending_requests: BTreeMap<RequestTicket, oneshot::Sender<ClassicResponse>>,
     /// Changes waiting to be persisted. Consecutive snapshots of a group are merged, so the length is bounded
     /// by the number of groups and departed members.
-    pub(crate) orders: VecDeque<Queued>,
+    pub(crate) writes: VecDeque<QueuedGroupWrite>,
     /// Total size of all groups at the last tick, in bytes.
     bytes: usize,
     /// Never reset, because a request from an earlier term may still be finishing.
-    last_ticket: Ticket,
+    last_ticket: RequestTicket,
 }
 
-impl Table {
+impl ClassicGroupTable {
     /// Discards all groups. Their pending requests fail, which makes the clients look up the coordinator
     /// again.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self { last_ticket: self.last_ticket, ..Self::default() };
     }
 
     /// Starts a new term and restores the groups that earlier coordinators persisted.
-    pub(crate) fn begin(&mut self, term: u64, now: Duration, image: &MetadataImage) {
-        self.end();
-        let classic = image.consumer_groups.all().iter().filter(|(_, entry)| entry.classic_members() > 0);
+    pub(crate) fn start_term(&mut self, term: u64, now: Duration, image: &MetadataImage) {
+        self.clear();
+        let classic =
+            image.consumer_groups.all().iter().filter(|(_, entry)| entry.classic_member_count() > 0);
         let live = classic.filter_map(|(id, entry)| {
-            Some((id.clone(), LiveGroup::restored(entry.classic.as_deref()?, now)))
+            Some((id.clone(), ClassicGroupMachine::from_stored(entry.classic.as_deref()?, now)))
         });
         (self.term, self.now, self.groups) = (term, now, live.collect());
     }
 
     /// Registers a pending request, and returns its ticket and the receiver for its response.
-    pub(crate) fn wait(&mut self) -> (Ticket, oneshot::Receiver<Answer>) {
+    pub(crate) fn register_request(&mut self) -> (RequestTicket, oneshot::Receiver<ClassicResponse>) {
         self.last_ticket += 1;
-        let (sender, answer) = oneshot::channel();
-        self.calls.insert(self.last_ticket, sender);
-        (self.last_ticket, answer)
+        let (sender, response) = oneshot::channel();
+        self.pending_requests.insert(self.last_ticket, sender);
+        (self.last_ticket, response)
     }
 
-    pub(crate) fn group(&mut self, id: &GroupId, image: &MetadataImage) -> &mut LiveGroup {
+    pub(crate) fn get_or_restore(&mut self, id: &GroupId, image: &MetadataImage) -> &mut ClassicGroupMachine {
         let now = self.now;
         let restored = || {
             let stored = image.consumer_groups.get(id).and_then(|entry| entry.classic.clone());
-            LiveGroup::restored(&stored.unwrap_or_default(), now)
+            ClassicGroupMachine::from_stored(&stored.unwrap_or_default(), now)
         };
-        self.groups.entry(id.clone()).or_insert_with(restored).at(now)
+        self.groups.entry(id.clone()).or_insert_with(restored).set_time(now)
     }
 
     /// Sends the group's ready responses and queues its writes. Removes the group if it is idle.
-    pub(crate) fn settle(&mut self, id: &GroupId) {
+    pub(crate) fn process_output(&mut self, id: &GroupId) {
         let Some(group) = self.groups.get_mut(id) else { return };
-        let step = group.take_step();
+        let step = group.take_output();
         if group.is_idle() {
             self.groups.remove(id);
         }
-        for (ticket, answer) in step.answers {
-            if let Some(call) = self.calls.remove(&ticket) {
+        for (ticket, response) in step.responses {
+            if let Some(sender) = self.pending_requests.remove(&ticket) {
                 // The send fails only if the caller no longer waits for the response.
-                let _ = call.send(answer);
+                let _ = sender.send(response);
             }
         }
-        step.orders.into_iter().for_each(|order| self.queue(id, order));
+        step.writes.into_iter().for_each(|write| self.enqueue_write(id, write));
     }
 
     /// Queues a write. A group snapshot replaces the group's last queued write if that is also a snapshot.
-    fn queue(&mut self, id: &GroupId, order: Order) {
-        let last = self.orders.iter_mut().rev().find(|queued| queued.group == *id);
-        match (last, &order.change) {
-            (Some(last), StoredChange::Keep(_)) if matches!(last.change, StoredChange::Keep(_)) => {
-                last.numbers.push(order.number);
-                last.change = order.change;
+    fn enqueue_write(&mut self, id: &GroupId, write: ClassicWrite) {
+        let last = self.writes.iter_mut().rev().find(|queued| queued.group == *id);
+        match (last, &write.change) {
+            (Some(last), StoredChange::Replace(_)) if matches!(last.change, StoredChange::Replace(_)) => {
+                last.sequences.push(write.sequence);
+                last.change = write.change;
             }
             _ => {
-                let Order { number, change } = order;
-                self.orders.push_back(Queued { group: id.clone(), numbers: vec![number], change });
+                let ClassicWrite { sequence: number, change } = write;
+                self.writes.push_back(QueuedGroupWrite {
+                    group: id.clone(),
+                    sequences: vec![number],
+                    change,
+                });
             }
         }
     }
 
-    pub(crate) fn pass(&mut self) {
+    pub(crate) fn tick(&mut self) {
         let ids: Vec<GroupId> = self.groups.keys().cloned().collect();
         for id in ids {
             if let Some(group) = self.groups.get_mut(&id) {
-                group.at(self.now).pass();
+                group.set_time(self.now).tick();
             }
-            self.settle(&id);
+            self.process_output(&id);
         }
-        self.bytes = self.groups.values().map(LiveGroup::bytes).sum();
+        self.bytes = self.groups.values().map(ClassicGroupMachine::bytes).sum();
     }
 
     /// Checks the group count and size limits before a member joins. Unpersisted groups are subject to the
     /// same limits as persisted ones.
-    pub(crate) fn check_room(&self, id: &GroupId) -> Result<(), GroupError> {
+    pub(crate) fn check_limits(&self, id: &GroupId) -> Result<(), GroupError> {
         if !self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX {
             return Err(GroupError::limit("consumer groups per cluster", GROUPS_MAX));
         }
-        if self.bytes > GROUPS_BYTES_MAX {
-            return Err(GroupError::limit("total bytes of consumer group state", GROUPS_BYTES_MAX));
+        if self.bytes > TOTAL_GROUP_BYTES_MAX {
+            return Err(GroupError::limit("total bytes of consumer group state", TOTAL_GROUP_BYTES_MAX));
         }
         Ok(())
     }
@@ -144,16 +151,19 @@ mod tests {
     use crate::group::classic::ClassicGroup;
 
     #[test]
-    fn a_later_picture_of_a_group_takes_the_place_of_one_that_waits() {
-        let mut table = Table::default();
+    fn newer_group_snapshot_replaces_the_queued_one() {
+        let mut table = ClassicGroupTable::default();
         let keep = |number| {
             let group =
                 ClassicGroup { generation: i32::try_from(number).unwrap(), ..ClassicGroup::default() };
-            Order { number, change: StoredChange::Keep(group) }
+            ClassicWrite { sequence: number, change: StoredChange::Replace(group) }
         };
-        let remove = |number| Order { number, change: StoredChange::Remove(vec![MemberId(Uuid::nil())]) };
+        let remove = |number| ClassicWrite {
+            sequence: number,
+            change: StoredChange::Remove(vec![MemberId(Uuid::nil())]),
+        };
         let (one, two) = (GroupId("one".into()), GroupId("two".into()));
-        for (group, order) in [
+        for (group, write) in [
             (&one, keep(1)),
             (&two, keep(1)),
             (&one, keep(2)),
@@ -161,12 +171,12 @@ mod tests {
             (&one, keep(4)),
             (&two, remove(2)),
         ] {
-            table.queue(group, order);
+            table.enqueue_write(group, write);
         }
-        let queued = table.orders.iter().map(|queued| (queued.group.0.as_str(), queued.numbers.clone()));
+        let queued = table.writes.iter().map(|queued| (queued.group.0.as_str(), queued.sequences.clone()));
         let expected =
             [("one", vec![1, 2]), ("two", vec![1]), ("one", vec![3]), ("one", vec![4]), ("two", vec![2])];
         assert_eq!(queued.collect::<Vec<_>>(), expected);
-        assert!(matches!(&table.orders[0].change, StoredChange::Keep(group) if group.generation == 2));
+        assert!(matches!(&table.writes[0].change, StoredChange::Replace(group) if group.generation == 2));
     }
 }

@@ -13,17 +13,19 @@ use wire::ids::GroupId;
 
 use super::Metadata;
 use crate::group::GroupError;
-use crate::group::classic::{Answer, ClassicGroup, ClassicPhase, LiveGroup, Ticket};
-use crate::metadata::classic::{ClassicCall, ClassicIdentity, enter};
-use crate::metadata::core::Core;
+use crate::group::classic::{
+    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, RequestTicket,
+};
+use crate::metadata::classic::{ClassicMemberKey, ClassicRequest, lock_table};
+use crate::metadata::core::MetadataCore;
 use crate::metadata::error::MetaError;
 use crate::metadata::heartbeats::no_coordinator;
 use crate::metadata::image::MetadataImage;
 
 /// Maximum time to wait for a new coordinator to finish loading.
-const BEGUN_WITHIN: Duration = Duration::from_secs(5);
+const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two checks of whether the coordinator has finished loading.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Metadata {
     /// Passes a request to a classic protocol group and waits for the response, which may depend on the other
@@ -34,36 +36,36 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the request, but does not undo the effects that it has already had.
-    pub async fn call_classic(
+    pub async fn handle_classic_request(
         &self,
         group: GroupId,
-        call: ClassicCall,
+        request: ClassicRequest,
         deadline: Instant,
-    ) -> Result<Answer, ApiError> {
-        let (ticket, answer) = {
-            let mut table = enter(&self.core)?;
+    ) -> Result<ClassicResponse, ApiError> {
+        let (ticket, response) = {
+            let mut table = lock_table(&self.core)?;
             // Read the image only after locking the table, because a group that was removed from the table is
             // restored from this image.
             let image = self.core.image();
-            if matches!(call, ClassicCall::Join(_)) {
-                check_kind(&image, &group)?;
-                table.check_room(&group)?;
+            if matches!(request, ClassicRequest::Join(_)) {
+                check_group_protocol(&image, &group)?;
+                table.check_limits(&group)?;
             }
-            let (ticket, answer) = table.wait();
-            let live = table.group(&group, &image);
-            match call {
-                ClassicCall::Join(call) => live.join(ticket, call),
-                ClassicCall::Sync(call) => live.sync(ticket, call),
-                ClassicCall::Leave(calls) => live.leave(ticket, &calls),
+            let (ticket, response) = table.register_request();
+            let live = table.get_or_restore(&group, &image);
+            match request {
+                ClassicRequest::Join(request) => live.join(ticket, request),
+                ClassicRequest::Sync(request) => live.sync(ticket, request),
+                ClassicRequest::Leave(requests) => live.leave(ticket, &requests),
             }
-            table.settle(&group);
-            (ticket, answer)
+            table.process_output(&group);
+            (ticket, response)
         };
-        self.core.classic.ordered.notify_one();
-        let _waiting = Waiting { core: self.core.clone(), id: group, ticket };
-        match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(Answer::Refused(error))) => Err(error),
-            Ok(Ok(answer)) => Ok(answer),
+        self.core.classic.write_queued.notify_one();
+        let _guard = PendingRequestGuard { core: self.core.clone(), id: group, ticket };
+        match tokio::time::timeout_at(deadline, response).await {
+            Ok(Ok(ClassicResponse::Rejected(error))) => Err(error),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => Err(no_coordinator()),
             Err(_) => {
                 Err(ApiError::new(ErrorCode::Timeout, "timed out waiting for the other members of the group"))
@@ -76,12 +78,12 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn coordinator_begun(&self) {
-        let until = Instant::now() + BEGUN_WITHIN;
-        while enter(&self.core).is_err_and(|error| error.code == ErrorCode::CoordinatorLoading)
-            && Instant::now() < until
+    pub async fn wait_for_coordinator_load(&self) {
+        let deadline = Instant::now() + COORDINATOR_LOAD_TIMEOUT;
+        while lock_table(&self.core).is_err_and(|error| error.code == ErrorCode::CoordinatorLoading)
+            && Instant::now() < deadline
         {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -90,11 +92,11 @@ impl Metadata {
     /// # Errors
     /// A group error that tells the member how to proceed (for example, to rejoin), `NotCoordinator` or
     /// `CoordinatorLoading`.
-    pub fn hear_classic(&self, group: &GroupId, member: &ClassicIdentity) -> Result<(), ApiError> {
-        let mut table = enter(&self.core)?;
+    pub fn classic_heartbeat(&self, group: &GroupId, member: &ClassicMemberKey) -> Result<(), ApiError> {
+        let mut table = lock_table(&self.core)?;
         let now = table.now;
         let unknown = || GroupError::UnknownMember { member: member.member };
-        let live = table.groups.get_mut(group).ok_or_else(unknown)?.at(now);
+        let live = table.groups.get_mut(group).ok_or_else(unknown)?.set_time(now);
         Ok(live.heartbeat(member.member, member.instance.as_deref(), member.generation)?)
     }
 
@@ -103,15 +105,19 @@ impl Metadata {
     ///
     /// # Errors
     /// The reason why the commit is not allowed, `NotCoordinator` or `CoordinatorLoading`.
-    pub fn may_commit(&self, group: &GroupId, member: Option<&ClassicIdentity>) -> Result<(), ApiError> {
-        let mut table = enter(&self.core)?;
+    pub fn check_classic_commit(
+        &self,
+        group: &GroupId,
+        member: Option<&ClassicMemberKey>,
+    ) -> Result<(), ApiError> {
+        let mut table = lock_table(&self.core)?;
         let now = table.now;
-        let by = member.map(|member| (member.member, member.generation));
+        let committer = member.map(|member| (member.member, member.generation));
         match table.groups.get_mut(group) {
-            Some(live) => {
-                Ok(live.at(now).may_commit(by, member.and_then(|member| member.instance.as_deref()))?)
-            }
-            None => match by {
+            Some(live) => Ok(live
+                .set_time(now)
+                .validate_commit(committer, member.and_then(|member| member.instance.as_deref()))?),
+            None => match committer {
                 Some((member, _)) => Err(GroupError::UnknownMember { member }.into()),
                 None => Ok(()),
             },
@@ -126,9 +132,9 @@ impl Metadata {
         &self,
         groups: &[GroupId],
     ) -> Result<BTreeMap<GroupId, (ClassicPhase, ClassicGroup)>, ApiError> {
-        let table = enter(&self.core)?;
+        let table = lock_table(&self.core)?;
         let found = groups.iter().filter_map(|id| Some((id.clone(), table.groups.get(id)?)));
-        Ok(found.map(|(id, group)| (id, (group.phase(), group.picture()))).collect())
+        Ok(found.map(|(id, group)| (id, (group.phase(), group.to_stored()))).collect())
     }
 
     /// Returns the phase and protocol type of every active classic protocol group.
@@ -136,8 +142,8 @@ impl Metadata {
     /// # Errors
     /// `NotCoordinator` or `CoordinatorLoading`.
     pub fn classic_phases(&self) -> Result<BTreeMap<GroupId, (ClassicPhase, String)>, ApiError> {
-        let table = enter(&self.core)?;
-        let phase = |(id, group): (&GroupId, &LiveGroup)| {
+        let table = lock_table(&self.core)?;
+        let phase = |(id, group): (&GroupId, &ClassicGroupMachine)| {
             (id.clone(), (group.phase(), group.protocol_type().to_owned()))
         };
         Ok(table.groups.iter().map(phase).collect())
@@ -145,28 +151,33 @@ impl Metadata {
 }
 
 /// Fails if the group is a queue or has members that use a different protocol.
-fn check_kind(image: &MetadataImage, id: &GroupId) -> Result<(), MetaError> {
+fn check_group_protocol(image: &MetadataImage, id: &GroupId) -> Result<(), MetaError> {
     if let Some(queue) = image.queues.get(id) {
         return Err(MetaError::GroupExists { name: id.clone(), kind: queue.settings.mode.name().to_owned() });
     }
-    let others = image.consumer_groups.get(id).is_some_and(|entry| !entry.group.members.is_empty());
-    if others { Err(MetaError::Group(GroupError::OtherProtocol { spoken: String::new() })) } else { Ok(()) }
+    let has_other_members =
+        image.consumer_groups.get(id).is_some_and(|entry| !entry.group.members.is_empty());
+    if has_other_members {
+        Err(MetaError::Group(GroupError::InconsistentProtocol { protocol_type: String::new() }))
+    } else {
+        Ok(())
+    }
 }
 
 /// Withdraws a pending request when dropped, unless it has already been completed.
-struct Waiting {
-    core: Arc<Core>,
+struct PendingRequestGuard {
+    core: Arc<MetadataCore>,
     id: GroupId,
-    ticket: Ticket,
+    ticket: RequestTicket,
 }
 
-impl Drop for Waiting {
+impl Drop for PendingRequestGuard {
     fn drop(&mut self) {
         let mut table = locked(&self.core.classic.table);
-        if table.calls.remove(&self.ticket).is_some()
+        if table.pending_requests.remove(&self.ticket).is_some()
             && let Some(group) = table.groups.get_mut(&self.id)
         {
-            group.abandon(self.ticket);
+            group.cancel_request(self.ticket);
         }
     }
 }

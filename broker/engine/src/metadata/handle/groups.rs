@@ -12,26 +12,26 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberId};
 
-use super::{Metadata, stopping};
-use crate::group::{GroupCommand, GroupReply, Refused};
+use super::{Metadata, shutdown_error};
+use crate::group::{GroupCommand, GroupReply, RejectedOffset};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::coordinator;
-use crate::metadata::core::SERVICE;
-use crate::metadata::group_changes::GroupChanges;
+use crate::metadata::core::METADATA_SERVICE;
+use crate::metadata::group_changes::GroupWatcher;
 use crate::metadata::heartbeats::no_coordinator;
 use crate::metadata::leases;
-use crate::metadata::message::{Answer, Request};
-use crate::metadata::pending::{Heartbeat, MemberLease, no_quorum};
-use crate::raft::Verdict;
+use crate::metadata::message::{MetaRequest, MetaResponse};
+use crate::metadata::pending::{MemberLease, PendingHeartbeat, no_quorum};
+use crate::raft::PeerLiveness;
 
 /// Estimated size of one offset in a pending commit, excluding its metadata string.
 const OFFSET_BYTES: usize = 64;
 /// Timeout for one read index request to the metadata leader.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for other brokers to apply a change.
-const SHOWN_WITHIN: Duration = Duration::from_secs(1);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Backoff before retrying a read index request.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Metadata {
     /// Forwards a member's heartbeat to the coordinator and returns the member's lease.
@@ -41,7 +41,7 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn touch(
+    pub async fn send_heartbeat(
         &self,
         group: GroupId,
         member: MemberId,
@@ -49,17 +49,17 @@ impl Metadata {
     ) -> Result<MemberLease, ApiError> {
         // Fast path: if this broker is the coordinator, bypass the queue.
         let key = [(group, member)];
-        if let Some(heard) = leases::hear(&self.core, &key)
-            && let Some(lease) = heard.leases.first()
+        if let Some(granted) = leases::renew(&self.core, &key)
+            && let Some(lease) = granted.leases.first()
         {
-            return Ok(MemberLease { index: heard.index, lease: *lease });
+            return Ok(MemberLease { index: granted.index, lease: *lease });
         }
         let [(group, member)] = key;
-        let (reply, answer) = oneshot::channel();
-        let heartbeat = Heartbeat { group, member, deadline, reply };
+        let (reply, response) = oneshot::channel();
+        let heartbeat = PendingHeartbeat { group, member, deadline, reply };
         match tokio::time::timeout_at(deadline, self.core.heartbeats.send(heartbeat)).await {
-            Ok(Ok(())) => answer.await.map_err(|_| stopping(ErrorCode::ShuttingDown))?,
-            Ok(Err(_)) => Err(stopping(ErrorCode::ShuttingDown)),
+            Ok(Ok(())) => response.await.map_err(|_| shutdown_error(ErrorCode::ShuttingDown))?,
+            Ok(Err(_)) => Err(shutdown_error(ErrorCode::ShuttingDown)),
             Err(_) => Err(no_coordinator()),
         }
     }
@@ -67,12 +67,12 @@ impl Metadata {
     /// Returns the broker that coordinates consumer groups, or `None` if it is unknown or may be out of date.
     #[must_use]
     pub fn coordinator(&self) -> Option<BrokerId> {
-        leases::known(&self.core)
+        leases::current_coordinator(&self.core)
     }
 
     /// Returns a watcher for all future changes to `group`.
-    pub fn group_changes(&self, group: GroupId) -> GroupChanges {
-        GroupChanges::new(self.core.watched_groups.clone(), &self.core.image, group)
+    pub fn group_watcher(&self, group: GroupId) -> GroupWatcher {
+        GroupWatcher::new(self.core.watched_groups.clone(), &self.core.image, group)
     }
 
     /// Commits offsets, batched with the commits of other members. Returns the offsets that were rejected.
@@ -87,29 +87,30 @@ impl Metadata {
         id: GroupId,
         command: GroupCommand,
         deadline: Instant,
-    ) -> Result<Vec<Refused>, ApiError> {
+    ) -> Result<Vec<RejectedOffset>, ApiError> {
         let offsets = match &command {
             GroupCommand::Commit(commit) => commit.offsets.as_slice(),
             GroupCommand::CommitAsKafka(commit) => &commit.offsets,
             _ => &[],
         };
         let bytes: usize = offsets.iter().map(|offset| OFFSET_BYTES + offset.metadata.len()).sum();
-        let room = u32::try_from(bytes.clamp(1, super::COMMIT_ROOM)).unwrap_or(u32::MAX);
-        let room = tokio::time::timeout_at(deadline, self.core.commit_room.clone().acquire_many_owned(room));
-        let room = match room.await {
-            Ok(Ok(room)) => room,
-            Ok(Err(_)) => return Err(stopping(ErrorCode::ShuttingDown)),
+        let permits = u32::try_from(bytes.clamp(1, super::MAX_PENDING_COMMIT_BYTES)).unwrap_or(u32::MAX);
+        let acquire =
+            tokio::time::timeout_at(deadline, self.core.commit_budget.clone().acquire_many_owned(permits));
+        let permit = match acquire.await {
+            Ok(Ok(permit)) => permit,
+            Ok(Err(_)) => return Err(shutdown_error(ErrorCode::ShuttingDown)),
             Err(_) => return Err(no_quorum()),
         };
         let command = Command::Group { id, command };
-        let made = self.send(&self.core.commits, command, deadline, Some(room));
-        if mutant::on(Mutant::CommitNotAwaited) {
+        let proposal = self.send(&self.core.commits, command, deadline, Some(permit));
+        if mutant::is_active(Mutant::CommitNotAwaited) {
             // This mutant only waits until the commit is queued.
-            let _ = made.now_or_never();
+            let _ = proposal.now_or_never();
             return Ok(Vec::new());
         }
-        match made.await?.reply {
-            CommandReply::Group(GroupReply::Committed { refused }) => Ok(refused),
+        match proposal.await?.reply {
+            CommandReply::Group(GroupReply::Committed { rejected: refused }) => Ok(refused),
             _ => Err(ApiError::new(ErrorCode::Internal, "unexpected reply to an offset commit")),
         }
     }
@@ -119,13 +120,13 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn shows(&self, index: u64, deadline: Instant) -> bool {
+    pub async fn wait_for_version(&self, index: u64, deadline: Instant) -> bool {
         if self.image().version >= index {
             return true;
         }
         let mut image = self.watch();
-        let seen = image.wait_for(|image| image.version >= index);
-        matches!(tokio::time::timeout_at(deadline, seen).await, Ok(Ok(_)))
+        let applied = image.wait_for(|image| image.version >= index);
+        matches!(tokio::time::timeout_at(deadline, applied).await, Ok(Ok(_)))
     }
 
     /// Waits until the local image includes everything that was acknowledged before the call, as confirmed by
@@ -138,14 +139,18 @@ impl Metadata {
     /// This method is cancel safe.
     pub async fn refresh(&self, deadline: Instant) -> Result<(), ApiError> {
         loop {
-            let left = deadline.saturating_duration_since(Instant::now()).min(ATTEMPT);
-            if let Some(index) = self.ask_read_index(left).await {
-                return if self.shows(index, deadline).await { Ok(()) } else { Err(no_coordinator()) };
+            let timeout = deadline.saturating_duration_since(Instant::now()).min(READ_INDEX_TIMEOUT);
+            if let Some(index) = self.request_read_index(timeout).await {
+                return if self.wait_for_version(index, deadline).await {
+                    Ok(())
+                } else {
+                    Err(no_coordinator())
+                };
             }
-            if Instant::now() + PAUSE >= deadline {
+            if Instant::now() + RETRY_BACKOFF >= deadline {
                 return Err(no_coordinator());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -154,27 +159,29 @@ impl Metadata {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn shown_by_all(&self) {
+    pub async fn wait_for_propagation(&self) {
         let (core, image) = (&self.core, self.image());
-        let Ok(body) = Request::Show(image.version).encode() else { return };
+        let Ok(body) = MetaRequest::WaitForVersion(image.version).encode() else { return };
         let peers = core.groups.peers();
-        let others = image
-            .brokers
-            .values()
-            .filter(|broker| broker.id != core.me() && peers.verdict(broker.id) != Verdict::Dead);
-        join_all(others.map(|broker| peers.call(broker.id, SERVICE, body.clone(), SHOWN_WITHIN))).await;
+        let others = image.brokers.values().filter(|broker| {
+            broker.id != core.broker_id() && peers.liveness(broker.id) != PeerLiveness::Dead
+        });
+        join_all(
+            others.map(|broker| peers.call(broker.id, METADATA_SERVICE, body.clone(), PROPAGATION_TIMEOUT)),
+        )
+        .await;
     }
 
-    async fn ask_read_index(&self, limit: Duration) -> Option<u64> {
+    async fn request_read_index(&self, timeout: Duration) -> Option<u64> {
         let core = &self.core;
         let leader = core.leader()?;
-        if leader == core.me() {
-            return coordinator::read_index(core, limit).await;
+        if leader == core.broker_id() {
+            return coordinator::read_index(core, timeout).await;
         }
-        let body = Request::ReadIndex.encode().ok()?;
-        let answer = core.groups.peers().call(leader, SERVICE, body, limit).await.ok()?;
-        match Answer::decode(&answer) {
-            Ok(Answer::ReadIndex(index)) => Some(index),
+        let body = MetaRequest::ReadIndex.encode().ok()?;
+        let response = core.groups.peers().call(leader, METADATA_SERVICE, body, timeout).await.ok()?;
+        match MetaResponse::decode(&response) {
+            Ok(MetaResponse::ReadIndex(index)) => Some(index),
             _ => None,
         }
     }

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use disk::mutant::{self, Mutant};
-use raft_store::Starts;
+use raft_store::StartHistory;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, CommandReply};
 use crate::metadata::error::MetaError;
-use crate::metadata::fields::Fields;
-use crate::metadata::image::{BrokerEntry, LEVEL, StartEntry};
+use crate::metadata::fields::TaggedFields;
+use crate::metadata::image::{BrokerEntry, BrokerStartEntry, LEVEL_TAG};
 use crate::metadata::level;
 
 impl MetadataState {
-    pub(super) fn form(&mut self, cluster_id: Uuid, name: &str) -> Result<CommandReply, MetaError> {
+    pub(super) fn form_cluster(&mut self, cluster_id: Uuid, name: &str) -> Result<CommandReply, MetaError> {
         if cluster_id.is_nil() {
             return Err(MetaError::WrongCluster { actual: self.image.cluster_id, given: cluster_id });
         }
@@ -32,58 +32,59 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn raise_level(&mut self, level: u32) -> Result<CommandReply, MetaError> {
+    pub(super) fn raise_feature_level(&mut self, level: u32) -> Result<CommandReply, MetaError> {
         // Brokers only register their maximum supported level once the cluster is at a level where every
         // broker performs this check.
         let brokers = self.image.brokers.values();
-        let mut known = brokers.filter_map(|broker| Some((broker.id, broker.gained.get::<u32>(LEVEL)?)));
-        if let Some((broker, known)) = known.find(|(_, known)| *known < level) {
-            return Err(MetaError::LevelUnknown { broker, known, level });
+        let mut supported =
+            brokers.filter_map(|broker| Some((broker.id, broker.tagged_fields.get::<u32>(LEVEL_TAG)?)));
+        if let Some((broker, supported)) = supported.find(|(_, supported)| *supported < level) {
+            return Err(MetaError::UnsupportedLevel { broker, supported, level });
         }
         if level > self.image.feature_level {
             self.image.feature_level = level;
-            self.date_groups();
+            self.backfill_creation_markers();
         }
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn register(
+    pub(super) fn register_broker(
         &mut self,
         broker: &BrokerRegistration,
-        gained: &Fields,
+        tagged_fields: &TaggedFields,
         time_ms: i64,
     ) -> Result<CommandReply, MetaError> {
-        if self.image.removed.contains_key(&broker.incarnation) {
+        if self.image.removed_brokers.contains_key(&broker.incarnation) {
             return Err(MetaError::Removed { broker: broker.id });
         }
-        let known = self.image.brokers.get(&broker.id);
-        let reused = mutant::on(Mutant::ReplicaIdReused);
-        let same_disk = known.is_some_and(|known| known.incarnation == broker.incarnation || reused);
-        if let Some(known) = known.filter(|known| !known.fenced && !same_disk) {
-            return Err(MetaError::DuplicateBroker { broker: broker.id, peer: known.peer.clone() });
+        let existing = self.image.brokers.get(&broker.id);
+        let reused = mutant::is_active(Mutant::ReplicaIdReused);
+        let same_disk = existing.is_some_and(|existing| existing.incarnation == broker.incarnation || reused);
+        if let Some(existing) = existing.filter(|existing| !existing.fenced && !same_disk) {
+            return Err(MetaError::DuplicateBroker { broker: broker.id, peer: existing.peer.clone() });
         }
-        let lost_below = match known {
+        let lost_below = match existing {
             // When a broker's disk is replaced, all replicas that were placed on the old disk are lost.
             Some(_) if !same_disk => self.image.next_replica,
-            Some(known) => known.lost_below,
+            Some(existing) => existing.lost_below,
             None => ReplicaId(0),
         };
-        let was_alive = known.is_some_and(|known| !known.fenced);
+        let was_alive = existing.is_some_and(|existing| !existing.fenced);
         assert!(
-            known.is_none_or(|known| known.lost_below <= lost_below),
+            existing.is_none_or(|existing| existing.lost_below <= lost_below),
             "a replica that was lost with its disk must never vote again"
         );
         assert!(lost_below <= self.image.next_replica, "future replicas must not be marked as lost");
         let entry = BrokerEntry {
             registration: broker.clone(),
             fenced: false,
-            draining: known.is_some_and(|known| known.draining && same_disk),
-            since_ms: known.filter(|_| was_alive).map_or(time_ms, |known| known.since_ms),
+            draining: existing.is_some_and(|existing| existing.draining && same_disk),
+            since_ms: existing.filter(|_| was_alive).map_or(time_ms, |existing| existing.since_ms),
             lost_below,
-            gained: Fields::default(),
+            tagged_fields: TaggedFields::default(),
         };
-        let entry = entry.with_gained(gained.clone());
-        if known.is_none_or(|known| **known != entry) {
+        let entry = entry.with_tagged_fields(tagged_fields.clone());
+        if existing.is_none_or(|existing| **existing != entry) {
             self.image.brokers.insert(broker.id, Arc::new(entry));
         }
         Ok(CommandReply::Done)
@@ -95,25 +96,26 @@ impl MetadataState {
         first: u64,
         tokens: &[u64],
     ) -> Result<CommandReply, MetaError> {
-        let known = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
-        let starts = Starts::new(first, tokens.iter().copied()).unwrap_or_default();
+        let registered = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+        let starts = StartHistory::new(first, tokens.iter().copied()).unwrap_or_default();
         let last = self.image.starts.get(&broker).filter(|last| last.incarnation == incarnation);
-        let is_old = last.is_some_and(|last| starts.lack(last.start()));
-        let Some(newest) = starts.newest().filter(|_| known.incarnation == incarnation && !is_old) else {
+        let is_old_copy = last.is_some_and(|last| starts.is_missing(last.start()));
+        let Some(newest) = starts.newest().filter(|_| registered.incarnation == incarnation && !is_old_copy)
+        else {
             return Err(MetaError::StaleIncarnation { broker });
         };
         assert!(
             last.is_none_or(|last| last.number <= newest.number),
             "start numbers of a data directory must not decrease"
         );
-        let entry = StartEntry { broker, incarnation, number: newest.number, token: newest.token };
+        let entry = BrokerStartEntry { broker, incarnation, number: newest.number, token: newest.token };
         if self.image.starts.get(&broker) != Some(&entry) {
             Arc::make_mut(&mut self.image.starts).insert(broker, entry);
         }
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn fence(
+    pub(super) fn set_fenced(
         &mut self,
         broker: BrokerId,
         incarnation: Uuid,
@@ -129,7 +131,7 @@ impl MetadataState {
             entry.fenced = fenced;
             entry.since_ms = time_ms;
             if fenced {
-                self.retire_replicas_on(broker);
+                self.demote_replicas_on(broker);
             }
         }
         Ok(CommandReply::Done)
@@ -148,29 +150,30 @@ impl MetadataState {
             entry.since_ms = time_ms;
         }
         if !draining {
-            self.undrained(broker, time_ms);
+            self.cancel_drain_jobs(broker, time_ms);
         }
         Ok(CommandReply::Done)
     }
 
     /// Removes a fenced broker's replicas from their ISRs and clears their leadership. The last member of an
     /// ISR is kept, so that operators can see which replica has the data.
-    fn retire_replicas_on(&mut self, broker: BrokerId) {
+    fn demote_replicas_on(&mut self, broker: BrokerId) {
         let partitions = self.image.topics.values().flat_map(|topic| &topic.partitions);
-        let touched = partitions.filter(|one| one.replicas.iter().any(|replica| replica.broker == broker));
-        let groups: Vec<RaftGroupId> = touched.map(|partition| partition.group).collect();
+        let affected =
+            partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.broker == broker));
+        let groups: Vec<RaftGroupId> = affected.map(|partition| partition.group).collect();
         for group in groups {
-            let retired = self.change_partition(group, |partition| {
-                let here: Vec<ReplicaId> =
+            let result = self.update_partition(group, |partition| {
+                let on_broker: Vec<ReplicaId> =
                     partition.all_replicas().filter(|r| r.broker == broker).map(|r| r.id).collect();
-                let left: Vec<ReplicaId> =
-                    partition.isr.iter().copied().filter(|id| !here.contains(id)).collect();
-                if !left.is_empty() {
-                    partition.isr = left;
+                let remaining: Vec<ReplicaId> =
+                    partition.isr.iter().copied().filter(|id| !on_broker.contains(id)).collect();
+                if !remaining.is_empty() {
+                    partition.isr = remaining;
                 }
-                partition.leader = partition.leader.filter(|leader| !here.contains(leader));
+                partition.leader = partition.leader.filter(|leader| !on_broker.contains(leader));
             });
-            assert!(retired.is_ok(), "every partition must be indexed by its Raft group");
+            assert!(result.is_ok(), "every partition must be indexed by its Raft group");
         }
     }
 }

@@ -9,48 +9,47 @@ use super::MetadataState;
 use super::topics::check_config;
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
-use crate::metadata::job::{Job, JobEnd, Order, Outcome, StartJob};
+use crate::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
 use crate::metadata::level;
 use crate::metadata::replica_limit::ReplicaCounts;
 use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
 /// Maximum number of finished jobs that are kept as history.
-const ENDED_MAX: usize = 100;
+const MAX_FINISHED_JOBS: usize = 100;
 /// Maximum number of jobs that run concurrently.
-const RUNNING_MAX: usize = 10_000;
+const MAX_RUNNING_JOBS: usize = 10_000;
 
 impl MetadataState {
     pub(super) fn start_job(&mut self, start: &StartJob) -> Result<CommandReply, MetaError> {
-        let same = |job: &&Arc<Job>| {
-            job.start.id == start.id || (job.end.is_none() && job.start.order == start.order)
-        };
-        if let Some(known) = self.image.jobs.values().find(same) {
-            return Ok(CommandReply::JobStarted { number: known.number });
+        let is_duplicate =
+            |job: &&Arc<Job>| job.start.id == start.id || (job.end.is_none() && job.start.spec == start.spec);
+        if let Some(existing) = self.image.jobs.values().find(is_duplicate) {
+            return Ok(CommandReply::JobStarted { number: existing.number });
         }
-        if self.image.running_jobs().count() >= RUNNING_MAX {
-            return Err(MetaError::TooManyJobs { most: RUNNING_MAX });
+        if self.image.running_jobs().count() >= MAX_RUNNING_JOBS {
+            return Err(MetaError::TooManyJobs { max: MAX_RUNNING_JOBS });
         }
-        match &start.order {
-            Order::Move { group, to } => self.check_move(*group, to)?,
-            Order::Drain { broker } | Order::Remove { broker } => {
+        match &start.spec {
+            JobSpec::Reassign { group, to } => self.validate_reassignment(*group, to)?,
+            JobSpec::Drain { broker } | JobSpec::Remove { broker } => {
                 self.set_draining(*broker, true, start.time_ms)?;
             }
-            Order::Replicas { topic, factor } => self.set_replicas(*topic, *factor)?,
-            Order::Rebalance => {}
+            JobSpec::SetReplication { topic, factor } => self.set_replication_factor(*topic, *factor)?,
+            JobSpec::Rebalance => {}
         }
-        let overtaken: Vec<u64> = self
+        let superseded: Vec<u64> = self
             .image
             .running_jobs()
-            .filter(|job| overtakes(&start.order, &job.start.order))
+            .filter(|job| supersedes(&start.spec, &job.start.spec))
             .map(|job| job.number)
             .collect();
-        for number in overtaken {
-            self.close_job(number, &JobEnd { time_ms: start.time_ms, outcome: Outcome::Cancelled });
+        for number in superseded {
+            self.close_job(number, &JobEnd { time_ms: start.time_ms, outcome: JobOutcome::Cancelled });
         }
         let number = self.image.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let job = Job { number, start: start.clone(), end: None };
-        let other = Arc::make_mut(&mut self.image.jobs).insert(number, Arc::new(job));
-        assert!(other.is_none(), "job numbers must be unique");
+        let previous = Arc::make_mut(&mut self.image.jobs).insert(number, Arc::new(job));
+        assert!(previous.is_none(), "job numbers must be unique");
         Ok(CommandReply::JobStarted { number })
     }
 
@@ -62,33 +61,37 @@ impl MetadataState {
             return Ok(CommandReply::Done);
         }
         self.close_job(number, end);
-        if let Order::Move { group, to } = &job.start.order
-            && end.outcome == Outcome::Done
+        if let JobSpec::Reassign { group, to } = &job.start.spec
+            && end.outcome == JobOutcome::Done
             && self.image.feature_level >= level::REPLICA_ORDER
             && self.image.group(*group).is_some()
         {
-            let position = |broker| to.iter().position(|named| *named == broker).unwrap_or(usize::MAX);
-            self.change_partition(*group, |partition| {
-                partition.replicas.sort_by_key(|one| position(one.broker))
+            let position = |broker| to.iter().position(|target| *target == broker).unwrap_or(usize::MAX);
+            self.update_partition(*group, |partition| {
+                partition.replicas.sort_by_key(|replica| position(replica.broker))
             })?;
         }
-        let taken_back = end.outcome == Outcome::Cancelled;
-        let still = |broker| self.image.running_jobs().any(|job| job.start.order.empties() == Some(broker));
-        if let Some(broker) = job.start.order.empties().filter(|broker| taken_back && !still(*broker)) {
+        let cancelled = end.outcome == JobOutcome::Cancelled;
+        let still_draining =
+            |broker| self.image.running_jobs().any(|job| job.start.spec.drained_broker() == Some(broker));
+        if let Some(broker) =
+            job.start.spec.drained_broker().filter(|broker| cancelled && !still_draining(*broker))
+        {
             self.set_draining(broker, false, end.time_ms)?;
         }
         Ok(CommandReply::Done)
     }
 
     /// Cancels the jobs that drain or remove a broker, because the broker is being returned to service.
-    pub(super) fn undrained(&mut self, broker: BrokerId, time_ms: i64) {
-        self.emptied(broker, &JobEnd { time_ms, outcome: Outcome::Cancelled });
+    pub(super) fn cancel_drain_jobs(&mut self, broker: BrokerId, time_ms: i64) {
+        self.end_drain_jobs(broker, &JobEnd { time_ms, outcome: JobOutcome::Cancelled });
     }
 
     /// Ends the jobs that drain or remove a broker.
-    pub(super) fn emptied(&mut self, broker: BrokerId, end: &JobEnd) {
-        let of_it = self.image.running_jobs().filter(|job| job.start.order.empties() == Some(broker));
-        for number in of_it.map(|job| job.number).collect::<Vec<_>>() {
+    pub(super) fn end_drain_jobs(&mut self, broker: BrokerId, end: &JobEnd) {
+        let drain_jobs =
+            self.image.running_jobs().filter(|job| job.start.spec.drained_broker() == Some(broker));
+        for number in drain_jobs.map(|job| job.number).collect::<Vec<_>>() {
             self.close_job(number, end);
         }
     }
@@ -100,18 +103,21 @@ impl MetadataState {
             Arc::make_mut(job).end = Some(end.clone());
         }
         // The newest job is always kept, so that job numbers are never reused.
-        let ended: Vec<u64> = jobs.values().filter(|job| job.end.is_some()).map(|job| job.number).collect();
+        let finished: Vec<u64> =
+            jobs.values().filter(|job| job.end.is_some()).map(|job| job.number).collect();
         let newest = jobs.last_key_value().map(|(number, _)| *number);
-        for old in
-            ended.iter().take(ended.len().saturating_sub(ENDED_MAX)).filter(|old| Some(**old) != newest)
+        for old in finished
+            .iter()
+            .take(finished.len().saturating_sub(MAX_FINISHED_JOBS))
+            .filter(|old| Some(**old) != newest)
         {
             jobs.remove(old);
         }
     }
 
-    fn check_move(&self, group: RaftGroupId, to: &[BrokerId]) -> Result<(), MetaError> {
+    fn validate_reassignment(&self, group: RaftGroupId, to: &[BrokerId]) -> Result<(), MetaError> {
         let (topic, partition) = self.partition(group)?;
-        let conflict = |rule: String| Err(MetaError::ReplaceConflict { group, rule });
+        let conflict = |reason: String| Err(MetaError::ReplaceConflict { group, rule: reason });
         if topic.deleted_ms.is_some() {
             return conflict("the partition's topic is deleted".to_owned());
         }
@@ -122,34 +128,34 @@ impl MetadataState {
             return conflict("a broker is listed twice".to_owned());
         }
         if u32::try_from(to.len()) != Ok(topic.replication_factor) {
-            let rule = format!(
+            let reason = format!(
                 "{} brokers are listed, but partitions of topic {:?} have {} replicas",
                 to.len(),
                 topic.name,
                 topic.replication_factor
             );
-            return conflict(rule);
+            return conflict(reason);
         }
         let counts = ReplicaCounts::new(&self.image);
         let mut added = to.iter().filter(|broker| partition.replica_on(**broker).is_none());
         added.try_for_each(|broker| counts.check(*broker, 1))
     }
 
-    fn set_replicas(&mut self, id: TopicId, factor: u32) -> Result<(), MetaError> {
+    fn set_replication_factor(&mut self, id: TopicId, factor: u32) -> Result<(), MetaError> {
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if !(1..=REPLICATION_FACTOR_MAX).contains(&factor) {
             return Err(MetaError::InvalidReplicationFactor { factor });
         }
         if topic.deleted_ms.is_some() {
-            let rule = "the topic is deleted".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule });
+            let reason = "the topic is deleted".to_owned();
+            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
         }
         check_config(&topic.config, factor)?;
         if factor > topic.replication_factor {
             let eligible = self.image.brokers.values().filter(|broker| broker.is_eligible());
             let eligible: Vec<BrokerId> = eligible.map(|broker| broker.id).collect();
             if u32::try_from(eligible.len()).unwrap_or(u32::MAX) < factor {
-                return Err(MetaError::not_enough(&topic.name, factor, &self.image));
+                return Err(MetaError::not_enough_brokers(&topic.name, factor, &self.image));
             }
             let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
             ReplicaCounts::new(&self.image).check_total(
@@ -166,12 +172,16 @@ impl MetadataState {
 }
 
 /// Returns true if the job `new` makes the earlier job `old` obsolete.
-fn overtakes(new: &Order, old: &Order) -> bool {
+fn supersedes(new: &JobSpec, old: &JobSpec) -> bool {
     match (new, old) {
-        (Order::Move { group, .. }, Order::Move { group: before, .. }) => group == before,
-        (Order::Replicas { topic, .. }, Order::Replicas { topic: before, .. }) => topic == before,
-        (Order::Remove { broker }, Order::Drain { broker: before }) => broker == before,
-        (Order::Drain { broker } | Order::Remove { broker }, Order::Move { to, .. }) => to.contains(broker),
+        (JobSpec::Reassign { group, .. }, JobSpec::Reassign { group: before, .. }) => group == before,
+        (JobSpec::SetReplication { topic, .. }, JobSpec::SetReplication { topic: before, .. }) => {
+            topic == before
+        }
+        (JobSpec::Remove { broker }, JobSpec::Drain { broker: before }) => broker == before,
+        (JobSpec::Drain { broker } | JobSpec::Remove { broker }, JobSpec::Reassign { to, .. }) => {
+            to.contains(broker)
+        }
         _ => false,
     }
 }
@@ -183,24 +193,24 @@ mod tests {
     use super::*;
     use crate::metadata::balance;
     use crate::metadata::command::Command;
-    use crate::metadata::state::testing::{Cluster, create};
+    use crate::metadata::state::testing::{MetadataFixture, new_topic};
 
     #[test]
-    fn a_reassignment_sets_the_preferred_leader_and_from_its_level_on_the_replica_order() {
+    fn reassignment_sets_preferred_leader_and_replica_order_if_supported() {
         for level in [level::REPLICA_ORDER - 1, level::REPLICA_ORDER] {
-            let mut cluster = Cluster::of(3);
-            cluster.fine(Command::RaiseLevel { level });
-            cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
+            let mut cluster = MetadataFixture::with_brokers(3);
+            cluster.apply_ok(Command::RaiseLevel { level });
+            cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
             let partition =
-                |cluster: &Cluster| cluster.state.image().topic("t").unwrap().partitions[0].clone();
+                |cluster: &MetadataFixture| cluster.state.image().topic("t").unwrap().partitions[0].clone();
             let before: Vec<BrokerId> = partition(&cluster).brokers().collect();
             let to: Vec<BrokerId> = before.iter().rev().copied().collect();
-            let order = Order::Move { group: partition(&cluster).group, to: to.clone() };
-            let start = StartJob { id: Uuid::from_u128(9), order, by: String::new(), time_ms: 6 };
-            cluster.fine(Command::StartJob(start));
+            let spec = JobSpec::Reassign { group: partition(&cluster).group, to: to.clone() };
+            let start = StartJob { id: Uuid::from_u128(9), spec, started_by: String::new(), time_ms: 6 };
+            cluster.apply_ok(Command::StartJob(start));
             for _ in 0..2 {
-                for command in balance::ended(cluster.state.image(), 7) {
-                    cluster.fine(command);
+                for command in balance::finished_job_commands(cluster.state.image(), 7) {
+                    cluster.apply_ok(command);
                 }
             }
             assert_eq!(cluster.state.image().running_jobs().count(), 0);

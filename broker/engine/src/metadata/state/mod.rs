@@ -23,17 +23,17 @@ use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::command::{ChangeTopic, Command, CommandReply};
 use super::error::MetaError;
-use super::fields::Fields;
+use super::fields::TaggedFields;
 use super::image::{MetadataImage, MetadataMember, Partition, Topic};
-use super::marks::{Marks, MarksChange};
-use crate::group::{Owed, TopicCatalog as _};
+use super::marks::{TopicAttributes, TopicAttributesChange};
+use crate::group::{PendingRebalance, TopicCatalog as _};
 
 /// Maximum number of producer ids that one command can allocate.
-pub const PRODUCER_IDS_MAX: u32 = 10_000;
+pub const MAX_PRODUCER_ID_BLOCK: u32 = 10_000;
 
 /// Counters for ids that are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Counters {
+pub struct IdCounters {
     /// The next Raft group id. Id 0 is the metadata group.
     pub next_group: u64,
     /// Next replica id.
@@ -49,20 +49,20 @@ pub struct MetadataState {
     next_group: u64,
     /// Consumer groups that need a rebalance because their membership changed in the entry being applied.
     /// Empty between entries.
-    owed: BTreeMap<GroupId, Owed>,
+    pending_rebalances: BTreeMap<GroupId, PendingRebalance>,
 }
 
 impl Default for MetadataState {
     fn default() -> Self {
         let (next_replica, next_producer) = (ReplicaId(1), ProducerId(1));
         let image = MetadataImage { next_replica, next_producer, ..MetadataImage::default() };
-        Self { image, next_group: 1, owed: BTreeMap::new() }
+        Self { image, next_group: 1, pending_rebalances: BTreeMap::new() }
     }
 }
 
 impl MetadataState {
     /// Creates the state from an image and counters that were read from a snapshot.
-    pub fn restored(image: MetadataImage, counters: Counters) -> Self {
+    pub fn from_image(image: MetadataImage, counters: IdCounters) -> Self {
         let mut state = Self { image, next_group: counters.next_group, ..Self::default() };
         state.image.next_replica = ReplicaId(counters.next_replica);
         state.image.next_producer = ProducerId(counters.next_producer);
@@ -75,8 +75,8 @@ impl MetadataState {
     }
 
     /// Returns the next ids to be allocated.
-    pub fn counters(&self) -> Counters {
-        Counters {
+    pub fn counters(&self) -> IdCounters {
+        IdCounters {
             next_group: self.next_group,
             next_replica: self.image.next_replica.0,
             next_producer: self.image.next_producer.0,
@@ -84,7 +84,7 @@ impl MetadataState {
     }
 
     /// Records that the log has been applied up to `index`, regardless of the entry's type.
-    pub fn advance(&mut self, index: u64) {
+    pub fn advance_version(&mut self, index: u64) {
         self.image.version = self.image.version.max(index);
     }
 
@@ -106,42 +106,52 @@ impl MetadataState {
     /// Applies the commands of the entry at `index` in order. Returns each command's reply, or the reason why
     /// it was rejected.
     pub fn apply_all(&mut self, index: u64, commands: &[Command]) -> Vec<Result<CommandReply, MetaError>> {
-        assert!(self.owed.is_empty(), "the previous entry must have completed its pending rebalances");
-        self.advance(index);
-        let mut replies: Vec<_> = commands.iter().map(|command| self.apply_one(index, command)).collect();
-        self.share_out(commands, &mut replies);
+        assert!(
+            self.pending_rebalances.is_empty(),
+            "the previous entry must have completed its pending rebalances"
+        );
+        self.advance_version(index);
+        let mut replies: Vec<_> = commands.iter().map(|command| self.apply_command(index, command)).collect();
+        self.run_pending_rebalances(commands, &mut replies);
         replies
     }
 
-    fn apply_one(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
+    fn apply_command(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
         if !self.image.is_formed() && !matches!(command, Command::FormCluster { .. }) {
             return Err(MetaError::NotFormed);
         }
         match command {
-            Command::FormCluster { cluster_id, name } => self.form(*cluster_id, name),
+            Command::FormCluster { cluster_id, name } => self.form_cluster(*cluster_id, name),
             Command::RegisterBroker { broker, time_ms } => {
-                self.register(broker, &Fields::default(), *time_ms)
+                self.register_broker(broker, &TaggedFields::default(), *time_ms)
             }
-            Command::Register { broker, gained, time_ms } => self.register(broker, gained, *time_ms),
+            Command::RegisterBrokerWithFields { broker, tagged_fields, time_ms } => {
+                self.register_broker(broker, tagged_fields, *time_ms)
+            }
             Command::FenceBroker { broker, incarnation, time_ms } => {
-                self.fence(*broker, *incarnation, true, *time_ms)
+                self.set_fenced(*broker, *incarnation, true, *time_ms)
             }
             Command::UnfenceBroker { broker, incarnation, time_ms } => {
-                self.fence(*broker, *incarnation, false, *time_ms)
+                self.set_fenced(*broker, *incarnation, false, *time_ms)
             }
             Command::SetDraining { broker, draining, time_ms } => {
                 self.set_draining(*broker, *draining, *time_ms)
             }
             Command::CreateTopic(_)
-            | Command::CreateMarkedTopic { .. }
+            | Command::CreateTopicWithAttributes { .. }
             | Command::DeleteTopic { .. }
             | Command::PurgeTopic { .. }
             | Command::UndeleteTopic { .. }
             | Command::UndeleteTopicAs { .. }
-            | Command::AddPartitions { .. } => self.change_topic(index, command),
+            | Command::AddPartitions { .. } => self.apply_topic_command(index, command),
             Command::AlterTopic { id, set, reset } => {
                 let (set, reset) = (set.clone(), reset.clone());
-                self.alter_topic(&ChangeTopic { id: *id, set, reset, marks: MarksChange::default() })
+                self.alter_topic(&ChangeTopic {
+                    id: *id,
+                    set,
+                    reset,
+                    attributes: TopicAttributesChange::default(),
+                })
             }
             Command::ChangeTopic(change) => self.alter_topic(change),
             Command::ReportLeaders(reports) => Ok(self.report_leaders(reports)),
@@ -151,55 +161,59 @@ impl MetadataState {
             Command::CancelReplace { group, new } => self.cancel_replace(*group, *new),
             Command::SetInitializer { group, replica } => self.set_initializer(*group, *replica),
             Command::AllocateProducerIds { count } => self.allocate_producer_ids(*count),
-            Command::Group { id, command } => self.change_group(id, command),
-            Command::RaiseLevel { level } => self.raise_level(*level),
+            Command::Group { id, command } => self.apply_group_command(id, command),
+            Command::RaiseLevel { level } => self.raise_feature_level(*level),
             Command::RegisterStart { broker, incarnation, first, tokens } => {
                 self.register_start((*broker, *incarnation), *first, tokens)
             }
             Command::PutQueue(queue) => self.put_queue(queue),
             Command::DropQueue { name, id } => Ok(self.drop_queue(name, *id)),
-            Command::Secure(changes) => self.secure(changes),
+            Command::UpdateSecurity(changes) => self.update_security_entries(changes),
             Command::RecoverReplica { group, survivor, known } => {
                 self.recover_replica(*group, *survivor, known)
             }
-            Command::PlaceReplica { group, to } => self.place_replica(*group, *to),
+            Command::AddReplica { group, to } => self.add_replica(*group, *to),
             Command::DropReplica { group, replica } => self.drop_replica(*group, *replica),
             Command::CompleteDrop { group, replica } => self.complete_drop(*group, *replica),
-            Command::CancelArrival { group, new, epoch } => self.cancel_arrival(*group, *new, *epoch),
-            Command::PreferReplica { group, replica } => self.prefer_replica(*group, *replica),
+            Command::CancelAddReplica { group, new, epoch } => self.cancel_add_replica(*group, *new, *epoch),
+            Command::SetPreferredLeader { group, replica } => self.set_preferred_leader(*group, *replica),
             Command::StartJob(start) => self.start_job(start),
             Command::EndJob { number, end } => self.end_job(*number, end),
             Command::RemoveBroker { broker, incarnation, time_ms } => {
                 self.remove_broker(*broker, *incarnation, *time_ms)
             }
-            Command::LeaveOutIds { count } => Ok(self.leave_out_ids(*count)),
-            Command::Transaction { id, command } => self.change_transaction(id, command),
-            Command::MarkTransactions(marked) => Ok(self.mark_transactions(marked)),
+            Command::SkipIds { count } => Ok(self.skip_ids(*count)),
+            Command::Transaction { id, command } => self.apply_transaction_command(id, command),
+            Command::RecordMarkers(written_markers) => Ok(self.record_written_markers(written_markers)),
         }
     }
 
     /// Applies a topic command that may change the partitions that consumer groups have to assign.
-    fn change_topic(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
+    fn apply_topic_command(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
         match command {
-            Command::CreateTopic(topic) => self.share_after(topic.id, Some(topic.time_ms), |state| {
-                state.create_topic(topic, Marks::default())
-            }),
-            Command::CreateMarkedTopic { topic, gained } => {
-                self.share_after(topic.id, Some(topic.time_ms), |state| {
-                    state.create_topic(topic, Marks::read(gained.clone()))
+            Command::CreateTopic(topic) => {
+                self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
+                    state.create_topic(topic, TopicAttributes::default())
+                })
+            }
+            Command::CreateTopicWithAttributes { topic, tagged_fields } => {
+                self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
+                    state.create_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()))
                 })
             }
             Command::DeleteTopic { id, time_ms } => {
-                self.share_after(*id, Some(*time_ms), |state| state.delete_topic(*id, *time_ms))
+                self.change_topic_and_notify(*id, Some(*time_ms), |state| state.delete_topic(*id, *time_ms))
             }
             Command::UndeleteTopic { id, time_ms } => {
-                self.share_after(*id, Some(*time_ms), |state| state.undelete_topic(*id, None))
+                self.change_topic_and_notify(*id, Some(*time_ms), |state| state.undelete_topic(*id, None))
             }
             Command::UndeleteTopicAs { id, name, time_ms } => {
-                self.share_after(*id, Some(*time_ms), |state| state.undelete_topic(*id, Some(name)))
+                self.change_topic_and_notify(*id, Some(*time_ms), |state| {
+                    state.undelete_topic(*id, Some(name))
+                })
             }
             Command::AddPartitions { id, total } => {
-                self.share_after(*id, None, |state| state.add_partitions(*id, *total))
+                self.change_topic_and_notify(*id, None, |state| state.add_partitions(*id, *total))
             }
             Command::PurgeTopic { id } => self.purge_topic(index, *id),
             _ => Ok(CommandReply::Done),
@@ -207,7 +221,7 @@ impl MetadataState {
     }
 
     /// Changes a topic, and notifies the consumer groups if the topic was created, expanded or deleted.
-    fn share_after(
+    fn change_topic_and_notify(
         &mut self,
         id: TopicId,
         time_ms: Option<i64>,
@@ -216,24 +230,24 @@ impl MetadataState {
         let before = self.image.by_id(id);
         let reply = change(self)?;
         if self.image.by_id(id) != before {
-            self.topic_changed(id, time_ms);
+            self.notify_groups_of_topic_change(id, time_ms);
         }
         Ok(reply)
     }
 
     fn allocate_producer_ids(&mut self, count: u32) -> Result<CommandReply, MetaError> {
-        if !(1..=PRODUCER_IDS_MAX).contains(&count) {
+        if !(1..=MAX_PRODUCER_ID_BLOCK).contains(&count) {
             let what = "the number of producer ids".to_owned();
-            return Err(MetaError::OutOfBounds { what, given: count, most: PRODUCER_IDS_MAX });
+            return Err(MetaError::OutOfBounds { what, given: count, max: MAX_PRODUCER_ID_BLOCK });
         }
         let first = self.image.next_producer;
-        if !mutant::on(Mutant::ProducerIdsReused) {
+        if !mutant::is_active(Mutant::ProducerIdsReused) {
             self.image.next_producer = ProducerId(first.0 + u64::from(count));
         }
         Ok(CommandReply::ProducerIds { first, count })
     }
 
-    fn leave_out_ids(&mut self, count: u64) -> CommandReply {
+    fn skip_ids(&mut self, count: u64) -> CommandReply {
         self.next_group = self.next_group.saturating_add(count);
         let (replica, producer) = (self.image.next_replica.0, self.image.next_producer.0);
         self.image.next_replica = ReplicaId(replica.saturating_add(count));
@@ -261,7 +275,7 @@ impl MetadataState {
 
     /// Modifies the partition of a Raft group. The topic is copied on write, so older images are not
     /// affected.
-    fn change_partition<T>(
+    fn update_partition<T>(
         &mut self,
         group: RaftGroupId,
         change: impl FnOnce(&mut Partition) -> T,
@@ -270,18 +284,18 @@ impl MetadataState {
         let (topic, index) = *self.image.groups.get(&group).ok_or_else(unknown)?;
         let topics = Arc::make_mut(&mut self.image.topics);
         let topic = Arc::make_mut(topics.get_mut(&topic).ok_or_else(unknown)?);
-        let at = usize::try_from(index.0).map_err(|_| unknown())?;
-        let partition = Arc::make_mut(topic.partitions.get_mut(at).ok_or_else(unknown)?);
+        let position = usize::try_from(index.0).map_err(|_| unknown())?;
+        let partition = Arc::make_mut(topic.partitions.get_mut(position).ok_or_else(unknown)?);
         let epoch = partition.leader_epoch;
-        let changed = change(partition);
+        let result = change(partition);
         assert_eq!(
             (partition.group, partition.index),
             (group, index),
             "a partition's Raft group and index must not change"
         );
         assert!(epoch <= partition.leader_epoch, "a partition's leader epoch must not decrease");
-        assert_sound(partition);
-        Ok(changed)
+        assert_partition_invariants(partition);
+        Ok(result)
     }
 
     fn partition(&self, group: RaftGroupId) -> Result<(&Arc<Topic>, &Arc<Partition>), MetaError> {
@@ -291,22 +305,22 @@ impl MetadataState {
 
 /// Asserts the invariants that hold for a partition after every command. The leader and the ISR are only the
 /// last reported values, and may name replicas that no longer exist.
-fn assert_sound(partition: &Partition) {
+fn assert_partition_invariants(partition: &Partition) {
     let Partition { replicas, adding, removing, preferred, isr, .. } = partition;
-    let votes = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
+    let is_voter = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
     assert!(
         !isr.is_empty(),
         "the ISR must keep its last replica, so that operators can see which replica has the data"
     );
-    assert!(votes(*preferred), "the preferred leader must be a replica of the partition");
-    assert!(removing.is_none_or(votes), "the replica being removed must still be in the replica set");
+    assert!(is_voter(*preferred), "the preferred leader must be a replica of the partition");
+    assert!(removing.is_none_or(is_voter), "the replica being removed must still be in the replica set");
     assert!(
-        adding.is_none_or(|adding| !votes(adding.id)),
+        adding.is_none_or(|adding| !is_voter(adding.id)),
         "the replica being added must not be in the replica set yet"
     );
-    let on = |broker: BrokerId| replicas.iter().filter(|replica| replica.broker == broker).count();
+    let count_on = |broker: BrokerId| replicas.iter().filter(|replica| replica.broker == broker).count();
     assert!(
-        replicas.iter().all(|one| on(one.broker) == 1),
+        replicas.iter().all(|replica| count_on(replica.broker) == 1),
         "a broker must host at most one replica of a partition"
     );
 }

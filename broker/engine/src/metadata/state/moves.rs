@@ -10,11 +10,11 @@ use super::MetadataState;
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
 use crate::metadata::image::{Partition, Replica};
-use crate::metadata::job::{JobEnd, Outcome};
+use crate::metadata::job::{JobEnd, JobOutcome};
 use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
 impl MetadataState {
-    pub(super) fn place_replica(
+    pub(super) fn add_replica(
         &mut self,
         group: RaftGroupId,
         to: BrokerId,
@@ -28,7 +28,7 @@ impl MetadataState {
         {
             return Ok(CommandReply::Replacing { new: adding.id });
         }
-        let conflict = |rule: String| Err(MetaError::ReplaceConflict { group, rule });
+        let conflict = |reason: String| Err(MetaError::ReplaceConflict { group, rule: reason });
         if partition.is_moving() {
             return conflict("another reassignment is in progress".to_owned());
         }
@@ -39,36 +39,36 @@ impl MetadataState {
             return conflict(format!("broker {to} already hosts replica {}", other.id));
         }
         let new = self.new_replica_id();
-        self.change_partition(group, |partition| partition.adding = Some(Replica { id: new, broker: to }))?;
+        self.update_partition(group, |partition| partition.adding = Some(Replica { id: new, broker: to }))?;
         Ok(CommandReply::Replacing { new })
     }
 
     /// Moves a replica that is being added, and is not replacing another one, to a different broker under a
     /// new replica id.
-    pub(super) fn redirect(
+    pub(super) fn retarget_new_replica(
         &mut self,
         group: RaftGroupId,
         (adding, old): (ReplicaId, ReplicaId),
         to: BrokerId,
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;
-        let taken = partition.replicas.iter().find(|replica| replica.broker == to);
-        let rule = match taken {
+        let existing = partition.replicas.iter().find(|replica| replica.broker == to);
+        let reason = match existing {
             _ if adding != old => format!("replica {adding} is being added"),
             Some(other) => format!("broker {to} already hosts replica {}", other.id),
             None => {
                 let new = self.new_replica_id();
                 let adding = Some(Replica { id: new, broker: to });
-                self.change_partition(group, |partition| partition.adding = adding)?;
+                self.update_partition(group, |partition| partition.adding = adding)?;
                 return Ok(CommandReply::Replacing { new });
             }
         };
-        Err(MetaError::ReplaceConflict { group, rule })
+        Err(MetaError::ReplaceConflict { group, rule: reason })
     }
 
     /// Cancels the addition of a replica. `epoch` must be the current leader epoch, because only the current
     /// leader knows that the replica is not a voter yet.
-    pub(super) fn cancel_arrival(
+    pub(super) fn cancel_add_replica(
         &mut self,
         group: RaftGroupId,
         new: ReplicaId,
@@ -76,8 +76,8 @@ impl MetadataState {
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;
         if partition.leader_epoch != epoch {
-            let rule = format!("leader epoch {epoch} has ended, and replica {new} may already be a voter");
-            return Err(MetaError::ReplaceConflict { group, rule });
+            let reason = format!("leader epoch {epoch} has ended, and replica {new} may already be a voter");
+            return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
         self.cancel_replace(group, new)
     }
@@ -91,22 +91,22 @@ impl MetadataState {
         if partition.adding.is_none() && partition.removing == Some(replica) {
             return Ok(CommandReply::Done);
         }
-        let conflict = |rule: &str| Err(MetaError::ReplaceConflict { group, rule: rule.to_owned() });
+        let conflict = |reason: &str| Err(MetaError::ReplaceConflict { group, rule: reason.to_owned() });
         if partition.is_moving() {
             return conflict("another reassignment is in progress");
         }
-        if !partition.replicas.iter().any(|known| known.id == replica) {
+        if !partition.replicas.iter().any(|existing| existing.id == replica) {
             return Err(MetaError::UnknownReplica { group, replica });
         }
         if partition.replicas.len() == 1 {
             return conflict("the only replica cannot be removed");
         }
-        self.change_partition(group, |partition| {
+        self.update_partition(group, |partition| {
             partition.removing = Some(replica);
             // Choose another preferred leader, so that leadership moves away before the replica leaves the
             // Raft group.
             if partition.preferred == replica {
-                partition.preferred = successor(partition, replica);
+                partition.preferred = choose_successor(partition, replica);
             }
         })?;
         Ok(CommandReply::Done)
@@ -122,25 +122,26 @@ impl MetadataState {
             return Ok(CommandReply::Done);
         }
         if partition.adding.is_some() || partition.removing != Some(replica) {
-            let rule = "the replica is not being removed".to_owned();
-            return Err(MetaError::ReplaceConflict { group, rule });
+            let reason = "the replica is not being removed".to_owned();
+            return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
-        self.change_partition(group, |partition| forget(partition, replica))?;
+        self.update_partition(group, |partition| remove_replica(partition, replica))?;
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn prefer_replica(
+    pub(super) fn set_preferred_leader(
         &mut self,
         group: RaftGroupId,
         replica: ReplicaId,
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;
-        if !partition.replicas.iter().any(|known| known.id == replica) || partition.removing == Some(replica)
+        if !partition.replicas.iter().any(|existing| existing.id == replica)
+            || partition.removing == Some(replica)
         {
             return Err(MetaError::UnknownReplica { group, replica });
         }
         if partition.preferred != replica {
-            self.change_partition(group, |partition| partition.preferred = replica)?;
+            self.update_partition(group, |partition| partition.preferred = replica)?;
         }
         Ok(CommandReply::Done)
     }
@@ -151,41 +152,42 @@ impl MetadataState {
         incarnation: Uuid,
         time_ms: i64,
     ) -> Result<CommandReply, MetaError> {
-        if self.image.removed.contains_key(&incarnation) {
+        if self.image.removed_brokers.contains_key(&incarnation) {
             return Ok(CommandReply::Done);
         }
-        let known = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
-        if known.incarnation != incarnation {
+        let registered = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+        if registered.incarnation != incarnation {
             return Err(MetaError::StaleIncarnation { broker });
         }
-        let carries = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
-        if let Some(partition) = self.image.live_topics().flat_map(|topic| &topic.partitions).find(carries) {
-            let rule = format!("broker {broker} still hosts a replica of this partition");
-            return Err(MetaError::ReplaceConflict { group: partition.group, rule });
+        let is_hosted = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
+        if let Some(partition) = self.image.live_topics().flat_map(|topic| &topic.partitions).find(is_hosted)
+        {
+            let reason = format!("broker {broker} still hosts a replica of this partition");
+            return Err(MetaError::ReplaceConflict { group: partition.group, rule: reason });
         }
-        self.leave_deleted(broker);
-        let left = self.image.brokers.remove(&broker);
+        self.remove_from_deleted_topics(broker);
+        let removed = self.image.brokers.remove(&broker);
         assert!(
-            left.is_some_and(|left| left.incarnation == incarnation),
+            removed.is_some_and(|removed| removed.incarnation == incarnation),
             "the removed broker was looked up above"
         );
         Arc::make_mut(&mut self.image.starts).remove(&broker);
-        Arc::make_mut(&mut self.image.removed).insert(incarnation, broker);
+        Arc::make_mut(&mut self.image.removed_brokers).insert(incarnation, broker);
         // End the jobs immediately, because a new broker may reuse the same id.
-        self.emptied(broker, &JobEnd { time_ms, outcome: Outcome::Done });
+        self.end_drain_jobs(broker, &JobEnd { time_ms, outcome: JobOutcome::Done });
         Ok(CommandReply::Done)
     }
 
     /// Removes a broker's replicas from deleted topics. A topic that is undeleted later uses its other
     /// replicas. A topic is purged if one of its partitions has no other replica.
-    fn leave_deleted(&mut self, broker: BrokerId) {
+    fn remove_from_deleted_topics(&mut self, broker: BrokerId) {
         let deleted = self.image.topics.values().filter(|topic| topic.deleted_ms.is_some());
-        let (mut lost, mut touched) = (Vec::new(), Vec::new());
+        let (mut lost, mut affected) = (Vec::new(), Vec::new());
         for topic in deleted {
-            let here = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
-            for partition in topic.partitions.iter().filter(here) {
-                let others = partition.replicas.iter().any(|replica| replica.broker != broker);
-                if others { touched.push(partition.group) } else { lost.push(topic.id) }
+            let is_hosted = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
+            for partition in topic.partitions.iter().filter(is_hosted) {
+                let has_others = partition.replicas.iter().any(|replica| replica.broker != broker);
+                if has_others { affected.push(partition.group) } else { lost.push(topic.id) }
             }
         }
         let index = self.image.version;
@@ -193,38 +195,39 @@ impl MetadataState {
             // This cannot fail, because the topic exists and is deleted.
             let _: Result<CommandReply, MetaError> = self.purge_topic(index, id);
         }
-        for group in touched {
-            let left = self.change_partition(group, |partition| {
+        for group in affected {
+            let needs_recovery = self.update_partition(group, |partition| {
                 if partition.adding.is_some_and(|adding| adding.broker == broker) {
                     (partition.adding, partition.removing) = (None, None);
                 }
-                let here = partition.replicas.iter().find(|replica| replica.broker == broker)?.id;
+                let removed_id = partition.replicas.iter().find(|replica| replica.broker == broker)?.id;
                 if 2 * (partition.replicas.len() - 1) > partition.replicas.len() {
-                    forget(partition, here);
+                    remove_replica(partition, removed_id);
                     return None;
                 }
-                let known: Vec<ReplicaId> = partition.all_replicas().map(|replica| replica.id).collect();
-                Some((successor(partition, here), known))
+                let replica_ids: Vec<ReplicaId> =
+                    partition.all_replicas().map(|replica| replica.id).collect();
+                Some((choose_successor(partition, removed_id), replica_ids))
             });
-            if let Ok(Some((survivor, known))) = left {
+            if let Ok(Some((survivor, replica_ids))) = needs_recovery {
                 // The remaining replicas are not a majority of the group and could never elect a leader. This
                 // cannot fail, because the survivor is one of the replicas that were just read.
-                let _: Result<CommandReply, MetaError> = self.recover_replica(group, survivor, &known);
+                let _: Result<CommandReply, MetaError> = self.recover_replica(group, survivor, &replica_ids);
             }
         }
     }
 }
 
 /// Removes a replica from a partition that has other replicas.
-fn forget(partition: &mut Partition, replica: ReplicaId) {
-    let next = successor(partition, replica);
-    partition.replicas.retain(|known| known.id != replica);
-    partition.succeed(replica, next);
+fn remove_replica(partition: &mut Partition, replica: ReplicaId) {
+    let next = choose_successor(partition, replica);
+    partition.replicas.retain(|existing| existing.id != replica);
+    partition.transfer_roles(replica, next);
     partition.removing = partition.removing.filter(|removing| *removing != replica);
 }
 
 /// Chooses the replica that takes over the roles of a removed replica, preferring one in the ISR.
-fn successor(partition: &Partition, gone: ReplicaId) -> ReplicaId {
-    let others = || partition.replicas.iter().map(|replica| replica.id).filter(|id| *id != gone);
-    others().find(|id| partition.isr.contains(id)).or_else(|| others().next()).unwrap_or(gone)
+fn choose_successor(partition: &Partition, removed: ReplicaId) -> ReplicaId {
+    let others = || partition.replicas.iter().map(|replica| replica.id).filter(|id| *id != removed);
+    others().find(|id| partition.isr.contains(id)).or_else(|| others().next()).unwrap_or(removed)
 }

@@ -14,19 +14,21 @@ impl MetadataState {
     /// Creates a queue (version 1), or updates it to its next version.
     pub(super) fn put_queue(&mut self, stored: &StoredQueue) -> Result<CommandReply, MetaError> {
         let name = &stored.name;
-        let known = self.image.queues.get(name);
-        let is_there = known.is_some_and(|known| known.id == stored.id && known.version >= stored.version);
-        let is_same = known.is_some_and(|known| stored.read().is_ok_and(|queue| queue == **known));
-        match known {
+        let existing = self.image.queues.get(name);
+        let already_stored =
+            existing.is_some_and(|existing| existing.id == stored.id && existing.version >= stored.version);
+        let is_same =
+            existing.is_some_and(|existing| stored.to_queue().is_ok_and(|queue| queue == **existing));
+        match existing {
             // This is a retry of a command that was already applied.
-            _ if is_there && (stored.version == 1 || is_same) => return Ok(CommandReply::Done),
-            Some(known) if stored.version == 1 || known.id != stored.id => {
+            _ if already_stored && (stored.version == 1 || is_same) => return Ok(CommandReply::Done),
+            Some(existing) if stored.version == 1 || existing.id != stored.id => {
                 return Err(MetaError::GroupExists {
                     name: name.clone(),
-                    kind: known.settings.mode.name().to_owned(),
+                    kind: existing.settings.mode.name().to_owned(),
                 });
             }
-            Some(known) if known.version + 1 != stored.version => {
+            Some(existing) if existing.version + 1 != stored.version => {
                 return Err(MetaError::QueueChanged { name: name.clone() });
             }
             None if stored.version != 1 => return Err(MetaError::UnknownQueue { name: name.clone() }),
@@ -35,40 +37,44 @@ impl MetadataState {
             }
             Some(_) | None => {}
         }
-        let too_much = |what: &str, given: usize, most: usize| MetaError::OutOfBounds {
+        let out_of_bounds = |what: &str, given: usize, max: usize| MetaError::OutOfBounds {
             what: what.to_owned(),
             given: u32::try_from(given).unwrap_or(u32::MAX),
-            most: u32::try_from(most).unwrap_or(u32::MAX),
+            max: u32::try_from(max).unwrap_or(u32::MAX),
         };
-        if known.is_none() && self.image.queues.len() >= QUEUES_MAX {
-            return Err(too_much("the number of queues", QUEUES_MAX + 1, QUEUES_MAX));
+        if existing.is_none() && self.image.queues.len() >= QUEUES_MAX {
+            return Err(out_of_bounds("the number of queues", QUEUES_MAX + 1, QUEUES_MAX));
         }
         if stored.settings.0.len() > SETTINGS_BYTES_MAX {
-            return Err(too_much(
+            return Err(out_of_bounds(
                 "the size of a queue's settings",
                 stored.settings.0.len(),
                 SETTINGS_BYTES_MAX,
             ));
         }
-        let mut queue = stored.read().map_err(|error| MetaError::InvalidConfig {
+        let mut queue = stored.to_queue().map_err(|error| MetaError::InvalidConfig {
             key: "settings".to_owned(),
             value: name.0.clone(),
             rule: error.to_string(),
         })?;
         // The proposer checks this too, but cannot see a change that is proposed at the same time.
         if self.image.feature_level >= level::CYCLE_CHECK
-            && known.is_none_or(|known| !has_same_edges(&known.settings, &queue.settings))
+            && existing.is_none_or(|existing| !has_same_edges(&existing.settings, &queue.settings))
             && let Some(cycle) =
                 find_cycle(self.image.queues.values().map(Arc::as_ref), &name.0, &queue.settings)
         {
-            let rule = format!("records would loop forever through this cycle: {cycle}");
-            return Err(MetaError::InvalidConfig { key: "queue".to_owned(), value: name.0.clone(), rule });
+            let reason = format!("records would loop forever through this cycle: {cycle}");
+            return Err(MetaError::InvalidConfig {
+                key: "queue".to_owned(),
+                value: name.0.clone(),
+                rule: reason,
+            });
         }
         if queue.version == 1 {
             queue.settings.next_group = self.next_group;
         }
-        let before = known.map_or(0, |known| known.version);
-        assert_eq!(before + 1, queue.version, "queue versions must be consecutive");
+        let previous_version = existing.map_or(0, |existing| existing.version);
+        assert_eq!(previous_version + 1, queue.version, "queue versions must be consecutive");
         Arc::make_mut(&mut self.image.queues).insert(name.clone(), Arc::new(queue));
         Ok(CommandReply::Done)
     }

@@ -8,38 +8,38 @@ use super::MetadataState;
 use crate::metadata::command::{CommandReply, IsrReport, LeaderReport};
 use crate::metadata::error::MetaError;
 use crate::metadata::image::{Partition, Replica};
-use crate::raft::Barred;
+use crate::raft::FencedReplicas;
 
 impl MetadataState {
     pub(super) fn report_leaders(&mut self, reports: &[LeaderReport]) -> CommandReply {
-        reported(reports, |report| self.report_leader(report))
+        apply_reports(reports, |report| self.report_leader(report))
     }
 
     /// Records a partition leader that Raft elected. A report with an older leader epoch is stale and is
     /// ignored. Returns true if the report was accepted.
     fn report_leader(&mut self, report: &LeaderReport) -> bool {
         let Ok((_, partition)) = self.partition(report.group) else { return false };
-        let newer = report.epoch > partition.leader_epoch;
-        let again =
+        let is_newer_epoch = report.epoch > partition.leader_epoch;
+        let is_repeat =
             report.epoch == partition.leader_epoch && partition.leader.is_none_or(|l| l == report.replica);
-        if partition.replica(report.replica).is_none() || !(newer || again) {
+        if partition.replica(report.replica).is_none() || !(is_newer_epoch || is_repeat) {
             return false;
         }
-        if partition.leader == Some(report.replica) && !newer {
+        if partition.leader == Some(report.replica) && !is_newer_epoch {
             return true;
         }
-        let noted = self.change_partition(report.group, |partition| {
+        let result = self.update_partition(report.group, |partition| {
             partition.leader = Some(report.replica);
             partition.leader_epoch = report.epoch;
             if !partition.isr.contains(&report.replica) {
                 partition.isr.push(report.replica);
             }
         });
-        noted.is_ok()
+        result.is_ok()
     }
 
     pub(super) fn report_isr(&mut self, reports: &[IsrReport]) -> CommandReply {
-        reported(reports, |report| self.report_one_isr(report))
+        apply_reports(reports, |report| self.report_one_isr(report))
     }
 
     fn report_one_isr(&mut self, report: &IsrReport) -> bool {
@@ -47,14 +47,14 @@ impl MetadataState {
         if partition.leader != Some(report.leader) || partition.leader_epoch != report.epoch {
             return false;
         }
-        let known = |id: &ReplicaId| partition.replica(*id).is_some();
-        if !report.isr.contains(&report.leader) || !report.isr.iter().all(known) {
+        let is_replica = |id: &ReplicaId| partition.replica(*id).is_some();
+        if !report.isr.contains(&report.leader) || !report.isr.iter().all(is_replica) {
             return false;
         }
         let mut isr = report.isr.clone();
         isr.sort_unstable();
         isr.dedup();
-        isr == partition.isr || self.change_partition(report.group, |partition| partition.isr = isr).is_ok()
+        isr == partition.isr || self.update_partition(report.group, |partition| partition.isr = isr).is_ok()
     }
 
     pub(super) fn replace_replica(
@@ -68,19 +68,19 @@ impl MetadataState {
         }
         let (_, partition) = self.partition(group)?;
         // The replica being added may itself be lost or corrupt. In that case a new replica takes its place.
-        let in_the_way = partition.adding.filter(|adding| adding.id != old && !self.image.is_lost(*adding));
-        if let (Some(adding), Some(removing)) = (in_the_way, partition.removing) {
+        let conflicting = partition.adding.filter(|adding| adding.id != old && !self.image.is_lost(*adding));
+        if let (Some(adding), Some(removing)) = (conflicting, partition.removing) {
             if removing == old && adding.broker == to {
                 return Ok(CommandReply::Replacing { new: adding.id });
             }
-            let rule = format!("replica {removing} is being replaced by {}", adding.id);
-            return Err(MetaError::ReplaceConflict { group, rule });
+            let reason = format!("replica {removing} is being replaced by {}", adding.id);
+            return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
         match (partition.adding, partition.removing) {
-            (Some(adding), None) => return self.redirect(group, (adding.id, old), to),
+            (Some(adding), None) => return self.retarget_new_replica(group, (adding.id, old), to),
             (None, Some(removing)) => {
-                let rule = format!("replica {removing} is being removed");
-                return Err(MetaError::ReplaceConflict { group, rule });
+                let reason = format!("replica {removing} is being removed");
+                return Err(MetaError::ReplaceConflict { group, rule: reason });
             }
             _ => {}
         }
@@ -90,13 +90,13 @@ impl MetadataState {
         };
         let leaving = partition.replicas.iter().find(|replica| replica.id == old);
         let leaving = *leaving.ok_or(MetaError::UnknownReplica { group, replica: old })?;
-        let taken = |replica: &&Replica| replica.broker == to && replica.id != leaving.id;
-        if let Some(other) = partition.replicas.iter().find(taken) {
-            let rule = format!("broker {to} already hosts replica {}", other.id);
-            return Err(MetaError::ReplaceConflict { group, rule });
+        let is_on_target = |replica: &&Replica| replica.broker == to && replica.id != leaving.id;
+        if let Some(other) = partition.replicas.iter().find(is_on_target) {
+            let reason = format!("broker {to} already hosts replica {}", other.id);
+            return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
         let new = self.new_replica_id();
-        self.change_partition(group, |partition| {
+        self.update_partition(group, |partition| {
             (partition.adding, partition.removing) = (Some(Replica { id: new, broker: to }), Some(old));
         })?;
         Ok(CommandReply::Replacing { new })
@@ -111,14 +111,14 @@ impl MetadataState {
         if partition.adding.is_none() && partition.replicas.iter().any(|replica| replica.id == new) {
             return Ok(CommandReply::Done);
         }
-        let adding = self.arriving(group, new)?;
-        self.change_partition(group, |partition| {
+        let adding = self.replica_being_added(group, new)?;
+        self.update_partition(group, |partition| {
             partition.adding = None;
             let Some(removing) = partition.removing.take() else { return partition.replicas.push(adding) };
             for replica in partition.replicas.iter_mut().filter(|replica| replica.id == removing) {
                 *replica = adding;
             }
-            partition.succeed(removing, adding.id);
+            partition.transfer_roles(removing, adding.id);
         })?;
         Ok(CommandReply::Done)
     }
@@ -128,8 +128,8 @@ impl MetadataState {
         group: RaftGroupId,
         new: ReplicaId,
     ) -> Result<CommandReply, MetaError> {
-        self.arriving(group, new)?;
-        self.change_partition(group, |partition| {
+        self.replica_being_added(group, new)?;
+        self.update_partition(group, |partition| {
             (partition.adding, partition.removing) = (None, None);
             partition.isr.retain(|id| *id != new);
             if partition.isr.is_empty() {
@@ -150,7 +150,7 @@ impl MetadataState {
             return Err(MetaError::UnknownReplica { group, replica });
         }
         if partition.initializer != replica {
-            self.change_partition(group, |partition| partition.initializer = replica)?;
+            self.update_partition(group, |partition| partition.initializer = replica)?;
         }
         Ok(CommandReply::Done)
     }
@@ -161,26 +161,27 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         survivor: ReplicaId,
-        known: &[ReplicaId],
+        expected_replicas: &[ReplicaId],
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;
-        let barred = self.image.barred(group);
-        let has_survivor_alone = partition.replicas.iter().map(|replica| replica.id).eq([survivor]);
-        if has_survivor_alone && partition.adding.is_none() && barred.but == survivor {
+        let fenced = self.image.fenced_replicas(group);
+        let is_only_replica = partition.replicas.iter().map(|replica| replica.id).eq([survivor]);
+        if is_only_replica && partition.adding.is_none() && fenced.except == survivor {
             return Ok(CommandReply::Done);
         }
-        let stays =
+        let surviving_replica =
             partition.replica(survivor).ok_or(MetaError::UnknownReplica { group, replica: survivor })?;
-        if !partition.all_replicas().map(|replica| replica.id).eq(known.iter().copied()) {
-            let rule = "the partition's replicas were changed concurrently".to_owned();
-            return Err(MetaError::ReplaceConflict { group, rule });
+        if !partition.all_replicas().map(|replica| replica.id).eq(expected_replicas.iter().copied()) {
+            let reason = "the partition's replicas were changed concurrently".to_owned();
+            return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
-        let barred = Barred { below: self.image.next_replica, but: survivor };
-        Arc::make_mut(&mut self.image.barred).insert(group, barred);
-        self.change_partition(group, |partition| {
+        let fenced = FencedReplicas { below: self.image.next_replica, except: survivor };
+        Arc::make_mut(&mut self.image.fenced_replicas).insert(group, fenced);
+        self.update_partition(group, |partition| {
             (partition.adding, partition.removing, partition.leader) = (None, None, None);
             // A Raft group that never had a leader is initialized with the survivor as its only member.
-            (partition.replicas, partition.initial_members) = (vec![stays], vec![stays]);
+            (partition.replicas, partition.initial_members) =
+                (vec![surviving_replica], vec![surviving_replica]);
             (partition.preferred, partition.initializer) = (survivor, survivor);
             partition.isr = vec![survivor];
         })?;
@@ -188,7 +189,7 @@ impl MetadataState {
     }
 
     /// Returns the replica that is being added, if its id is `new`.
-    fn arriving(&self, group: RaftGroupId, new: ReplicaId) -> Result<Replica, MetaError> {
+    fn replica_being_added(&self, group: RaftGroupId, new: ReplicaId) -> Result<Replica, MetaError> {
         let (_, partition) = self.partition(group)?;
         let adding = partition.adding.filter(|adding| adding.id == new);
         adding.ok_or(MetaError::UnknownReplica { group, replica: new })
@@ -197,22 +198,22 @@ impl MetadataState {
 
 impl Partition {
     /// Transfers the roles of a removed replica to `next`.
-    pub(super) fn succeed(&mut self, gone: ReplicaId, next: ReplicaId) {
-        self.isr.retain(|id| *id != gone);
+    pub(super) fn transfer_roles(&mut self, removed: ReplicaId, next: ReplicaId) {
+        self.isr.retain(|id| *id != removed);
         if self.isr.is_empty() {
             self.isr.push(next);
         }
-        for place in [&mut self.preferred, &mut self.initializer] {
-            if *place == gone {
-                *place = next;
+        for role in [&mut self.preferred, &mut self.initializer] {
+            if *role == removed {
+                *role = next;
             }
         }
-        self.leader = self.leader.filter(|leader| *leader != gone);
+        self.leader = self.leader.filter(|leader| *leader != removed);
     }
 }
 
-fn reported<T>(reports: &[T], take: impl FnMut(&T) -> bool) -> CommandReply {
-    let taken = reports.iter().map(take).filter(|taken| *taken).count();
+fn apply_reports<T>(reports: &[T], apply: impl FnMut(&T) -> bool) -> CommandReply {
+    let accepted = reports.iter().map(apply).filter(|accepted| *accepted).count();
     let count = |reports: usize| u32::try_from(reports).unwrap_or(u32::MAX);
-    CommandReply::Reported { accepted: count(taken), stale: count(reports.len() - taken) }
+    CommandReply::Reported { accepted: count(accepted), stale: count(reports.len() - accepted) }
 }

@@ -4,59 +4,71 @@
 use std::sync::Arc;
 
 use super::MetadataState;
-use crate::metadata::command::{CommandReply, Expected, SecuredText};
+use crate::metadata::command::{CommandReply, SecurityEntryWrite, WritePrecondition};
 use crate::metadata::error::MetaError;
 
 /// Maximum number of security entries, and the maximum size of one entry in bytes.
-const TEXTS_MAX: usize = 100_000;
-const TEXT_BYTES_MAX: usize = 64 << 10;
+const MAX_ENTRIES: usize = 100_000;
+const MAX_ENTRY_BYTES: usize = 64 << 10;
 
 impl MetadataState {
     /// Applies all changes atomically, or none if a precondition fails or a limit is exceeded.
-    pub(super) fn secure(&mut self, changes: &[SecuredText]) -> Result<CommandReply, MetaError> {
+    pub(super) fn update_security_entries(
+        &mut self,
+        changes: &[SecurityEntryWrite],
+    ) -> Result<CommandReply, MetaError> {
         for change in changes {
-            let known = self.image.secured.get(&change.at);
-            let is_fine = match (&change.expected, known) {
-                (Expected::Anything, _) | (Expected::Nothing, None) | (Expected::Something, Some(_)) => true,
+            let current = self.image.security_entries.get(&change.key);
+            let precondition_holds = match (&change.expected, current) {
+                (WritePrecondition::Any, _)
+                | (WritePrecondition::Absent, None)
+                | (WritePrecondition::Present, Some(_)) => true,
                 // Accept a retry of a command that was already applied.
-                (Expected::Nothing, known) => known == change.text.as_ref(),
+                (WritePrecondition::Absent, current) => current == change.text.as_ref(),
                 // The entry has the expected value, or this is a retry of a command that was already applied.
-                (Expected::Is(text), known) => {
-                    known == Some(text) || known.is_some() && known == change.text.as_ref()
+                (WritePrecondition::Equals(text), current) => {
+                    current == Some(text) || current.is_some() && current == change.text.as_ref()
                 }
-                (Expected::Something, None) => false,
+                (WritePrecondition::Present, None) => false,
             };
-            if !is_fine {
-                return Err(MetaError::Secured { at: change.at.clone(), exists: known.is_some() });
+            if !precondition_holds {
+                return Err(MetaError::SecurityPrecondition {
+                    key: change.key.clone(),
+                    exists: current.is_some(),
+                });
             }
-            let bytes = change.at.len() + change.text.as_ref().map_or(0, |text| text.0.len());
-            if bytes > TEXT_BYTES_MAX {
-                return Err(too_much("the size of a user, ACL or API token", bytes, TEXT_BYTES_MAX));
+            let bytes = change.key.len() + change.text.as_ref().map_or(0, |text| text.0.len());
+            if bytes > MAX_ENTRY_BYTES {
+                return Err(out_of_bounds("the size of a user, ACL or API token", bytes, MAX_ENTRY_BYTES));
             }
         }
-        let grows = changes.iter().filter(|change| change.text.is_some()).count();
-        if grows > 0 && self.image.secured.len() + grows > TEXTS_MAX {
-            return Err(too_much("the number of users, ACLs and API tokens", TEXTS_MAX + 1, TEXTS_MAX));
+        let writes = changes.iter().filter(|change| change.text.is_some()).count();
+        if writes > 0 && self.image.security_entries.len() + writes > MAX_ENTRIES {
+            return Err(out_of_bounds(
+                "the number of users, ACLs and API tokens",
+                MAX_ENTRIES + 1,
+                MAX_ENTRIES,
+            ));
         }
-        for SecuredText { at, text, .. } in changes {
-            if self.image.secured.get(at) == text.as_ref() {
+        for SecurityEntryWrite { key, text, .. } in changes {
+            if self.image.security_entries.get(key) == text.as_ref() {
                 continue;
             }
-            let secured = Arc::make_mut(&mut self.image.secured);
+            let entries = Arc::make_mut(&mut self.image.security_entries);
             match text {
-                Some(text) => _ = secured.insert(at.clone(), text.clone()),
-                None => _ = secured.remove(at),
+                Some(text) => _ = entries.insert(key.clone(), text.clone()),
+                None => _ = entries.remove(key),
             }
         }
         Ok(CommandReply::Done)
     }
 }
 
-fn too_much(what: &str, given: usize, most: usize) -> MetaError {
+fn out_of_bounds(what: &str, given: usize, max: usize) -> MetaError {
     MetaError::OutOfBounds {
         what: what.to_owned(),
         given: u32::try_from(given).unwrap_or(u32::MAX),
-        most: u32::try_from(most).unwrap_or(u32::MAX),
+        max: u32::try_from(max).unwrap_or(u32::MAX),
     }
 }
 
@@ -65,37 +77,57 @@ mod tests {
     use super::*;
     use crate::metadata::command::Command;
     use crate::metadata::secret_text::SecretText;
-    use crate::metadata::state::tests::Cluster;
+    use crate::metadata::state::tests::MetadataFixture;
 
-    fn change(at: &str, text: Option<&str>, expected: Expected) -> SecuredText {
-        SecuredText { at: at.into(), text: text.map(|text| SecretText(text.into())), expected }
+    fn change(key: &str, text: Option<&str>, expected: WritePrecondition) -> SecurityEntryWrite {
+        SecurityEntryWrite { key: key.into(), text: text.map(|text| SecretText(text.into())), expected }
     }
 
     #[test]
-    fn texts_change_together_and_only_if_nobody_was_faster() {
-        let mut cluster = Cluster::of(1);
-        let first = Command::Secure(vec![change("user/a", Some("1"), Expected::Nothing)]);
-        cluster.fine(first.clone());
-        cluster.fine(first);
+    fn security_entries_change_atomically_if_preconditions_hold() {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        let first = Command::UpdateSecurity(vec![change("user/a", Some("1"), WritePrecondition::Absent)]);
+        cluster.apply_ok(first.clone());
+        cluster.apply_ok(first);
         let other = vec![
-            change("user/b", Some("2"), Expected::Nothing),
-            change("user/a", Some("3"), Expected::Nothing),
+            change("user/b", Some("2"), WritePrecondition::Absent),
+            change("user/a", Some("3"), WritePrecondition::Absent),
         ];
-        let refused = cluster.apply(Command::Secure(other)).unwrap_err();
-        assert!(matches!(refused, MetaError::Secured { exists: true, .. }), "{refused}");
-        assert_eq!(cluster.state.image().secured.len(), 1, "the changes must be atomic");
-        cluster.fine(Command::Secure(vec![change("user/a", Some("3"), Expected::Something)]));
-        cluster.fine(Command::Secure(vec![change("user/a", None, Expected::Anything)]));
-        cluster.fine(Command::Secure(vec![change("user/b", Some("1"), Expected::Nothing)]));
-        let is = |text: &str| Expected::Is(SecretText(text.to_owned()));
+        let error = cluster.apply(Command::UpdateSecurity(other)).unwrap_err();
+        assert!(matches!(error, MetaError::SecurityPrecondition { exists: true, .. }), "{error}");
+        assert_eq!(cluster.state.image().security_entries.len(), 1, "the changes must be atomic");
+        cluster.apply_ok(Command::UpdateSecurity(vec![change(
+            "user/a",
+            Some("3"),
+            WritePrecondition::Present,
+        )]));
+        cluster.apply_ok(Command::UpdateSecurity(vec![change("user/a", None, WritePrecondition::Any)]));
+        cluster.apply_ok(Command::UpdateSecurity(vec![change(
+            "user/b",
+            Some("1"),
+            WritePrecondition::Absent,
+        )]));
+        let expect_value = |text: &str| WritePrecondition::Equals(SecretText(text.to_owned()));
         for _ in 0..2 {
-            cluster.fine(Command::Secure(vec![change("user/b", Some("2"), is("1"))]));
+            cluster.apply_ok(Command::UpdateSecurity(vec![change("user/b", Some("2"), expect_value("1"))]));
         }
-        assert!(cluster.apply(Command::Secure(vec![change("user/b", Some("3"), is("1"))])).is_err());
-        assert!(cluster.apply(Command::Secure(vec![change("user/c", Some("3"), is("1"))])).is_err());
-        cluster.fine(Command::Secure(vec![change("user/b", None, Expected::Something)]));
-        let gone = cluster.apply(Command::Secure(vec![change("user/a", Some("4"), Expected::Something)]));
-        assert!(matches!(gone.unwrap_err(), MetaError::Secured { exists: false, .. }));
-        assert!(cluster.state.image().secured.is_empty());
+        assert!(
+            cluster
+                .apply(Command::UpdateSecurity(vec![change("user/b", Some("3"), expect_value("1"))]))
+                .is_err()
+        );
+        assert!(
+            cluster
+                .apply(Command::UpdateSecurity(vec![change("user/c", Some("3"), expect_value("1"))]))
+                .is_err()
+        );
+        cluster.apply_ok(Command::UpdateSecurity(vec![change("user/b", None, WritePrecondition::Present)]));
+        let missing = cluster.apply(Command::UpdateSecurity(vec![change(
+            "user/a",
+            Some("4"),
+            WritePrecondition::Present,
+        )]));
+        assert!(matches!(missing.unwrap_err(), MetaError::SecurityPrecondition { exists: false, .. }));
+        assert!(cluster.state.image().security_entries.is_empty());
     }
 }

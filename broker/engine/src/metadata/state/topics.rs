@@ -7,16 +7,16 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
-use crate::metadata::carriers::carriers;
-use crate::metadata::cleanup::Cleanup;
+use crate::metadata::carriers::candidate_brokers;
+use crate::metadata::cleanup::CleanupPolicy;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
 use crate::metadata::error::MetaError;
 use crate::metadata::image::{Partition, Replica, Topic};
 use crate::metadata::level;
-use crate::metadata::marks::Marks;
-use crate::metadata::placement::{self, Candidate};
+use crate::metadata::marks::TopicAttributes;
+use crate::metadata::placement::{self, PlacementCandidate};
 use crate::metadata::replica_limit::ReplicaCounts;
-use crate::metadata::spread::{self, Share};
+use crate::metadata::spread::{self, PlacementCounts};
 use crate::metadata::topic_config::{REPLICATION_FACTOR_MAX, TopicConfig};
 
 /// Maximum number of partitions in a topic.
@@ -25,35 +25,35 @@ pub const PARTITIONS_MAX: u32 = 10_000;
 pub const NAME_BYTES_MAX: usize = 249;
 /// Maximum number of tombstones kept for purged topics. The oldest is dropped first. A broker that returns
 /// after the tombstone was dropped keeps that topic's data on its disk.
-const PURGED_KEPT: usize = 100_000;
+const MAX_PURGED_TOMBSTONES: usize = 100_000;
 
 impl MetadataState {
     pub(super) fn create_topic(
         &mut self,
         topic: &CreateTopic,
-        marks: Marks,
+        attributes: TopicAttributes,
     ) -> Result<CommandReply, MetaError> {
-        if let Some(known) = self.image.topics.get(&topic.id) {
+        if let Some(existing) = self.image.topics.get(&topic.id) {
             // This is the proposer's retry, and its first attempt was already applied.
-            if known.name == topic.name && known.deleted_ms.is_none() {
+            if existing.name == topic.name && existing.deleted_ms.is_none() {
                 return Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() });
             }
             return Err(MetaError::TopicExists { name: topic.name.clone() });
         }
-        check_name(&topic.name)?;
+        validate_topic_name(&topic.name)?;
         if self.image.names.contains_key(&topic.name) {
             return Err(MetaError::TopicExists { name: topic.name.clone() });
         }
         if !(1..=PARTITIONS_MAX).contains(&topic.partitions) {
-            let rule = format!("must be between 1 and {PARTITIONS_MAX}");
-            return Err(MetaError::InvalidPartitionCount { count: topic.partitions, rule });
+            let reason = format!("must be between 1 and {PARTITIONS_MAX}");
+            return Err(MetaError::InvalidPartitionCount { count: topic.partitions, rule: reason });
         }
         if !(1..=REPLICATION_FACTOR_MAX).contains(&topic.replication_factor) {
             return Err(MetaError::InvalidReplicationFactor { factor: topic.replication_factor });
         }
         check_config(&topic.config, topic.replication_factor)?;
-        check_labels(&topic.name, &marks)?;
-        let candidates = self.candidates(&topic.name, topic.replication_factor)?;
+        check_labels(&topic.name, &attributes)?;
+        let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic {
             id: topic.id,
             name: topic.name.clone(),
@@ -63,29 +63,29 @@ impl MetadataState {
             partitions: Vec::new(),
             created_ms: topic.time_ms,
             deleted_ms: None,
-            marks: Arc::new(marks),
+            attributes: Arc::new(attributes),
         };
         self.place_partitions(&mut entry, topic.partitions, &candidates)?;
-        self.name_topic(topic.name.clone(), topic.id);
+        self.register_topic_name(topic.name.clone(), topic.id);
         Arc::make_mut(&mut self.image.topics).insert(topic.id, Arc::new(entry));
         Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() })
     }
 
     pub(super) fn add_partitions(&mut self, id: TopicId, total: u32) -> Result<CommandReply, MetaError> {
         let topic = self.live_topic(id)?;
-        let have = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        if total == have {
+        let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        if total == current_count {
             return Ok(CommandReply::Done);
         }
-        if total < have || total > PARTITIONS_MAX {
-            let rule = format!(
-                "topic {:?} has {have} partitions, and the count can only be increased, up to \
+        if total < current_count || total > PARTITIONS_MAX {
+            let reason = format!(
+                "topic {:?} has {current_count} partitions, and the count can only be increased, up to \
                  {PARTITIONS_MAX}",
                 topic.name
             );
-            return Err(MetaError::InvalidPartitionCount { count: total, rule });
+            return Err(MetaError::InvalidPartitionCount { count: total, rule: reason });
         }
-        let candidates = self.candidates(&topic.name, topic.replication_factor)?;
+        let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic::clone(topic);
         self.place_partitions(&mut entry, total, &candidates)?;
         Arc::make_mut(&mut self.image.topics).insert(id, Arc::new(entry));
@@ -93,20 +93,20 @@ impl MetadataState {
     }
 
     pub(super) fn delete_topic(&mut self, id: TopicId, time_ms: i64) -> Result<CommandReply, MetaError> {
-        let dates_back = self.image.feature_level >= level::SECOND;
+        let allows_backdating = self.image.feature_level >= level::SECOND_RELEASE;
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
-        if topic.marks.protected && topic.deleted_ms.is_none() {
-            return Err(MetaError::TopicProtected { name: topic.name.clone(), keeps_less: false });
+        if topic.attributes.protected && topic.deleted_ms.is_none() {
+            return Err(MetaError::TopicProtected { name: topic.name.clone(), reduces_retention: false });
         }
         let topic = self.topic_mut(id)?;
-        if dates_back && topic.deleted_ms.is_some_and(|deleted| time_ms < deleted) {
+        if allows_backdating && topic.deleted_ms.is_some_and(|deleted| time_ms < deleted) {
             topic.deleted_ms = Some(time_ms);
         }
         if topic.deleted_ms.is_none() {
             topic.deleted_ms = Some(time_ms);
             let name = topic.name.clone();
-            let named = Arc::make_mut(&mut self.image.names).remove(&name);
-            assert_eq!(named, Some(id), "a live topic must own its name");
+            let removed_id = Arc::make_mut(&mut self.image.names).remove(&name);
+            assert_eq!(removed_id, Some(id), "a live topic must own its name");
         }
         Ok(CommandReply::Done)
     }
@@ -121,21 +121,21 @@ impl MetadataState {
         let name = name.unwrap_or(&topic.name).to_owned();
         if topic.deleted_ms.is_none() {
             // This is the proposer's retry, unless another request restored the topic under a different name.
-            let is_so = topic.name == name;
-            let rule = || MetaError::TopicState {
+            let is_retry = topic.name == name;
+            let conflict = || MetaError::TopicState {
                 name: topic.name.clone(),
                 rule: "the topic was already undeleted".to_owned(),
             };
-            return is_so.then_some(CommandReply::Done).ok_or_else(rule);
+            return is_retry.then_some(CommandReply::Done).ok_or_else(conflict);
         }
-        check_name(&name)?;
+        validate_topic_name(&name)?;
         if self.image.names.contains_key(&name) {
             return Err(MetaError::TopicExists { name });
         }
         let topic = self.topic_mut(id)?;
         topic.deleted_ms = None;
         topic.name.clone_from(&name);
-        self.name_topic(name, id);
+        self.register_topic_name(name, id);
         Ok(CommandReply::Done)
     }
 
@@ -145,21 +145,21 @@ impl MetadataState {
         }
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if topic.deleted_ms.is_none() {
-            let rule = "the topic must be deleted before it can be purged".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule });
+            let reason = "the topic must be deleted before it can be purged".to_owned();
+            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
         }
         let groups = Arc::make_mut(&mut self.image.groups);
         for partition in &topic.partitions {
-            let place = groups.remove(&partition.group);
-            assert_eq!(place, Some((id, partition.index)), "every partition must have its own Raft group");
-            if self.image.barred.contains_key(&partition.group) {
-                Arc::make_mut(&mut self.image.barred).remove(&partition.group);
+            let location = groups.remove(&partition.group);
+            assert_eq!(location, Some((id, partition.index)), "every partition must have its own Raft group");
+            if self.image.fenced_replicas.contains_key(&partition.group) {
+                Arc::make_mut(&mut self.image.fenced_replicas).remove(&partition.group);
             }
         }
         Arc::make_mut(&mut self.image.topics).remove(&id);
         let purged = Arc::make_mut(&mut self.image.purged);
         purged.insert(id, index);
-        if purged.len() > PURGED_KEPT {
+        if purged.len() > MAX_PURGED_TOMBSTONES {
             let oldest = purged.iter().min_by_key(|(id, index)| (**index, **id)).map(|(id, _)| *id);
             oldest.into_iter().for_each(|oldest| _ = purged.remove(&oldest));
         }
@@ -168,20 +168,20 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    fn name_topic(&mut self, name: String, id: TopicId) {
-        let other = Arc::make_mut(&mut self.image.names).insert(name, id);
-        assert_eq!(other, None, "topic names must be unique");
+    fn register_topic_name(&mut self, name: String, id: TopicId) {
+        let previous = Arc::make_mut(&mut self.image.names).insert(name, id);
+        assert_eq!(previous, None, "topic names must be unique");
     }
 
     pub(super) fn alter_topic(&mut self, change: &ChangeTopic) -> Result<CommandReply, MetaError> {
         let before = self.live_topic(change.id)?.clone();
-        let (config, overridden, marks) = altered(&before, change)?;
+        let (config, overridden, attributes) = compute_topic_change(&before, change)?;
         if config != before.config || overridden != before.overridden {
             let topic = self.topic_mut(change.id)?;
             (topic.config, topic.overridden) = (config, overridden);
         }
-        if marks != *before.marks {
-            self.topic_mut(change.id)?.marks = Arc::new(marks);
+        if attributes != *before.attributes {
+            self.topic_mut(change.id)?.attributes = Arc::new(attributes);
         }
         Ok(CommandReply::Done)
     }
@@ -189,18 +189,18 @@ impl MetadataState {
     fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetaError> {
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if topic.deleted_ms.is_some() {
-            let rule = "the topic is deleted".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule });
+            let reason = "the topic is deleted".to_owned();
+            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
         }
         Ok(topic)
     }
 
     /// Returns the brokers that can host new replicas, with their current load.
-    fn candidates(&self, topic: &str, factor: u32) -> Result<Vec<Candidate>, MetaError> {
-        let chosen = carriers(&self.image, factor);
-        let count = u32::try_from(chosen.len()).unwrap_or(u32::MAX);
+    fn placement_candidates(&self, topic: &str, factor: u32) -> Result<Vec<PlacementCandidate>, MetaError> {
+        let eligible = candidate_brokers(&self.image, factor);
+        let count = u32::try_from(eligible.len()).unwrap_or(u32::MAX);
         if count < factor {
-            return Err(MetaError::not_enough(topic, factor, &self.image));
+            return Err(MetaError::not_enough_brokers(topic, factor, &self.image));
         }
         let mut replicas: BTreeMap<BrokerId, u64> = BTreeMap::new();
         let mut leaders: BTreeMap<BrokerId, u64> = BTreeMap::new();
@@ -212,13 +212,13 @@ impl MetadataState {
                 *leaders.entry(preferred.broker).or_default() += 1;
             }
         }
-        let candidate = |b: &Arc<crate::metadata::image::BrokerEntry>| Candidate {
+        let candidate = |b: &Arc<crate::metadata::image::BrokerEntry>| PlacementCandidate {
             id: b.id,
             rack: b.rack.clone(),
             replicas: replicas.get(&b.id).copied().unwrap_or(0),
             leaders: leaders.get(&b.id).copied().unwrap_or(0),
         };
-        Ok(chosen.into_iter().map(candidate).collect())
+        Ok(eligible.into_iter().map(candidate).collect())
     }
 
     /// Adds partitions to a topic until it has `total`.
@@ -226,38 +226,41 @@ impl MetadataState {
         &mut self,
         topic: &mut Topic,
         total: u32,
-        candidates: &[Candidate],
+        candidates: &[PlacementCandidate],
     ) -> Result<(), MetaError> {
-        let have = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         let counts = ReplicaCounts::new(&self.image);
         let eligible: Vec<BrokerId> = candidates.iter().map(|candidate| candidate.id).collect();
-        counts.check_total(&eligible, total - have, topic.replication_factor)?;
-        let mut here: BTreeMap<BrokerId, Share> = BTreeMap::new();
+        counts.check_total(&eligible, total - current_count, topic.replication_factor)?;
+        let mut topic_counts: BTreeMap<BrokerId, PlacementCounts> = BTreeMap::new();
         for partition in &topic.partitions {
             for replica in &partition.replicas {
-                here.entry(replica.broker).or_default().replicas += 1;
+                topic_counts.entry(replica.broker).or_default().replicas += 1;
             }
             if let Some(preferred) = partition.replica(partition.preferred) {
-                here.entry(preferred.broker).or_default().leaders += 1;
+                topic_counts.entry(preferred.broker).or_default().leaders += 1;
             }
         }
         let factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-        let mut places = if self.image.feature_level >= level::SECOND {
-            spread::spread(topic.id, have..total, factor, candidates, &here)
+        let mut assignment = if self.image.feature_level >= level::SECOND_RELEASE {
+            spread::place_evenly(topic.id, current_count..total, factor, candidates, &topic_counts)
         } else {
-            let leaders_here = here.into_iter().map(|(broker, share)| (broker, share.leaders)).collect();
-            placement::place(topic.id, have..total, factor, candidates, &leaders_here)
+            let topic_leaders = topic_counts
+                .into_iter()
+                .map(|(broker, broker_counts)| (broker, broker_counts.leaders))
+                .collect();
+            placement::assign_replicas(topic.id, current_count..total, factor, candidates, &topic_leaders)
         };
-        counts.fit(&mut places, &eligible)?;
+        counts.enforce_limits(&mut assignment, &eligible)?;
         assert!(
-            places.iter().all(|brokers| brokers.len() == factor),
+            assignment.iter().all(|brokers| brokers.len() == factor),
             "every partition must be assigned all of its replicas"
         );
-        for (index, brokers) in (have..total).zip(places) {
+        for (index, brokers) in (current_count..total).zip(assignment) {
             let partition = self.new_partition(PartitionIndex(index), &brokers);
-            let place = (topic.id, partition.index);
-            let other = Arc::make_mut(&mut self.image.groups).insert(partition.group, place);
-            assert_eq!(other, None, "Raft group ids must be unique");
+            let location = (topic.id, partition.index);
+            let previous = Arc::make_mut(&mut self.image.groups).insert(partition.group, location);
+            assert_eq!(previous, None, "Raft group ids must be unique");
             topic.partitions.push(Arc::new(partition));
         }
         Ok(())
@@ -268,8 +271,9 @@ impl MetadataState {
         let replicas: Vec<Replica> =
             brokers.iter().map(|broker| Replica { id: self.new_replica_id(), broker: *broker }).collect();
         let preferred = replicas.first().map(|replica| replica.id).unwrap_or_default();
-        let is_here = |replica: &&Replica| self.image.broker(replica.broker).is_some_and(|one| !one.fenced);
-        let initializer = replicas.iter().find(is_here).map_or(preferred, |replica| replica.id);
+        let is_alive =
+            |replica: &&Replica| self.image.broker(replica.broker).is_some_and(|broker| !broker.fenced);
+        let initializer = replicas.iter().find(is_alive).map_or(preferred, |replica| replica.id);
         Partition {
             index,
             group,
@@ -290,20 +294,20 @@ impl MetadataState {
 ///
 /// # Errors
 /// [`MetaError::InvalidTopicName`], with the rule that the name violates.
-pub fn check_name(name: &str) -> Result<(), MetaError> {
-    let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let rule = if name.is_empty() {
+pub fn validate_topic_name(name: &str) -> Result<(), MetaError> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let reason = if name.is_empty() {
         "the name is empty".to_owned()
     } else if name.len() > NAME_BYTES_MAX {
         format!("the name is longer than {NAME_BYTES_MAX} bytes")
     } else if name == "." || name == ".." {
         "the names \".\" and \"..\" are reserved".to_owned()
-    } else if let Some(bad) = name.chars().find(|c| !fine(*c)) {
+    } else if let Some(bad) = name.chars().find(|c| !is_allowed(*c)) {
         format!("character {bad:?} is not one of a-z A-Z 0-9 . _ -")
     } else {
         return Ok(());
     };
-    Err(MetaError::InvalidTopicName { name: name.chars().take(60).collect(), rule })
+    Err(MetaError::InvalidTopicName { name: name.chars().take(60).collect(), rule: reason })
 }
 
 /// Rejects a configuration whose `min_insync_replicas` exceeds the replication factor.
@@ -326,43 +330,43 @@ pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetaError> 
 ///
 /// # Errors
 /// [`MetaError::InvalidConfig`], [`MetaError::TopicProtected`].
-pub fn altered(
+pub fn compute_topic_change(
     topic: &Topic,
     change: &ChangeTopic,
-) -> Result<(TopicConfig, BTreeSet<String>, Marks), MetaError> {
+) -> Result<(TopicConfig, BTreeSet<String>, TopicAttributes), MetaError> {
     let (mut config, mut overridden) = (topic.config.clone(), topic.overridden.clone());
     for setting in &change.reset {
         config.set(setting);
-        setting.forget(&mut overridden);
+        setting.remove_override(&mut overridden);
     }
     for setting in &change.set {
         config.set(setting);
-        setting.note(&mut overridden);
+        setting.add_override(&mut overridden);
     }
     check_config(&config, topic.replication_factor)?;
-    let marks = topic.marks.changed(&change.marks);
-    check_labels(&topic.name, &marks)?;
+    let attributes = topic.attributes.with_change(&change.attributes);
+    check_labels(&topic.name, &attributes)?;
     // Records removed by retention cannot be restored, whereas a deleted topic can be for a while. Lowering
     // the retention is therefore only allowed if the same command removes the protection.
-    let keeps_less =
-        config.keeps_less_than(&topic.config) || Cleanup::of(&overridden).removes_more_than(&topic.cleanup());
-    if topic.marks.protected && marks.protected && keeps_less {
-        return Err(MetaError::TopicProtected { name: topic.name.clone(), keeps_less: true });
+    let lowers_retention = config.has_lower_retention_than(&topic.config)
+        || CleanupPolicy::from_overrides(&overridden).removes_more_than(&topic.cleanup_policy());
+    if topic.attributes.protected && attributes.protected && lowers_retention {
+        return Err(MetaError::TopicProtected { name: topic.name.clone(), reduces_retention: true });
     }
-    Ok((config, overridden, marks))
+    Ok((config, overridden, attributes))
 }
 
 /// Checks that a topic does not have too many labels.
 ///
 /// # Errors
 /// [`MetaError::InvalidConfig`].
-pub fn check_labels(topic: &str, marks: &Marks) -> Result<(), MetaError> {
-    if marks.labels.len() <= LABELS_MAX {
+pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetaError> {
+    if attributes.labels.len() <= LABELS_MAX {
         return Ok(());
     }
     Err(MetaError::InvalidConfig {
         key: "labels".to_owned(),
-        value: marks.labels.len().to_string(),
+        value: attributes.labels.len().to_string(),
         rule: format!("topic {topic:?} can have at most {LABELS_MAX} labels"),
     })
 }

@@ -3,72 +3,80 @@
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::MetadataState;
-use crate::group::{CommitOffset, GroupCommand, GroupError, GroupReply, Refused};
+use crate::group::{CommitOffset, GroupCommand, GroupError, GroupReply, RejectedOffset};
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
 use crate::metadata::level;
-use crate::transaction::{State, Transaction, TransactionCommand};
+use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
 
 impl MetadataState {
-    pub(super) fn change_transaction(
+    pub(super) fn apply_transaction_command(
         &mut self,
         id: &str,
         command: &TransactionCommand,
     ) -> Result<CommandReply, MetaError> {
-        let refused = self.refused_in_transaction(id, command)?;
-        let has_stamps = self.image.feature_level >= level::COMMIT_STAMPS;
-        let ending = self.image.transactions.get(id).filter(|one| matches!(one.state, State::Ending { .. }));
-        let decided_ms = ending.filter(|_| has_stamps).map(|one| one.changed_ms);
-        let mut next = self.image.next_producer.0;
-        let applied = self.image.transactions.apply(id, command, &refused, &mut next);
+        let rejected = self.rejected_offsets(id, command)?;
+        let has_commit_stamps = self.image.feature_level >= level::COMMIT_STAMPS;
+        let ending = self
+            .image
+            .transactions
+            .get(id)
+            .filter(|transaction| matches!(transaction.state, TxnState::Ending { .. }));
+        let decided_ms = ending.filter(|_| has_commit_stamps).map(|transaction| transaction.changed_ms);
+        let mut next_producer_id = self.image.next_producer.0;
+        let applied = self.image.transactions.apply(id, command, &rejected, &mut next_producer_id);
         let (reply, offsets) = applied.map_err(MetaError::Transaction)?;
-        assert!(next >= self.image.next_producer.0, "producer ids must not be reused");
-        self.image.next_producer = ProducerId(next);
-        if let Some((changed_ms, one)) = decided_ms.zip(self.image.transactions.get(id)) {
+        assert!(next_producer_id >= self.image.next_producer.0, "producer ids must not be reused");
+        self.image.next_producer = ProducerId(next_producer_id);
+        if let Some((changed_ms, transaction)) = decided_ms.zip(self.image.transactions.get(id)) {
             // Every marker of a transaction must carry the same time, whatever its producer sends in the meantime.
-            let one = Transaction { changed_ms, ..Transaction::clone(one) };
-            self.image.transactions.put(id, one);
+            let transaction = TransactionMetadata { changed_ms, ..TransactionMetadata::clone(transaction) };
+            self.image.transactions.put(id, transaction);
         }
         for (group, mut offsets) in offsets {
-            if has_stamps {
+            if has_commit_stamps {
                 offsets.offsets.values_mut().for_each(|offset| offset.time_ms = command.time_ms());
             }
             let mut groups = std::mem::take(&mut self.image.consumer_groups);
-            groups.settle(&group, offsets.offsets, command.time_ms(), &self.image);
+            groups.commit_validated(&group, offsets.offsets, command.time_ms(), &self.image);
             self.image.consumer_groups = groups;
-            self.date_group(&group);
+            self.sync_creation_marker(&group);
         }
         Ok(CommandReply::Transaction(reply))
     }
 
     /// Validates a transaction command, and returns those of its offsets that are rejected.
-    fn refused_in_transaction(
+    fn rejected_offsets(
         &self,
         id: &str,
         command: &TransactionCommand,
-    ) -> Result<Vec<Refused>, MetaError> {
+    ) -> Result<Vec<RejectedOffset>, MetaError> {
         let (image, groups) = (&self.image, &self.image.consumer_groups);
         match command {
-            TransactionCommand::Join { partitions, .. } => {
+            TransactionCommand::AddPartitions { partitions, .. } => {
                 // A transaction marker could never be written to a partition that no longer exists.
-                let gone = partitions.iter().find(|at| image.partition(at.topic, at.partition).is_none());
-                gone.map_or(Ok(Vec::new()), |at| {
-                    Err(MetaError::Group(GroupError::UnknownPartition { at: *at }))
+                let missing = partitions
+                    .iter()
+                    .find(|partition| image.partition(partition.topic, partition.partition).is_none());
+                missing.map_or(Ok(Vec::new()), |partition| {
+                    Err(MetaError::Group(GroupError::UnknownPartition { topic_partition: *partition }))
                 })
             }
-            TransactionCommand::Hold { group, member, offsets, .. } => {
+            TransactionCommand::AddOffsets { group, member, offsets, .. } => {
                 if let Some(queue) = image.queues.get(group) {
                     let kind = queue.settings.mode.name().to_owned();
                     return Err(MetaError::GroupExists { name: group.clone(), kind });
                 }
-                groups.refused(group, *member, offsets, image).map_err(MetaError::Group)
+                groups.check_commit(group, *member, offsets, image).map_err(MetaError::Group)
             }
             TransactionCommand::End { .. } => {
-                let known = image.transactions.get(id);
-                for (group, owner, offsets) in known.iter().flat_map(|one| one.owners(command)) {
-                    let refused = groups.refused(group, Some(owner), &offsets, image);
-                    if let Some(refused) = refused.map_err(MetaError::Group)?.pop() {
-                        return Err(MetaError::Group(refused.error));
+                let existing = image.transactions.get(id);
+                for (group, owner, offsets) in
+                    existing.iter().flat_map(|transaction| transaction.offsets_requiring_ownership(command))
+                {
+                    let rejected = groups.check_commit(group, Some(owner), &offsets, image);
+                    if let Some(rejected) = rejected.map_err(MetaError::Group)?.pop() {
+                        return Err(MetaError::Group(rejected.error));
                     }
                 }
                 Ok(Vec::new())
@@ -77,33 +85,42 @@ impl MetadataState {
         }
     }
 
-    pub(super) fn mark_transactions(&mut self, marked: &[(u64, TopicIdPartition)]) -> CommandReply {
-        self.image.transactions.mark(marked);
+    pub(super) fn record_written_markers(&mut self, written: &[(u64, TopicIdPartition)]) -> CommandReply {
+        self.image.transactions.on_markers_written(written);
         CommandReply::Done
     }
 
     /// Discards a group's pending transactional offsets for partitions whose offsets were committed, reset or
     /// deleted outside the transaction. The direct change wins, regardless of the transaction's outcome.
-    pub(super) fn overrule_transactions(&mut self, id: &GroupId, command: &GroupCommand, reply: &GroupReply) {
+    pub(super) fn discard_overridden_offsets(
+        &mut self,
+        id: &GroupId,
+        command: &GroupCommand,
+        reply: &GroupReply,
+    ) {
         if self.image.transactions.open().next().is_none() {
             return;
         }
-        let is_refused = |at: u32| matches!(reply, GroupReply::Committed { refused } if refused.iter().any(|one| one.at == at));
-        let taken = |offsets: &[CommitOffset]| -> Vec<TopicIdPartition> {
-            (0..).zip(offsets).filter(|(at, _)| !is_refused(*at)).map(|(_, offset)| offset.at).collect()
+        let is_rejected = |position: u32| matches!(reply, GroupReply::Committed { rejected } if rejected.iter().any(|rejection| rejection.index == position));
+        let accepted = |offsets: &[CommitOffset]| -> Vec<TopicIdPartition> {
+            (0..)
+                .zip(offsets)
+                .filter(|(position, _)| !is_rejected(*position))
+                .map(|(_, offset)| offset.topic_partition)
+                .collect()
         };
         let partitions: Vec<TopicIdPartition> = match command {
-            GroupCommand::Commit(commit) => taken(&commit.offsets),
-            GroupCommand::CommitAsKafka(commit) => taken(&commit.offsets),
-            GroupCommand::Reset { offsets, .. } => offsets.iter().map(|(at, _)| *at).collect(),
+            GroupCommand::Commit(commit) => accepted(&commit.offsets),
+            GroupCommand::CommitAsKafka(commit) => accepted(&commit.offsets),
+            GroupCommand::Reset { offsets, .. } => offsets.iter().map(|(partition, _)| *partition).collect(),
             GroupCommand::DeleteOffsets { partitions } => partitions.clone(),
             // An empty list means all partitions.
-            GroupCommand::Delete => return self.image.transactions.give_up(id, &[]),
+            GroupCommand::Delete => return self.image.transactions.discard_pending_offsets(id, &[]),
             _ => return,
         };
         if partitions.is_empty() {
             return;
         }
-        self.image.transactions.give_up(id, &partitions);
+        self.image.transactions.discard_pending_offsets(id, &partitions);
     }
 }

@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, PartitionIndex, TopicId};
 
 use crate::group::classic::ClassicGroup;
-use crate::group::{Committed, Group, GroupEntry, Groups, TopicOffsets};
+use crate::group::{ConsumerGroupRegistry, Group, GroupEntry, OffsetAndMetadata, TopicOffsets};
 use crate::metadata::codec::{self, DecodeError};
 
 /// Target size of a snapshot part, in bytes. A part is closed before an item would exceed this size. A larger
 /// item gets its own part.
-const PART_BYTES: usize = 4 << 20;
+const MAX_PART_BYTES: usize = 4 << 20;
 
 /// Number of consecutive partitions whose offsets are stored in one block.
-const BLOCK_PARTITIONS: u32 = 256;
+const PARTITIONS_PER_BLOCK: u32 = 256;
 
 /// A group's committed offsets for one block of a topic's partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredOffsets {
     group: GroupId,
     topic: TopicId,
-    offsets: Vec<(PartitionIndex, Committed)>,
+    offsets: Vec<(PartitionIndex, OffsetAndMetadata)>,
 }
 
 /// A snapshot part that holds consumer groups and their offsets.
@@ -38,42 +38,48 @@ struct StoredPart {
 ///
 /// # Errors
 /// If a single group exceeds the maximum envelope size.
-pub(super) fn append(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
-    let mut parts = PartWriter { part: StoredPart::default(), bytes: 0, snapshot };
+pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
+    let mut writer = PartWriter { part: StoredPart::default(), bytes: 0, snapshot };
     for (id, entry) in groups.all() {
-        parts.make_room(entry.group.bytes())?;
-        parts.part.groups.push((id.clone(), Group::clone(&entry.group)));
-        for (topic, of_topic) in &entry.offsets {
-            let of_topic: Vec<(&PartitionIndex, &Committed)> = of_topic.iter().collect();
-            let is_one_block = |(one, _): &(&PartitionIndex, _), (other, _): &(&PartitionIndex, _)| {
-                one.0 / BLOCK_PARTITIONS == other.0 / BLOCK_PARTITIONS
+        writer.reserve(entry.group.bytes())?;
+        writer.part.groups.push((id.clone(), Group::clone(&entry.group)));
+        for (topic, topic_offsets) in &entry.offsets {
+            let topic_offsets: Vec<(&PartitionIndex, &OffsetAndMetadata)> = topic_offsets.iter().collect();
+            let in_same_block = |(left, _): &(&PartitionIndex, _), (right, _): &(&PartitionIndex, _)| {
+                left.0 / PARTITIONS_PER_BLOCK == right.0 / PARTITIONS_PER_BLOCK
             };
-            for block in of_topic.chunk_by(is_one_block) {
-                parts.make_room(block.iter().map(|(_, at)| at.bytes()).sum())?;
-                let offsets = block.iter().map(|(index, at)| (**index, Committed::clone(at))).collect();
-                parts.part.offsets.push(StoredOffsets { group: id.clone(), topic: *topic, offsets });
+            for block in topic_offsets.chunk_by(in_same_block) {
+                writer.reserve(block.iter().map(|(_, committed)| committed.bytes()).sum())?;
+                let offsets = block
+                    .iter()
+                    .map(|(index, committed)| (**index, OffsetAndMetadata::clone(committed)))
+                    .collect();
+                writer.part.offsets.push(StoredOffsets { group: id.clone(), topic: *topic, offsets });
             }
         }
     }
-    parts.flush()
+    writer.flush()
 }
 
 /// Appends the members that use Kafka's classic group protocol, with several groups per part.
 ///
 /// # Errors
 /// If a single group exceeds the maximum envelope size.
-pub(super) fn append_classic(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
+pub(super) fn append_classic(
+    groups: &ConsumerGroupRegistry,
+    snapshot: &mut Vec<u8>,
+) -> Result<(), CodecError> {
     let mut part: Vec<(&GroupId, &ClassicGroup)> = Vec::new();
     let mut bytes = 0;
     let classic = groups.all().iter().filter_map(|(id, entry)| Some((id, entry.classic.as_deref()?)));
     for (id, group) in classic {
-        let more = id.0.len() + group.bytes();
-        if bytes + more > PART_BYTES && !part.is_empty() {
+        let group_bytes = id.0.len() + group.bytes();
+        if bytes + group_bytes > MAX_PART_BYTES && !part.is_empty() {
             snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
             part.clear();
             bytes = 0;
         }
-        bytes += more;
+        bytes += group_bytes;
         part.push((id, group));
     }
     if !part.is_empty() {
@@ -91,11 +97,11 @@ struct PartWriter<'a> {
 
 impl PartWriter<'_> {
     /// Accounts for the next item, and flushes the current part first if the item would not fit.
-    fn make_room(&mut self, piece: usize) -> Result<(), CodecError> {
-        if self.bytes + piece > PART_BYTES {
+    fn reserve(&mut self, item_bytes: usize) -> Result<(), CodecError> {
+        if self.bytes + item_bytes > MAX_PART_BYTES {
             self.flush()?;
         }
-        self.bytes += piece;
+        self.bytes += item_bytes;
         Ok(())
     }
 
@@ -111,26 +117,27 @@ impl PartWriter<'_> {
 
 /// Accumulates the consumer group parts of a snapshot during decoding.
 #[derive(Default)]
-pub(super) struct GroupParts {
+pub(super) struct GroupsDecoder {
     groups: BTreeMap<GroupId, Group>,
     classic: BTreeMap<GroupId, ClassicGroup>,
     offsets: BTreeMap<GroupId, BTreeMap<TopicId, TopicOffsets>>,
 }
 
-impl GroupParts {
+impl GroupsDecoder {
     /// Decodes one envelope of groups and offsets.
-    pub(super) fn part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn decode_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
         let part: StoredPart = codec::decode(codec::GROUPS, envelope)?;
         for (id, group) in part.groups {
             if self.groups.insert(id, group).is_some() {
-                return Err(DecodeError::Contradiction("duplicate consumer group"));
+                return Err(DecodeError::Inconsistent("duplicate consumer group"));
             }
         }
         for stored in part.offsets {
-            let of_topic = self.offsets.entry(stored.group).or_default().entry(stored.topic).or_default();
+            let topic_offsets =
+                self.offsets.entry(stored.group).or_default().entry(stored.topic).or_default();
             for (index, committed) in stored.offsets {
-                if of_topic.insert(index, committed).is_some() {
-                    return Err(DecodeError::Contradiction("duplicate committed offset"));
+                if topic_offsets.insert(index, committed).is_some() {
+                    return Err(DecodeError::Inconsistent("duplicate committed offset"));
                 }
             }
         }
@@ -138,27 +145,28 @@ impl GroupParts {
     }
 
     /// Decodes one envelope of members that use the classic group protocol.
-    pub(super) fn classic_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
         self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
         Ok(())
     }
 
     /// Builds the groups from the decoded parts.
-    pub(super) fn assemble(mut self) -> Result<Groups, DecodeError> {
+    pub(super) fn assemble(mut self) -> Result<ConsumerGroupRegistry, DecodeError> {
         let mut entries = BTreeMap::new();
         for (id, group) in self.groups {
             let offsets = self.offsets.remove(&id).unwrap_or_default();
-            let offsets = offsets.into_iter().map(|(topic, of_topic)| (topic, Arc::new(of_topic))).collect();
+            let offsets =
+                offsets.into_iter().map(|(topic, topic_offsets)| (topic, Arc::new(topic_offsets))).collect();
             let classic = self.classic.remove(&id);
             entries.insert(id, GroupEntry::new(group, offsets).with_classic(classic));
         }
         if !self.classic.is_empty() {
-            return Err(DecodeError::Contradiction("members belong to an unknown consumer group"));
+            return Err(DecodeError::Inconsistent("members belong to an unknown consumer group"));
         }
         if self.offsets.is_empty() {
-            Ok(Groups::restored(entries))
+            Ok(ConsumerGroupRegistry::from_stored(entries))
         } else {
-            Err(DecodeError::Contradiction("offsets belong to an unknown consumer group"))
+            Err(DecodeError::Inconsistent("offsets belong to an unknown consumer group"))
         }
     }
 }

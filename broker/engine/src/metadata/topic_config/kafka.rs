@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// Prefix of the labels that store these settings.
-pub const LABEL: &str = "kafka/";
+pub const LABEL_PREFIX: &str = "kafka/";
 /// Kafka's name for [`crate::metadata::cleanup::MAX_COMPACTION_LAG_MS`].
 pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
 /// The value of [`MAX_COMPACTION_LAG`] that means no deadline in Kafka.
@@ -18,7 +18,7 @@ pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
 
 /// Settings that are accepted but not stored. Tools set these lists, which can have any length, during a
 /// reassignment and remove them afterwards.
-const TRANSIENT: [&str; 2] =
+const UNSTORED_SETTINGS: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
 /// The values that Kafka accepts for a setting.
@@ -75,12 +75,12 @@ impl ValueType {
     fn accepts(self, text: &str) -> bool {
         let text = text.trim();
         match self {
-            Self::Boolean => ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)),
+            Self::Boolean => ["true", "false"].iter().any(|literal| text.eq_ignore_ascii_case(literal)),
             Self::Int(min) => text.parse().is_ok_and(|number: i32| number >= min),
             Self::Long(min) => text.parse().is_ok_and(|number: i64| number >= min),
             Self::Version => text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.'),
             Self::Replicas => text == "*" || text.is_empty() || text.split(',').all(is_replica),
-            Self::OneOf(words) => words.contains(&text),
+            Self::OneOf(choices) => choices.contains(&text),
             Self::False(_) => text.eq_ignore_ascii_case("false"),
         }
     }
@@ -93,7 +93,7 @@ impl ValueType {
             Self::Long(min) => format!("an integer of at least {min}"),
             Self::Version => "a version such as 3.0".to_owned(),
             Self::Replicas => "* or a list of partition:broker pairs, such as 0:1,1:2".to_owned(),
-            Self::OneOf(words) => words.join(", "),
+            Self::OneOf(choices) => choices.join(", "),
             Self::False(reason) => format!("omit the setting or set it to false: {reason}"),
         }
     }
@@ -113,15 +113,15 @@ pub fn canonical_name(key: &str) -> Option<&'static str> {
 }
 
 /// The label that stores a setting; `None` if the setting is not stored.
-pub fn label(name: &str) -> Option<String> {
-    (!TRANSIENT.contains(&name)).then(|| format!("{LABEL}{name}"))
+pub fn label_key(name: &str) -> Option<String> {
+    (!UNSTORED_SETTINGS.contains(&name)).then(|| format!("{LABEL_PREFIX}{name}"))
 }
 
 /// Validates the value of one of these settings. Other names are ignored.
 ///
 /// # Errors
 /// `InvalidConfig`, with the valid values as its hint.
-pub fn check(name: &str, value: &str) -> Result<(), ApiError> {
+pub fn validate_setting(name: &str, value: &str) -> Result<(), ApiError> {
     match SETTINGS.iter().find(|(known, _)| *known == name) {
         Some((_, value_type)) if !value_type.accepts(value) => {
             let message = format!("invalid value {value:?} for {name}");
@@ -132,13 +132,13 @@ pub fn check(name: &str, value: &str) -> Result<(), ApiError> {
 }
 
 /// The names and values of the settings that are stored in these labels.
-pub fn all(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
-    labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(LABEL)?, value.as_str())))
+pub fn settings_in_labels(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+    labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(LABEL_PREFIX)?, value.as_str())))
 }
 
 /// The compaction deadline of a topic with these labels; `None` if it has none.
 pub fn max_compaction_lag_ms(labels: &BTreeMap<String, String>) -> Option<u64> {
-    let (_, value) = all(labels).find(|(name, _)| *name == MAX_COMPACTION_LAG)?;
+    let (_, value) = settings_in_labels(labels).find(|(name, _)| *name == MAX_COMPACTION_LAG)?;
     value.trim().parse().ok().filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
 }
 
@@ -159,7 +159,7 @@ mod tests {
             ("leader.replication.throttled.replicas", "*"),
         ];
         for (name, value) in good {
-            assert_eq!(check(name, value), Ok(()), "{name}={value}");
+            assert_eq!(validate_setting(name, value), Ok(()), "{name}={value}");
         }
         let bad = [
             ("segment.ms", "soon", "at least 1"),
@@ -171,7 +171,7 @@ mod tests {
             ("follower.replication.throttled.replicas", "0:1,x", "0:1"),
         ];
         for (name, value, hint) in bad {
-            let error = check(name, value).unwrap_err();
+            let error = validate_setting(name, value).unwrap_err();
             assert!(error.code == ErrorCode::InvalidConfig && error.hint.contains(hint), "{error:?}");
         }
         assert!(

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::{Disk, Reserve};
-use raft_store::{DirectMode, NodeIdentity, Wal, WalConfig, WalThread, drive_in_thread};
+use disk::{Disk, FreeSpaceReserve};
+use raft_store::{DirectIoMode, NodeIdentity, Wal, WalConfig, WalThread, drive_in_thread};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -19,28 +19,28 @@ use wire::record::{BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, de
 use crate::config::{ReplicaConfig, StorageConfig};
 use crate::metadata::command::{Command, CreateTopic};
 use crate::metadata::topic_config::TopicConfig;
-use crate::metadata::{Metadata, MetadataConfig, MetadataParts};
-use crate::partition::{Acks, Partitions, PartitionsArgs, ProduceBatches, Receipt, Replica};
-use crate::raft::{GRPC, Groups, HTTP, LocalIdentity, PeerConfig};
-use crate::runtime::{Clock, Fatal, Net, Random, Seams, Tasks, TcpNet};
+use crate::metadata::{Metadata, MetadataConfig, MetadataDeps};
+use crate::partition::{Acks, PartitionManager, PartitionManagerArgs, ProduceBatches, Receipt, Replica};
+use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftGroups};
+use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
 
 /// Waits until a condition holds.
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-pub(super) fn soon() -> Instant {
-    Instant::now() + PATIENCE
+pub(super) fn test_deadline() -> Instant {
+    Instant::now() + TEST_TIMEOUT
 }
 
-pub(super) struct Plan {
+pub(super) struct BrokerSpec {
     pub(super) id: u32,
     pub(super) seeds: Vec<String>,
     pub(super) addr: String,
@@ -51,10 +51,10 @@ pub(super) struct Plan {
     pub(super) reserve: u64,
 }
 
-pub(super) struct Broker {
+pub(super) struct TestBroker {
     pub(super) metadata: Metadata,
-    pub(super) partitions: Partitions,
-    pub(super) groups: Groups,
+    pub(super) partitions: PartitionManager,
+    pub(super) groups: RaftGroups,
     pub(super) fatal: Fatal,
     tasks: Tasks,
     wal: Option<WalThread>,
@@ -64,50 +64,52 @@ fn wal_config(reserve: u64) -> WalConfig {
     WalConfig {
         file_bytes: 1 << 20,
         pool_files: 2,
-        outstanding_max: 64 << 20,
-        reserve: 8 << 20,
-        direct: DirectMode::Never,
-        keep_free: Reserve { bytes: reserve, percent: 50 },
+        max_outstanding_bytes: 64 << 20,
+        reserved_bytes: 8 << 20,
+        direct: DirectIoMode::Never,
+        disk_reserve: FreeSpaceReserve { bytes: reserve, percent: 50 },
         ..WalConfig::default()
     }
 }
 
-fn node_of(seams: &Seams, root: &Path, id: u32) -> NodeIdentity {
-    let disk = seams.disk.as_ref();
+fn load_node_identity(env: &Env, root: &Path, id: u32) -> NodeIdentity {
+    let disk = env.disk.as_ref();
     disk.create_dir_all(root).unwrap();
     disk.sync_dir(root.parent().unwrap()).unwrap();
     let found = NodeIdentity::load(disk, root).unwrap();
-    NodeIdentity::begin(found, (disk, root), id, || seams.random.u64()).unwrap()
+    NodeIdentity::record_start(found, (disk, root), id, || env.random.u64()).unwrap()
 }
 
-fn identity_of(node: &NodeIdentity, addr: String) -> LocalIdentity {
+fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
     LocalIdentity {
         broker_id: BrokerId(node.broker_id),
-        incarnation: node.incarnation,
+        directory_id: node.incarnation,
         cluster_id: node.cluster_id,
         metadata_replica: ReplicaId(node.metadata_replica),
-        listeners: [(GRPC, format!("{addr}-grpc")), (HTTP, format!("{addr}-http"))].into_iter().collect(),
-        peer: addr,
+        listeners: [(GRPC_LISTENER, format!("{addr}-grpc")), (HTTP_LISTENER, format!("{addr}-http"))]
+            .into_iter()
+            .collect(),
+        peer_addr: addr,
         rack: String::new(),
         version: "0".into(),
-        level: crate::metadata::level::NEWEST,
+        feature_level: crate::metadata::level::NEWEST,
         cluster_name: "altair".into(),
-        starts: node.starts.clone(),
-        short_of_room: false,
-        refuses_records: false,
-        era: node.era,
+        incarnations: node.starts.clone(),
+        low_on_disk: false,
+        rejects_writes: false,
+        recovery_epoch: node.recovery_epoch,
     }
 }
 
-pub(super) async fn start(plan: &Plan) -> Broker {
-    let listener = TcpNet.listen(plan.addr.parse().unwrap()).await.unwrap();
+pub(super) async fn start(spec: &BrokerSpec) -> TestBroker {
+    let listener = TcpNet.listen(spec.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let fatal = Fatal::new();
     let tasks = Tasks::root(fatal.clone());
-    let seams = Seams {
-        disk: plan.disk.clone(),
+    let env = Env {
+        disk: spec.disk.clone(),
         io: crate::runtime::disk_io(),
-        net: plan.net.clone(),
+        net: spec.net.clone(),
         clock: Clock::system(),
         random: Random::from_os().unwrap(),
         tasks: tasks.clone(),
@@ -115,21 +117,21 @@ pub(super) async fn start(plan: &Plan) -> Broker {
         wal: crate::runtime::WalDriver::Thread,
         probe: crate::runtime::Probe::default(),
     };
-    let node = node_of(&seams, &plan.root, plan.id);
-    let numbers = seams.random.clone();
+    let node = load_node_identity(&env, &spec.root, spec.id);
+    let random = env.random.clone();
     let (wal, writer, recovery) =
-        Wal::open(plan.disk.clone(), seams.io.clone(), &plan.root, wal_config(plan.reserve), move || {
-            numbers.u64()
+        Wal::open(spec.disk.clone(), env.io.clone(), &spec.root, wal_config(spec.reserve), move || {
+            random.u64()
         })
         .unwrap();
     let thread = drive_in_thread(writer).unwrap();
-    let identity = identity_of(&node, addr);
-    let (told, identity) = watch::channel(Arc::new(identity));
-    let groups = Groups::start(&seams, wal.clone(), identity, listener, PeerConfig::default());
+    let identity = local_identity(&node, addr);
+    let (identity_sender, identity) = watch::channel(Arc::new(identity));
+    let groups = RaftGroups::start(&env, wal.clone(), identity, listener, PeerConfig::default());
     let config = MetadataConfig {
         cluster_name: "altair".into(),
-        seeds: plan.seeds.clone(),
-        bootstrap_expect: u32::try_from(plan.seeds.len().max(1)).unwrap(),
+        seeds: spec.seeds.clone(),
+        bootstrap_expect: u32::try_from(spec.seeds.len().max(1)).unwrap(),
         metadata_voters: 3,
         delete_retention: Duration::from_secs(3600),
         offset_retention: Duration::from_secs(3600),
@@ -137,43 +139,43 @@ pub(super) async fn start(plan: &Plan) -> Broker {
         rebalance: true,
         replica_limit: u32::MAX,
     };
-    let parts = MetadataParts {
-        seams: seams.clone(),
+    let parts = MetadataDeps {
+        env: env.clone(),
         wal: wal.clone(),
         groups: groups.clone(),
         config,
-        root: plan.root.clone(),
+        root: spec.root.clone(),
         node,
-        identity: told,
+        identity: identity_sender,
     };
     let metadata = Metadata::start(parts).await.unwrap();
     let storage = StorageConfig {
         flush_interval_ms: 200,
-        reject_free_bytes: plan.reserve,
+        reject_free_bytes: spec.reserve,
         reject_free_percent: 50,
         ..StorageConfig::default()
     };
-    let partitions = Partitions::start(PartitionsArgs {
-        seams,
+    let partitions = PartitionManager::start(PartitionManagerArgs {
+        env,
         wal,
         recovered: recovery.groups,
         groups: groups.clone(),
         metadata: metadata.clone(),
-        broker: BrokerId(plan.id),
+        broker: BrokerId(spec.id),
         storage,
         replica: ReplicaConfig::default(),
         tail_cache_bytes: 0,
-        root: plan.root.clone(),
+        root: spec.root.clone(),
     });
-    Broker { metadata, partitions, groups, fatal, tasks, wal: Some(thread) }
+    TestBroker { metadata, partitions, groups, fatal, tasks, wal: Some(thread) }
 }
 
-impl Broker {
-    pub(super) async fn joined(&self) {
+impl TestBroker {
+    pub(super) async fn wait_joined(&self) {
         tokio::select! {
-            () = self.metadata.joined() => {}
+            () = self.metadata.wait_until_joined() => {}
             reason = self.fatal.stopped() => panic!("the broker stopped: {reason}"),
-            () = tokio::time::sleep(PATIENCE) => panic!("broker {} did not join", self.metadata.me()),
+            () = tokio::time::sleep(TEST_TIMEOUT) => panic!("broker {} did not join", self.metadata.broker_id()),
         }
     }
 
@@ -186,14 +188,14 @@ impl Broker {
 
     /// Stops like SIGTERM.
     pub(super) async fn stop(mut self) {
-        self.partitions.hand_over(Instant::now() + Duration::from_secs(5)).await;
+        self.partitions.transfer_leaderships(Instant::now() + Duration::from_secs(5)).await;
         self.partitions.shutdown(Duration::from_secs(5)).await.unwrap();
         self.groups.shutdown(Duration::from_secs(5)).await;
         self.tasks.shutdown(Duration::from_secs(5)).await;
         drop(self.wal.take());
     }
 
-    pub(super) async fn create(&self, partitions: u32, replication_factor: u32, config: TopicConfig) {
+    pub(super) async fn create_topic(&self, partitions: u32, replication_factor: u32, config: TopicConfig) {
         let topic = CreateTopic {
             id: TOPIC,
             name: "orders".into(),
@@ -205,39 +207,39 @@ impl Broker {
             overridden: BTreeSet::new(),
             time_ms: 0,
         };
-        self.metadata.propose(Command::CreateTopic(topic), PATIENCE).await.unwrap();
+        self.metadata.propose(Command::CreateTopic(topic), TEST_TIMEOUT).await.unwrap();
     }
 
     pub(super) fn replica(&self) -> Option<Arc<Replica>> {
         self.partitions.get(TOPIC, PartitionIndex(0))
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.replica().is_some_and(|replica| replica.is_leader())
     }
 }
 
 /// Waits for partition 0 to have a leader and returns that broker.
-pub(super) async fn leader(brokers: &[Broker]) -> &Broker {
-    until("the partition has a leader", || brokers.iter().any(Broker::leads)).await;
-    brokers.iter().find(|broker| broker.leads()).unwrap()
+pub(super) async fn wait_for_leader(brokers: &[TestBroker]) -> &TestBroker {
+    wait_until("the partition has a leader", || brokers.iter().any(TestBroker::is_leader)).await;
+    brokers.iter().find(|broker| broker.is_leader()).unwrap()
 }
 
 /// Ports that are free now, so that the brokers can know each other's addresses before they start.
-pub(super) async fn addresses(n: usize) -> Vec<String> {
-    let mut held = Vec::new();
+pub(super) async fn free_addresses(n: usize) -> Vec<String> {
+    let mut listeners = Vec::new();
     for _ in 0..n {
-        held.push(TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap());
+        listeners.push(TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap());
     }
-    held.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
 }
 
 /// Settings for a cluster of three brokers, each with a disk from `disk`.
-pub(super) async fn plans(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<Plan> {
-    let seeds = addresses(3).await;
+pub(super) async fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<BrokerSpec> {
+    let seeds = free_addresses(3).await;
     (1..=3u32)
         .zip(seeds.clone())
-        .map(|(id, addr)| Plan {
+        .map(|(id, addr)| BrokerSpec {
             id,
             seeds: seeds.clone(),
             addr,
@@ -249,13 +251,13 @@ pub(super) async fn plans(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<Plan> {
         .collect()
 }
 
-pub(super) async fn start_all(plans: &[Plan]) -> Vec<Broker> {
+pub(super) async fn start_all(specs: &[BrokerSpec]) -> Vec<TestBroker> {
     let mut brokers = Vec::new();
-    for plan in plans {
-        brokers.push(start(plan).await);
+    for spec in specs {
+        brokers.push(start(spec).await);
     }
     for broker in &brokers {
-        broker.joined().await;
+        broker.wait_joined().await;
     }
     brokers
 }
@@ -278,13 +280,13 @@ pub(super) async fn produce(
     batch: (BatchHeader, Bytes),
     acks: Acks,
 ) -> Result<Receipt, ApiError> {
-    replica.produce(ProduceBatches { batches: vec![batch], acks, deadline: soon() }).await
+    replica.produce(ProduceBatches { batches: vec![batch], acks, deadline: test_deadline() }).await
 }
 
 /// Retries the batch on all brokers until the leader acknowledges it. Use only for batches from idempotent
 /// producers.
-pub(super) async fn produce_somewhere(brokers: &[&Broker], batch: (BatchHeader, Bytes)) -> Receipt {
-    let deadline = soon();
+pub(super) async fn produce_to_leader(brokers: &[&TestBroker], batch: (BatchHeader, Bytes)) -> Receipt {
+    let deadline = test_deadline();
     loop {
         for replica in brokers.iter().filter_map(|broker| broker.replica()) {
             let batches = ProduceBatches {
@@ -319,7 +321,7 @@ pub(super) async fn read_all(replica: &Replica) -> Vec<OwnedRecord> {
 }
 
 /// The values of these records as written by [`batch`].
-pub(super) fn expected(records: std::ops::Range<u64>) -> Vec<String> {
+pub(super) fn expected_values(records: std::ops::Range<u64>) -> Vec<String> {
     records.map(|n| format!("record {n}")).collect()
 }
 

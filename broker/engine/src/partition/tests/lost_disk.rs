@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use disk::faulty::{FaultyDisk, OpKind, Verdict};
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use wire::ids::{BrokerId, Offset, PartitionIndex, ReplicaId};
 
 use super::harness::{
-    Broker, PATIENCE, TOPIC, batch, expected, leader, plans, produce_somewhere, read_all, start, start_all,
-    until, values,
+    TEST_TIMEOUT, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce_to_leader, read_all,
+    start, start_all, values, wait_for_leader, wait_until,
 };
 use crate::metadata::command::Command;
 use crate::metadata::image::{MetadataImage, MetadataMember, Partition};
 use crate::metadata::topic_config::TopicConfig;
-use crate::raft::Profile;
+use crate::raft::GroupProfile;
 
 /// Number of partitions; all records are in the first.
 const PARTITIONS: u32 = 3;
@@ -31,130 +31,133 @@ fn replica_on(partition: &Partition, broker: BrokerId) -> Option<ReplicaId> {
 
 /// Returns true if the ISR and the Raft membership both consist of exactly the partition's replicas, with no
 /// change in progress.
-pub(super) fn is_whole(brokers: &[Broker], partition: &Partition) -> bool {
+pub(super) fn is_fully_replicated(brokers: &[TestBroker], partition: &Partition) -> bool {
     let listed: BTreeSet<ReplicaId> = partition.replicas.iter().map(|replica| replica.id).collect();
     let in_sync: BTreeSet<ReplicaId> = partition.isr.iter().copied().collect();
     let statuses = brokers.iter().filter_map(|broker| broker.groups.status(partition.group));
-    let Some(led) = statuses.into_iter().find(|status| status.is_leader()) else { return false };
-    let votes: BTreeSet<ReplicaId> =
-        led.members.iter().filter(|member| member.votes).map(|member| member.replica).collect();
+    let Some(leader_status) = statuses.into_iter().find(|status| status.is_leader()) else { return false };
+    let voters: BTreeSet<ReplicaId> =
+        leader_status.members.iter().filter(|member| member.is_voter).map(|member| member.replica).collect();
     partition.adding.is_none()
         && listed == in_sync
-        && listed == votes
-        && led.members.len() == listed.len()
-        && !led.changing
+        && listed == voters
+        && leader_status.members.len() == listed.len()
+        && !leader_status.membership_changing
 }
 
-async fn produce_all(brokers: &[Broker], records: std::ops::Range<u32>) {
+async fn produce_all(brokers: &[TestBroker], records: std::ops::Range<u32>) {
     for n in records {
-        produce_somewhere(&brokers.iter().collect::<Vec<_>>(), batch(u64::from(n), 1, Some((7, n)))).await;
+        produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(u64::from(n), 1, Some((7, n)))).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries_its_part() {
-    let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
-    let mut brokers = start_all(&plans).await;
-    brokers[0].create(PARTITIONS, 3, TopicConfig::default()).await;
+async fn broker_with_lost_disk_is_rebuilt_with_new_replica_ids() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut brokers = start_all(&specs).await;
+    brokers[0].create_topic(PARTITIONS, 3, TopicConfig::default()).await;
     produce_all(&brokers, 0..20).await;
     // Worst case: the broker that loses its disk leads the partition that has the records.
-    leader(&brokers).await;
-    let away = brokers.iter().position(Broker::leads).unwrap();
-    let id = brokers[away].metadata.me();
-    until("the metadata group has three voters", || {
-        brokers[away].metadata.image().metadata_voters.len() == 3
+    wait_for_leader(&brokers).await;
+    let offline = brokers.iter().position(TestBroker::is_leader).unwrap();
+    let id = brokers[offline].metadata.broker_id();
+    wait_until("the metadata group has three voters", || {
+        brokers[offline].metadata.image().metadata_voters.len() == 3
     })
     .await;
-    let before = brokers[away].metadata.image();
+    let before = brokers[offline].metadata.image();
     let old: Vec<ReplicaId> =
         partitions(&before).iter().map(|partition| replica_on(partition, id).unwrap()).collect();
     let old_voter = before.broker(id).unwrap().metadata_replica;
-    brokers.remove(away).kill().await;
+    brokers.remove(offline).kill().await;
 
-    plans[away].disk = Arc::new(FaultyDisk::quiet());
-    let back = start(&plans[away]).await;
-    back.joined().await;
-    brokers.push(back);
-    until("every lost replica is replaced", || {
+    specs[offline].disk = Arc::new(FaultyDisk::without_crashes());
+    let restarted = start(&specs[offline]).await;
+    restarted.wait_joined().await;
+    brokers.push(restarted);
+    wait_until("every lost replica is replaced", || {
         let image = brokers[0].metadata.image();
         let all = partitions(&image);
         all.len() == old.len()
             && all.iter().zip(&old).all(|(partition, old)| {
-                replica_on(partition, id).is_some_and(|new| new != *old) && is_whole(&brokers, partition)
+                replica_on(partition, id).is_some_and(|new| new != *old)
+                    && is_fully_replicated(&brokers, partition)
             })
     })
     .await;
-    until("the lost metadata voter is replaced", || {
+    wait_until("the lost metadata voter is replaced", || {
         let image = brokers[0].metadata.image();
         let fresh = image.broker(id).map(|broker| broker.metadata_replica);
-        let votes = |member: &MetadataMember| Some(member.replica) == fresh;
+        let is_new_voter = |member: &MetadataMember| Some(member.replica) == fresh;
         image.metadata_voters.len() == 3
-            && image.metadata_voters.iter().any(votes)
+            && image.metadata_voters.iter().any(is_new_voter)
             && image.metadata_learners.is_empty()
             && fresh != Some(old_voter)
             && image.metadata_voters.iter().all(|member| member.replica != old_voter)
     })
     .await;
-    until("the new replica has caught up", || {
+    wait_until("the new replica has caught up", || {
         brokers[2].replica().is_some_and(|replica| replica.high_watermark() == Offset(20))
     })
     .await;
-    assert_eq!(values(&read_all(&brokers[2].replica().unwrap()).await), expected(0..20));
+    assert_eq!(values(&read_all(&brokers[2].replica().unwrap()).await), expected_values(0..20));
 
     // Now there is no majority without the rebuilt broker, neither in the partition nor in the metadata
     // group.
     brokers.remove(0).kill().await;
     produce_all(&brokers, 20..25).await;
-    until("both remaining brokers have caught up", || {
+    wait_until("both remaining brokers have caught up", || {
         brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(25)))
     })
     .await;
     for broker in brokers {
-        assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected(0..25));
+        assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..25));
         assert!(broker.fatal.reason().is_none());
         broker.stop().await;
     }
 }
 
 /// Returns a disk on which creating a replica fails until `allow` is set.
-fn disk_that_refuses_replicas(open: &Arc<AtomicBool>) -> Arc<FaultyDisk> {
-    let (disk, open) = (FaultyDisk::quiet(), open.clone());
+fn disk_blocking_new_replicas(allow: &Arc<AtomicBool>) -> Arc<FaultyDisk> {
+    let (disk, allow) = (FaultyDisk::without_crashes(), allow.clone());
     disk.set_hook(move |op| {
         let is_replica =
             op.kind == OpKind::Create && op.path.components().any(|part| part.as_os_str() == "groups");
-        if is_replica && !open.load(Ordering::Relaxed) { Verdict::Fail } else { Verdict::Proceed }
+        if is_replica && !allow.load(Ordering::Relaxed) { FaultAction::Fail } else { FaultAction::Proceed }
     });
     Arc::new(disk)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_takes_longer_than_a_lease_is_taken_in_though_nobody_writes() {
-    let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
-    let mut brokers = start_all(&plans).await;
-    brokers[0].create(1, 3, TopicConfig::default()).await;
+async fn reassignment_of_idle_partition_completes_after_lease_expiry() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut brokers = start_all(&specs).await;
+    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     produce_all(&brokers, 0..20).await;
-    leader(&brokers).await;
-    let away = brokers.iter().position(|broker| !broker.leads()).unwrap();
-    brokers.remove(away).kill().await;
-    let open = Arc::default();
-    plans[away].disk = disk_that_refuses_replicas(&open);
-    let back = start(&plans[away]).await;
+    wait_for_leader(&brokers).await;
+    let offline = brokers.iter().position(|broker| !broker.is_leader()).unwrap();
+    brokers.remove(offline).kill().await;
+    let allow = Arc::default();
+    specs[offline].disk = disk_blocking_new_replicas(&allow);
+    let restarted = start(&specs[offline]).await;
     let group = brokers[0].replica().unwrap().group();
-    let led = || {
+    let leader_status = || {
         let statuses = brokers.iter().filter_map(|broker| broker.groups.status(group));
         statuses.into_iter().find(|status| status.is_leader())
     };
-    until("the learner is added", || led().is_some_and(|status| status.members.len() == 4)).await;
-    until("the leader lease has expired", || {
-        led()
-            .is_some_and(|status| status.quorum_age_ms.is_some_and(|age| age > Profile::Partition.lease_ms()))
+    wait_until("the learner is added", || leader_status().is_some_and(|status| status.members.len() == 4))
+        .await;
+    wait_until("the leader lease has expired", || {
+        leader_status().is_some_and(|status| {
+            status.quorum_age_ms.is_some_and(|age| age > GroupProfile::Partition.lease_ms())
+        })
     })
     .await;
-    open.store(true, Ordering::Relaxed);
-    brokers.push(back);
-    until("the new replica has replaced the lost one", || {
+    allow.store(true, Ordering::Relaxed);
+    brokers.push(restarted);
+    wait_until("the new replica has replaced the lost one", || {
         let image = brokers[0].metadata.image();
-        partitions(&image).first().is_some_and(|partition| is_whole(&brokers, partition))
+        partitions(&image).first().is_some_and(|partition| is_fully_replicated(&brokers, partition))
     })
     .await;
 }
@@ -162,27 +165,27 @@ async fn a_copy_that_takes_longer_than_a_lease_is_taken_in_though_nobody_writes(
 /// The broker had no replica of this partition before, so the rebuild of lost replicas does not cover this
 /// case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_ends_though_its_receiver_loses_the_disk() {
-    let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
-    let mut brokers = start_all(&plans).await;
-    brokers[0].create(1, 1, TopicConfig::default()).await;
-    leader(&brokers).await;
-    let away = brokers.iter().position(|broker| !broker.leads()).unwrap();
-    let to = brokers[away].metadata.me();
-    brokers.remove(away).kill().await;
-    let leads = leader(&brokers).await;
-    let group = leads.replica().unwrap().group();
-    leads.metadata.propose(Command::PlaceReplica { group, to }, PATIENCE).await.unwrap();
-    let adding = leads.metadata.image().group(group).unwrap().1.adding.unwrap();
-    plans[away].disk = Arc::new(FaultyDisk::quiet());
-    let back = start(&plans[away]).await;
-    back.joined().await;
-    assert!(back.metadata.image().is_lost(adding));
-    until("the reassignment is cancelled", || {
-        leads.metadata.image().group(group).unwrap().1.adding != Some(adding)
+async fn reassignment_is_cancelled_when_target_loses_its_disk() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut brokers = start_all(&specs).await;
+    brokers[0].create_topic(1, 1, TopicConfig::default()).await;
+    wait_for_leader(&brokers).await;
+    let offline = brokers.iter().position(|broker| !broker.is_leader()).unwrap();
+    let to = brokers[offline].metadata.broker_id();
+    brokers.remove(offline).kill().await;
+    let leader_broker = wait_for_leader(&brokers).await;
+    let group = leader_broker.replica().unwrap().group();
+    leader_broker.metadata.propose(Command::AddReplica { group, to }, TEST_TIMEOUT).await.unwrap();
+    let adding = leader_broker.metadata.image().group(group).unwrap().1.adding.unwrap();
+    specs[offline].disk = Arc::new(FaultyDisk::without_crashes());
+    let restarted = start(&specs[offline]).await;
+    restarted.wait_joined().await;
+    assert!(restarted.metadata.image().is_lost(adding));
+    wait_until("the reassignment is cancelled", || {
+        leader_broker.metadata.image().group(group).unwrap().1.adding != Some(adding)
     })
     .await;
-    back.stop().await;
+    restarted.stop().await;
     for broker in brokers {
         broker.stop().await;
     }

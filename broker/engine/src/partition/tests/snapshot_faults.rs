@@ -3,7 +3,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use disk::faulty::Op;
+use disk::faulty::DiskOp;
 use raft_store::{EntryData, layout};
 
 use super::*;
@@ -16,44 +16,48 @@ const END: u64 = (BATCHES * BATCH_RECORDS) as u64;
 
 /// A cluster whose third broker is down, with one flushed batch, and needs a snapshot to catch up.
 struct LaggingCluster {
-    plans: Vec<Plan>,
+    specs: Vec<BrokerSpec>,
     disks: Vec<FaultyDisk>,
-    running: Vec<Broker>,
+    running: Vec<TestBroker>,
     lagging: usize,
 }
 
 impl LaggingCluster {
     /// The leader's log starts at `log_start`.
     async fn new(log_start: Offset) -> Self {
-        let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
+        let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
         let disks: Vec<FaultyDisk> = (1..=3).map(FaultyDisk::new).collect();
-        plans.iter_mut().zip(&disks).for_each(|(plan, disk)| plan.disk = Arc::new(disk.clone()));
-        let mut running = start_all(&plans).await;
-        until("the feature level supports installation journals", || {
+        specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = Arc::new(disk.clone()));
+        let mut running = start_all(&specs).await;
+        wait_until("the feature level supports installation journals", || {
             running.iter().all(|broker| broker.metadata.image().feature_level >= level::INSTALL_JOURNAL)
         })
         .await;
-        running[0].create(1, 3, TopicConfig { segment_bytes: 64 << 10, ..TopicConfig::default() }).await;
+        running[0]
+            .create_topic(1, 3, TopicConfig { segment_bytes: 64 << 10, ..TopicConfig::default() })
+            .await;
         produce_batch(&running, 0).await;
-        until("every replica has the first batch", || {
-            running.iter().all(|broker| broker.replica().is_some_and(|one| one.high_watermark() > Offset(0)))
+        wait_until("every replica has the first batch", || {
+            running
+                .iter()
+                .all(|broker| broker.replica().is_some_and(|replica| replica.high_watermark() > Offset(0)))
         })
         .await;
-        let lagging = running.iter().position(|broker| !broker.leads()).unwrap();
+        let lagging = running.iter().position(|broker| !broker.is_leader()).unwrap();
         running.remove(lagging).stop().await;
         for number in 1..BATCHES {
             produce_batch(&running, number).await;
         }
         let body = PartitionCommand::SetLogStart { time_ms: 0, log_start }.encode();
-        let replica = leader(&running).await.replica().unwrap();
+        let replica = wait_for_leader(&running).await.replica().unwrap();
         replica.core().group.client_write(EntryData::new(body)).await.unwrap();
         for broker in &running {
             let replica = broker.replica().unwrap();
-            until("all entries are applied", || {
+            wait_until("all entries are applied", || {
                 (replica.log_start(), replica.high_watermark().0) == (log_start, END)
             })
             .await;
-            let deadline = soon();
+            let deadline = test_deadline();
             let is_flushed = || {
                 let durable = replica.core().log.durable();
                 durable.is_some_and(|on_disk| {
@@ -66,7 +70,7 @@ impl LaggingCluster {
                 broker.partitions.flush_now(true).await.unwrap();
             }
         }
-        Self { plans, disks, running, lagging }
+        Self { specs, disks, running, lagging }
     }
 
     async fn stop(self) {
@@ -76,48 +80,52 @@ impl LaggingCluster {
     }
 }
 
-async fn produce_batch(brokers: &[Broker], number: u32) {
+async fn produce_batch(brokers: &[TestBroker], number: u32) {
     let first = number * BATCH_RECORDS;
     let batch = batch(first.into(), BATCH_RECORDS.into(), Some((7, first)));
-    produce_somewhere(&brokers.iter().collect::<Vec<_>>(), batch).await;
+    produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch).await;
 }
 
-fn has_suffix(op: &Op<'_>, suffix: &str) -> bool {
+fn has_suffix(op: &DiskOp<'_>, suffix: &str) -> bool {
     op.path.to_string_lossy().ends_with(suffix)
 }
 
-fn is_pulled_segment(op: &Op<'_>) -> bool {
+fn is_pulled_segment(op: &DiskOp<'_>) -> bool {
     has_suffix(op, ".log") && op.path.parent().is_some_and(|dir| dir.ends_with("incoming"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_completes_an_installation_that_a_power_cut_interrupted() {
+async fn replica_resumes_installation_after_power_failure() {
     let log_start = Offset(END - 100);
     let mut cluster = LaggingCluster::new(log_start).await;
-    let (plan, disk) = (&cluster.plans[cluster.lagging], &cluster.disks[cluster.lagging]);
+    let (spec, disk) = (&cluster.specs[cluster.lagging], &cluster.disks[cluster.lagging]);
     let image = cluster.running[0].metadata.image();
     let replicas = &image.partition(TOPIC, wire::ids::PartitionIndex(0)).unwrap().replicas;
-    let id = replicas.iter().find(|replica| replica.broker == BrokerId(plan.id)).unwrap().id;
+    let id = replicas.iter().find(|replica| replica.broker == BrokerId(spec.id)).unwrap().id;
     // The power fails after segment 0 was removed, and before a state file names the pulled segments.
     let has_moved = AtomicBool::new(false);
     disk.set_hook(move |op| {
         has_moved.fetch_or(op.kind == OpKind::Rename && is_pulled_segment(op), Ordering::SeqCst);
         let is_state = has_suffix(op, ".snap.tmp") && op.path.to_string_lossy().contains("/state-");
-        if is_state && has_moved.load(Ordering::SeqCst) { Verdict::PowerOff } else { Verdict::Proceed }
+        if is_state && has_moved.load(Ordering::SeqCst) {
+            FaultAction::PowerOff
+        } else {
+            FaultAction::Proceed
+        }
     });
-    let interrupted = start(plan).await;
-    until("the power has failed", || interrupted.fatal.reason().is_some()).await;
+    let interrupted = start(spec).await;
+    wait_until("the power has failed", || interrupted.fatal.reason().is_some()).await;
     interrupted.kill().await;
     disk.clear_hook();
     disk.crash();
 
     // The second start shows that the completed installation is in a checkpoint.
     for is_last in [false, true] {
-        let restarted = start(plan).await;
-        until("the replica is open", || restarted.replica().is_some()).await;
+        let restarted = start(spec).await;
+        wait_until("the replica is open", || restarted.replica().is_some()).await;
         let replica = restarted.replica().unwrap();
         assert_eq!(replica.id(), id, "the replica was not rebuilt");
-        assert_eq!(values(&read_all(&replica).await), expected(log_start.0..END));
+        assert_eq!(values(&read_all(&replica).await), expected_values(log_start.0..END));
         if is_last {
             cluster.running.push(restarted);
         } else {
@@ -132,12 +140,13 @@ async fn replica_completes_an_installation_that_a_power_cut_interrupted() {
 async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     let mut cluster = LaggingCluster::new(Offset(0)).await;
     let intact = cluster.running.remove(1);
-    let intact_plan = usize::try_from(intact.metadata.me().0 - 1).unwrap();
+    let intact_plan = usize::try_from(intact.metadata.broker_id().0 - 1).unwrap();
     intact.kill().await;
     let source = &cluster.running[0];
-    let (at, replica) = (usize::try_from(source.metadata.me().0 - 1).unwrap(), source.replica().unwrap());
-    let dir = layout::group_dir(&cluster.plans[at].root, replica.group().0, replica.id().0);
-    assert!(cluster.disks[at].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
+    let (index, replica) =
+        (usize::try_from(source.metadata.broker_id().0 - 1).unwrap(), source.replica().unwrap());
+    let dir = layout::group_dir(&cluster.specs[index].root, replica.group().0, replica.id().0);
+    assert!(cluster.disks[index].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
 
     // Each attempt opens the pulled file. A copy that fails its check is removed.
     let [opens, removals] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
@@ -146,27 +155,27 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
         for (_, count) in counters.iter().filter(|(kind, _)| op.kind == *kind && is_pulled_segment(op)) {
             count.fetch_add(1, Ordering::SeqCst);
         }
-        Verdict::Proceed
+        FaultAction::Proceed
     });
-    let lagging = start(&cluster.plans[cluster.lagging]).await;
-    until("the source reports the corruption", || {
+    let lagging = start(&cluster.specs[cluster.lagging]).await;
+    wait_until("the source reports the corruption", || {
         source
             .partitions
             .failures()
             .get(&replica.group())
-            .is_some_and(|why| why.contains("segment 0 is damaged"))
+            .is_some_and(|reason| reason.contains("segment 0 is damaged"))
     })
     .await;
     let (attempts, copies) = (opens.load(Ordering::SeqCst), removals.load(Ordering::SeqCst));
-    until("the follower has retried", || opens.load(Ordering::SeqCst) >= attempts + 3).await;
+    wait_until("the follower has retried", || opens.load(Ordering::SeqCst) >= attempts + 3).await;
     assert_eq!(removals.load(Ordering::SeqCst), copies, "the corrupt segment was transferred again");
 
-    cluster.running.push(start(&cluster.plans[intact_plan]).await);
-    until("the follower has caught up from the intact copy", || {
+    cluster.running.push(start(&cluster.specs[intact_plan]).await);
+    wait_until("the follower has caught up from the intact copy", || {
         lagging.replica().is_some_and(|replica| replica.high_watermark() == Offset(END))
     })
     .await;
-    assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected(0..END));
+    assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected_values(0..END));
     cluster.running.push(lagging);
     cluster.stop().await;
 }
@@ -174,14 +183,16 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_sync_while_a_replica_opens_stops_the_broker() {
     let disk = FaultyDisk::new(1);
-    let broker = single(&disk).await;
+    let broker = start_single_broker(&disk).await;
     // The first sync of the directory that holds all replicas is that of the first replica's creation.
     disk.set_hook(|op| match op.kind == OpKind::SyncDir && op.path == layout::groups_dir("/data".as_ref()) {
-        true => Verdict::Fail,
-        false => Verdict::Proceed,
+        true => FaultAction::Fail,
+        false => FaultAction::Proceed,
     });
-    broker.create(1, 1, TopicConfig::default()).await;
-    until("the broker stops", || broker.fatal.reason().is_some_and(|why| why.contains("fsync directory")))
-        .await;
+    broker.create_topic(1, 1, TopicConfig::default()).await;
+    wait_until("the broker stops", || {
+        broker.fatal.reason().is_some_and(|reason| reason.contains("fsync directory"))
+    })
+    .await;
     broker.kill().await;
 }

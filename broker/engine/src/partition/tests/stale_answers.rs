@@ -14,7 +14,9 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::harness::{Broker, batch, leader, plans, produce, produce_somewhere, start_all, until};
+use super::harness::{
+    TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, wait_for_leader, wait_until,
+};
 use crate::metadata::topic_config::TopicConfig;
 use crate::partition::Acks;
 use crate::raft::GroupStatus;
@@ -22,15 +24,15 @@ use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
 /// One broker's network, which can delay incoming responses and drop outgoing requests.
 #[derive(Clone, Default)]
-struct DelayingNet(Arc<Mutex<State>>);
+struct DelayingNet(Arc<Mutex<NetState>>);
 
 #[derive(Default)]
-struct State {
+struct NetState {
     /// Addresses whose incoming data is currently held back.
     held: BTreeSet<String>,
     /// True if all outgoing data is dropped.
-    mute: bool,
-    waiting: Vec<Waker>,
+    drop_outgoing: bool,
+    wakers: Vec<Waker>,
 }
 
 impl DelayingNet {
@@ -41,7 +43,7 @@ impl DelayingNet {
     fn release(&self, addr: &str) {
         let mut state = self.0.lock().unwrap();
         state.held.remove(addr);
-        state.waiting.drain(..).for_each(Waker::wake);
+        state.wakers.drain(..).for_each(Waker::wake);
     }
 }
 
@@ -74,7 +76,7 @@ impl AsyncRead for DelayedStream {
         let net = self.net.clone();
         let mut state = net.0.lock().unwrap();
         if state.held.contains(&self.addr) {
-            state.waiting.push(cx.waker().clone());
+            state.wakers.push(cx.waker().clone());
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)
@@ -83,7 +85,7 @@ impl AsyncRead for DelayedStream {
 
 impl AsyncWrite for DelayedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.net.0.lock().unwrap().mute {
+        if self.net.0.lock().unwrap().drop_outgoing {
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.stream).poll_write(cx, bytes)
@@ -98,32 +100,33 @@ impl AsyncWrite for DelayedStream {
     }
 }
 
-fn status(broker: &Broker) -> GroupStatus {
+fn status(broker: &TestBroker) -> GroupStatus {
     broker.groups.status(broker.replica().unwrap().group()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
-    let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
-    let nets: Vec<DelayingNet> = plans.iter().map(|_| DelayingNet::default()).collect();
-    plans.iter_mut().zip(&nets).for_each(|(plan, net)| plan.net = Arc::new(net.clone()));
-    let brokers = start_all(&plans).await;
-    brokers[0].create(1, 3, TopicConfig::default()).await;
-    produce_somewhere(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, None)).await;
-    let lead = leader(&brokers).await;
-    let (id, replica) = (lead.metadata.me().0, lead.replica().unwrap());
-    let ends = |broker: &Broker| status(broker).last_index;
-    let told = || status(lead).matched.values().all(|matched| *matched == ends(lead));
-    until("all replicas have acknowledged the same last entry", || {
-        brokers.iter().all(|broker| ends(broker) == ends(lead)) && told()
+async fn responses_to_earlier_requests_do_not_confirm_read_index() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let nets: Vec<DelayingNet> = specs.iter().map(|_| DelayingNet::default()).collect();
+    specs.iter_mut().zip(&nets).for_each(|(spec, net)| spec.net = Arc::new(net.clone()));
+    let brokers = start_all(&specs).await;
+    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
+    produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, None)).await;
+    let leader_broker = wait_for_leader(&brokers).await;
+    let (id, replica) = (leader_broker.metadata.broker_id().0, leader_broker.replica().unwrap());
+    let last_index = |broker: &TestBroker| status(broker).last_index;
+    let all_acknowledged =
+        || status(leader_broker).matched.values().all(|matched| *matched == last_index(leader_broker));
+    wait_until("all replicas have acknowledged the same last entry", || {
+        brokers.iter().all(|broker| last_index(broker) == last_index(leader_broker)) && all_acknowledged()
     })
     .await;
 
     // Both followers append and acknowledge one more entry, but their responses are held back.
-    let net = plans.iter().zip(&nets).find(|(plan, _)| plan.id == id).unwrap().1;
-    let others: Vec<&String> = plans.iter().filter(|plan| plan.id != id).map(|plan| &plan.addr).collect();
+    let net = specs.iter().zip(&nets).find(|(spec, _)| spec.id == id).unwrap().1;
+    let others: Vec<&String> = specs.iter().filter(|spec| spec.id != id).map(|spec| &spec.addr).collect();
     others.iter().for_each(|addr| net.hold(addr));
-    let before = ends(lead);
+    let before = last_index(leader_broker);
     #[expect(
         clippy::disallowed_methods,
         reason = "the write must run concurrently with the rest of the test"
@@ -132,18 +135,22 @@ async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
         let replica = replica.clone();
         async move { produce(&replica, batch(1, 1, None), Acks::All).await }
     });
-    until("all replicas have the new entry", || brokers.iter().all(|broker| ends(broker) > before)).await;
-    net.0.lock().unwrap().mute = true;
+    wait_until("all replicas have the new entry", || {
+        brokers.iter().all(|broker| last_index(broker) > before)
+    })
+    .await;
+    net.0.lock().unwrap().drop_outgoing = true;
 
     let mut read = pin!(replica.read_index(Instant::now() + Duration::from_millis(500)));
     assert!(futures::poll!(&mut read).is_pending());
     net.release(others[0]);
-    until("the entry is committed", || status(lead).committed == ends(lead)).await;
+    wait_until("the entry is committed", || status(leader_broker).committed == last_index(leader_broker))
+        .await;
     net.release(others[1]);
-    let proven = read.await;
+    let result = read.await;
     assert!(
-        proven.is_err(),
-        "read index must fail without a quorum contacted after the read began, got {proven:?}"
+        result.is_err(),
+        "read index must fail without a quorum contacted after the read began, got {result:?}"
     );
     write.abort();
     for broker in brokers {

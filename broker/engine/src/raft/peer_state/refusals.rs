@@ -13,54 +13,57 @@ use wire::ids::BrokerId;
 use crate::raft::identity::Hello;
 
 /// Minimum interval between log messages about the same rejection.
-const TOLD_EVERY: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// A peer that has not reconnected for this long is assumed to have stopped trying. Links retry about once
 /// per second or faster.
-const COMES_WITHIN: Duration = Duration::from_secs(10);
+const RECONNECT_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of rejected peers that are tracked.
-const KNOWN_MAX: usize = 1_000;
+const MAX_TRACKED_PEERS: usize = 1_000;
 
 /// The rejected peers, by data directory ID.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<BTreeMap<Uuid, Refused>>);
+pub(super) struct RejectedPeers(Mutex<BTreeMap<Uuid, RejectedPeer>>);
 
 #[derive(Debug)]
-struct Refused {
+struct RejectedPeer {
     broker: BrokerId,
     cluster: Option<Uuid>,
-    why: String,
-    told: Instant,
-    came: Instant,
+    reason: String,
+    logged_at: Instant,
+    last_attempt: Instant,
 }
 
-impl Refusals {
+impl RejectedPeers {
     /// Records a rejection. Returns true if it should be logged.
-    pub(super) fn note(&self, theirs: &Hello, why: &str) -> bool {
+    pub(super) fn record(&self, hello: &Hello, reason: &str) -> bool {
         let now = Instant::now();
-        let mut known = locked(&self.0);
-        if let Some(refused) = known.get_mut(&theirs.incarnation)
-            && refused.why == why
-            && refused.told + TOLD_EVERY > now
+        let mut peers = locked(&self.0);
+        if let Some(peer) = peers.get_mut(&hello.directory_id)
+            && peer.reason == reason
+            && peer.logged_at + LOG_INTERVAL > now
         {
-            refused.came = now;
+            peer.last_attempt = now;
             return false;
         }
-        known.retain(|_, refused| refused.told + TOLD_EVERY > now);
-        if known.len() >= KNOWN_MAX {
-            known.pop_first();
+        peers.retain(|_, peer| peer.logged_at + LOG_INTERVAL > now);
+        if peers.len() >= MAX_TRACKED_PEERS {
+            peers.pop_first();
         }
-        let (broker, cluster, why) = (theirs.broker_id, theirs.cluster_id, why.to_owned());
-        known.insert(theirs.incarnation, Refused { broker, cluster, why, told: now, came: now });
+        let (broker, cluster, reason) = (hello.broker_id, hello.cluster_id, reason.to_owned());
+        peers.insert(
+            hello.directory_id,
+            RejectedPeer { broker, cluster, reason, logged_at: now, last_attempt: now },
+        );
         true
     }
 
     /// Returns the brokers of other clusters that tried to connect recently.
-    pub(super) fn strangers(&self, own: Uuid) -> BTreeSet<BrokerId> {
-        let known = locked(&self.0);
-        let calls = known.values().filter(|refused| refused.came.elapsed() < COMES_WITHIN);
-        calls
-            .filter(|refused| refused.cluster.is_some_and(|cluster| cluster != own))
-            .map(|one| one.broker)
+    pub(super) fn foreign_peers(&self, local_cluster: Uuid) -> BTreeSet<BrokerId> {
+        let peers = locked(&self.0);
+        let recent = peers.values().filter(|peer| peer.last_attempt.elapsed() < RECONNECT_WINDOW);
+        recent
+            .filter(|peer| peer.cluster.is_some_and(|cluster| cluster != local_cluster))
+            .map(|peer| peer.broker)
             .collect()
     }
 }
@@ -70,23 +73,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_told_at_once_and_then_seldom() {
-        let (refusals, hello) = (Refusals::default(), crate::raft::hello());
-        let [own, other] = [hello.cluster_id.unwrap(), Uuid::nil()];
-        let mut told = 0;
+    async fn rejection_is_logged_immediately_and_then_rate_limited() {
+        let (rejections, hello) = (RejectedPeers::default(), crate::raft::hello());
+        let [local_cluster, other_cluster] = [hello.cluster_id.unwrap(), Uuid::nil()];
+        let mut logged = 0;
         for _ in 0..3_600 {
-            told += u32::from(refusals.note(&hello, "wrong cluster"));
+            logged += u32::from(rejections.record(&hello, "wrong cluster"));
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        assert_eq!(told, 6);
-        assert!(refusals.note(&hello, "another reason"));
-        assert_eq!(refusals.strangers(other), [hello.broker_id].into());
+        assert_eq!(logged, 6);
+        assert!(rejections.record(&hello, "another reason"));
+        assert_eq!(rejections.foreign_peers(other_cluster), [hello.broker_id].into());
         assert_eq!(
-            refusals.strangers(own),
+            rejections.foreign_peers(local_cluster),
             [].into(),
             "a rejected member of the same cluster is not foreign"
         );
-        tokio::time::advance(COMES_WITHIN).await;
-        assert_eq!(refusals.strangers(other), [].into(), "the peer has stopped connecting");
+        tokio::time::advance(RECONNECT_WINDOW).await;
+        assert_eq!(rejections.foreign_peers(other_cluster), [].into(), "the peer has stopped connecting");
     }
 }

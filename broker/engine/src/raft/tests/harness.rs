@@ -11,60 +11,61 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::toy::ToyMachine;
+use super::toy::TestStateMachine;
 use super::wal::TestWal;
 use crate::raft::{
-    Barred, Group, Groups, Listeners, LocalIdentity, Machine, OpenGroup, PeerAddress, PeerConfig, Profile,
+    AdvertisedListeners, BoxedStateMachine, FencedReplicas, GroupProfile, LocalIdentity, OpenGroupSpec,
+    PeerAddress, PeerConfig, RaftGroups, RaftHandle,
 };
-use crate::runtime::{Clock, Fatal, Net, Random, Seams, Tasks, TcpNet};
+use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-pub(super) const CLUSTER: Uuid = Uuid::from_u128(0xC1);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const CLUSTER_ID: Uuid = Uuid::from_u128(0xC1);
 
 /// Waits until a condition holds.
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-pub(super) struct Broker {
+pub(super) struct TestBroker {
     pub(super) id: u32,
     pub(super) addr: String,
     pub(super) fatal: Fatal,
-    pub(super) groups: Groups,
+    pub(super) groups: RaftGroups,
     pub(super) wal: TestWal,
     pub(super) tasks: Tasks,
     pub(super) identity: watch::Sender<Arc<LocalIdentity>>,
-    pub(super) machines: BTreeMap<u64, (Group, ToyMachine)>,
+    pub(super) machines: BTreeMap<u64, (RaftHandle, TestStateMachine)>,
 }
 
 pub(super) fn identity(id: u32, peer: &str) -> LocalIdentity {
     LocalIdentity {
         broker_id: BrokerId(id),
-        incarnation: Uuid::from_u128(u128::from(id)),
-        cluster_id: Some(CLUSTER),
+        directory_id: Uuid::from_u128(u128::from(id)),
+        cluster_id: Some(CLUSTER_ID),
         metadata_replica: ReplicaId(u64::from(id)),
-        listeners: Listeners::default(),
-        peer: peer.to_owned(),
+        listeners: AdvertisedListeners::default(),
+        peer_addr: peer.to_owned(),
         rack: String::new(),
         version: "0".into(),
-        level: 2,
+        feature_level: 2,
         cluster_name: "altair".into(),
-        starts: raft_store::Starts::default(),
-        short_of_room: false,
-        refuses_records: false,
-        era: raft_store::Era::default(),
+        incarnations: raft_store::StartHistory::default(),
+        low_on_disk: false,
+        rejects_writes: false,
+        recovery_epoch: raft_store::RecoveryEpoch::default(),
     }
 }
 
 /// Builds the injected dependencies of a broker with an in-memory disk.
-pub(in crate::raft) fn seams(net: Arc<dyn Net>, clock: Clock) -> Seams {
+pub(in crate::raft) fn test_env(net: Arc<dyn Net>, clock: Clock) -> Env {
     let fatal = Fatal::new();
-    Seams {
-        disk: Arc::new(disk::faulty::FaultyDisk::quiet()),
+    Env {
+        disk: Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: crate::runtime::disk_io(),
         net,
         clock,
@@ -76,21 +77,21 @@ pub(in crate::raft) fn seams(net: Arc<dyn Net>, clock: Clock) -> Seams {
     }
 }
 
-impl Broker {
+impl TestBroker {
     pub(super) async fn start(id: u32) -> Self {
         Self::start_at(id, "127.0.0.1:0", TestWal::new()).await
     }
 
     pub(super) async fn start_at(id: u32, addr: &str, wal: TestWal) -> Self {
-        Self::start_on(Arc::new(TcpNet), id, addr, wal).await
+        Self::start_with_net(Arc::new(TcpNet), id, addr, wal).await
     }
 
-    pub(super) async fn start_on(net: Arc<dyn Net>, id: u32, addr: &str, wal: TestWal) -> Self {
-        Self::start_in((net, Clock::system()), id, addr, wal).await
+    pub(super) async fn start_with_net(net: Arc<dyn Net>, id: u32, addr: &str, wal: TestWal) -> Self {
+        Self::start_with_net_and_clock((net, Clock::system()), id, addr, wal).await
     }
 
     /// Starts a broker with the given network and clock.
-    pub(super) async fn start_in(
+    pub(super) async fn start_with_net_and_clock(
         (net, clock): (Arc<dyn Net>, Clock),
         id: u32,
         addr: &str,
@@ -98,29 +99,32 @@ impl Broker {
     ) -> Self {
         let listener = TcpNet.listen(addr.parse().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let seams = seams(net, clock);
-        let (fatal, tasks) = (seams.fatal.clone(), seams.tasks.clone());
-        let (told, identity) = watch::channel(Arc::new(identity(id, &addr)));
-        let groups = Groups::start(&seams, wal.wal.clone(), identity, listener, PeerConfig::default());
-        Self { id, addr, fatal, groups, wal, tasks, identity: told, machines: BTreeMap::new() }
+        let env = test_env(net, clock);
+        let (fatal, tasks) = (env.fatal.clone(), env.tasks.clone());
+        let (identity_tx, identity) = watch::channel(Arc::new(identity(id, &addr)));
+        let groups = RaftGroups::start(&env, wal.wal.clone(), identity, listener, PeerConfig::default());
+        Self { id, addr, fatal, groups, wal, tasks, identity: identity_tx, machines: BTreeMap::new() }
     }
 
-    pub(super) async fn open(&mut self, group: u64, replica: u64, profile: Profile) {
-        let machine = ToyMachine::default();
-        let spec = OpenGroup {
-            barred: Barred::default(),
+    pub(super) async fn open(&mut self, group: u64, replica: u64, profile: GroupProfile) {
+        let machine = TestStateMachine::default();
+        let spec = OpenGroupSpec {
+            fenced: FencedReplicas::default(),
             group: RaftGroupId(group),
             replica: ReplicaId(replica),
             profile,
             topic: Uuid::nil(),
             partition: 0,
         };
-        let raft =
-            self.groups.open(spec, Machine::new(machine.clone()), Arc::new(machine.clone())).await.unwrap();
+        let raft = self
+            .groups
+            .open(spec, BoxedStateMachine::new(machine.clone()), Arc::new(machine.clone()))
+            .await
+            .unwrap();
         self.machines.insert(group, (raft, machine));
     }
 
-    pub(super) fn raft(&self, group: u64) -> &Group {
+    pub(super) fn raft(&self, group: u64) -> &RaftHandle {
         &self.machines[&group].0
     }
 
@@ -128,7 +132,7 @@ impl Broker {
         self.machines[&group].1.values()
     }
 
-    pub(super) fn leads(&self, group: u64) -> bool {
+    pub(super) fn is_leader(&self, group: u64) -> bool {
         self.groups.status(RaftGroupId(group)).is_some_and(|status| status.is_leader())
     }
 
@@ -148,7 +152,7 @@ impl Broker {
     pub(super) async fn write(&self, group: u64, value: impl Into<Bytes>) -> Result<u64, String> {
         let entry = EntryData::new(value.into());
         let written = self.raft(group).client_write(entry).await.map_err(|error| error.to_string())?;
-        Ok(written.data.into_typed())
+        Ok(written.data.downcast())
     }
 }
 
@@ -161,51 +165,54 @@ pub(super) fn members(group: u64, brokers: impl IntoIterator<Item = u32>) -> BTr
     brokers.into_iter().map(|broker| (replica(group, broker), BrokerRef { broker })).collect()
 }
 
-pub(super) fn introduce(brokers: &[&Broker]) {
-    let directory: BTreeMap<BrokerId, PeerAddress> = brokers
+pub(super) fn connect_brokers(brokers: &[&TestBroker]) {
+    let addresses: BTreeMap<BrokerId, PeerAddress> = brokers
         .iter()
         .map(|broker| {
-            let incarnation = Uuid::from_u128(u128::from(broker.id));
-            (BrokerId(broker.id), PeerAddress { addr: broker.addr.clone(), incarnation })
+            let directory_id = Uuid::from_u128(u128::from(broker.id));
+            (BrokerId(broker.id), PeerAddress { addr: broker.addr.clone(), directory_id })
         })
         .collect();
-    brokers.iter().for_each(|broker| broker.groups.peers().set_directory(directory.clone()));
+    brokers.iter().for_each(|broker| broker.groups.peers().set_brokers(addresses.clone()));
 }
 
 /// Starts three brokers that are connected to each other.
-pub(super) async fn three() -> Vec<Broker> {
-    let brokers = vec![Broker::start(1).await, Broker::start(2).await, Broker::start(3).await];
-    introduce(&brokers.iter().collect::<Vec<_>>());
+pub(super) async fn start_three_brokers() -> Vec<TestBroker> {
+    let brokers = vec![TestBroker::start(1).await, TestBroker::start(2).await, TestBroker::start(3).await];
+    connect_brokers(&brokers.iter().collect::<Vec<_>>());
     brokers
 }
 
 /// Opens a group on all brokers and initializes it on the first.
-pub(super) async fn form(brokers: &mut [Broker], group: u64, profile: Profile) {
+pub(super) async fn create_group(brokers: &mut [TestBroker], group: u64, profile: GroupProfile) {
     for broker in brokers.iter_mut() {
         broker.open(group, replica(group, broker.id), profile).await;
     }
-    let all = members(group, brokers.iter().map(|broker| broker.id));
-    brokers[0].raft(group).initialize(all).await.unwrap();
+    let voters = members(group, brokers.iter().map(|broker| broker.id));
+    brokers[0].raft(group).initialize(voters).await.unwrap();
 }
 
 /// Waits until the group has a leader and returns that broker.
-pub(super) async fn leader(brokers: &[Broker], group: u64) -> &Broker {
-    until(&format!("group {group} has a leader"), || brokers.iter().any(|broker| broker.leads(group))).await;
-    brokers.iter().find(|broker| broker.leads(group)).unwrap()
+pub(super) async fn leader(brokers: &[TestBroker], group: u64) -> &TestBroker {
+    wait_until(&format!("group {group} has a leader"), || {
+        brokers.iter().any(|broker| broker.is_leader(group))
+    })
+    .await;
+    brokers.iter().find(|broker| broker.is_leader(group)).unwrap()
 }
 
 /// Writes a value through the current leader, renewing its lease first, and retries until the write succeeds.
 /// Returns the elapsed time.
-pub(super) async fn write_somewhere(brokers: &[&Broker], group: u64, value: &str) -> Duration {
-    let begun = Instant::now();
+pub(super) async fn write_with_retry(brokers: &[&TestBroker], group: u64, value: &str) -> Duration {
+    let started_at = Instant::now();
     loop {
-        for broker in brokers.iter().filter(|broker| broker.leads(group)) {
-            let warm = broker.groups.ensure_warm(RaftGroupId(group), Profile::Partition).await;
-            if warm.is_ok() && broker.write(group, value.to_owned()).await.is_ok() {
-                return begun.elapsed();
+        for broker in brokers.iter().filter(|broker| broker.is_leader(group)) {
+            let lease = broker.groups.ensure_lease(RaftGroupId(group), GroupProfile::Partition).await;
+            if lease.is_ok() && broker.write(group, value.to_owned()).await.is_ok() {
+                return started_at.elapsed();
             }
         }
-        assert!(begun.elapsed() < PATIENCE, "no write was accepted in group {group}");
+        assert!(started_at.elapsed() < TEST_TIMEOUT, "no write was accepted in group {group}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

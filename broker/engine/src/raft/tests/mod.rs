@@ -13,26 +13,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use harness::{Broker, form, introduce, leader, members, replica, three, until, write_somewhere};
+use harness::{
+    TestBroker, connect_brokers, create_group, leader, members, replica, start_three_brokers, wait_until,
+    write_with_retry,
+};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{ChangeMembers, EntryPayload};
 use raft_store::{CommittedLeaderId, Entry, LogId, Vote};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::running_group::remove_contradicting;
-use super::{GroupError, Profile, Verdict};
+use super::running_group::truncate_conflicting;
+use super::{GroupError, GroupProfile, PeerLiveness};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_group_elects_promptly_and_replicates_pipelined_entries_in_order() {
-    let mut brokers = three().await;
-    let begun = Instant::now();
-    form(&mut brokers, 7, Profile::Partition).await;
+async fn new_group_elects_a_leader_and_replicates_pipelined_entries_in_order() {
+    let mut brokers = start_three_brokers().await;
+    let started_at = Instant::now();
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
     let leader = leader(&brokers, 7).await;
-    println!("election took {:?}", begun.elapsed());
-    leader.groups.ensure_warm(GROUP, Profile::Partition).await.unwrap();
+    println!("election took {:?}", started_at.elapsed());
+    leader.groups.ensure_lease(GROUP, GroupProfile::Partition).await.unwrap();
     let writes = (0..1000_u32).map(|n| leader.write(7, n.to_string()));
     for written in join_all(writes).await {
         written.unwrap();
@@ -40,12 +43,12 @@ async fn a_fresh_group_elects_promptly_and_replicates_pipelined_entries_in_order
     let expected = leader.values(7);
     assert_eq!(expected.len(), 1000);
     for broker in &brokers {
-        until("every replica has every value", || broker.values(7).len() == 1000).await;
+        wait_until("every replica has every value", || broker.values(7).len() == 1000).await;
         assert_eq!(broker.values(7), expected);
     }
     let status = leader.groups.status(GROUP).unwrap();
     assert!(status.is_leader() && status.running.is_ok() && status.members.len() == 3);
-    until("the leader sees that all followers have caught up", || {
+    wait_until("the leader sees that all followers have caught up", || {
         let status = leader.groups.status(GROUP).unwrap();
         status.matched.values().all(|matched| *matched == status.last_index)
     })
@@ -53,144 +56,161 @@ async fn a_fresh_group_elects_promptly_and_replicates_pipelined_entries_in_order
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_entries_that_contradict_a_snapshot_go_before_it_is_installed() {
-    let mut follower = Broker::start(1).await;
-    follower.open(7, replica(7, 1), Profile::Partition).await;
-    let at = |term, index| LogId::new(CommittedLeaderId { term }, index);
+async fn only_conflicting_entries_are_truncated_before_snapshot_install() {
+    let mut follower = TestBroker::start(1).await;
+    follower.open(7, replica(7, 1), GroupProfile::Partition).await;
+    let log_id = |term, index| LogId::new(CommittedLeaderId { term }, index);
     let vote = |term| Vote::new_committed(term, replica(7, 2));
-    let last = || follower.groups.status(GROUP).unwrap().last_index;
-    let entries = (0..6).map(|index| Entry { log_id: at(1, index), payload: EntryPayload::Blank }).collect();
+    let last_index = || follower.groups.status(GROUP).unwrap().last_index;
+    let entries =
+        (0..6).map(|index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }).collect();
     // The replica acknowledges all entries, but knows only the first to be committed.
     let append =
-        AppendEntriesRequest { vote: vote(1), prev_log_id: None, entries, leader_commit: Some(at(1, 0)) };
+        AppendEntriesRequest { vote: vote(1), prev_log_id: None, entries, leader_commit: Some(log_id(1, 0)) };
     follower.raft(7).append_entries(append).await.unwrap();
-    until("the entries are appended", || last() == Some(5)).await;
-    remove_contradicting(follower.raft(7), vote(3), at(3, 4)).await;
-    until("the conflicting entries are truncated", || last() != Some(5)).await;
-    assert_eq!(last(), Some(3));
+    wait_until("the entries are appended", || last_index() == Some(5)).await;
+    truncate_conflicting(follower.raft(7), vote(3), log_id(3, 4)).await;
+    wait_until("the conflicting entries are truncated", || last_index() != Some(5)).await;
+    assert_eq!(last_index(), Some(3));
 
     // These entries have a later term than the last entry of the next snapshot, so all of them conflict with
     // it.
-    let entries = (4..9).map(|index| Entry { log_id: at(5, index), payload: EntryPayload::Blank }).collect();
+    let entries =
+        (4..9).map(|index| Entry { log_id: log_id(5, index), payload: EntryPayload::Blank }).collect();
     let append =
-        AppendEntriesRequest { vote: vote(5), prev_log_id: Some(at(1, 3)), entries, leader_commit: None };
+        AppendEntriesRequest { vote: vote(5), prev_log_id: Some(log_id(1, 3)), entries, leader_commit: None };
     follower.raft(7).append_entries(append).await.unwrap();
-    until("the new entries are appended", || last() == Some(8)).await;
-    remove_contradicting(follower.raft(7), vote(6), at(3, 7)).await;
-    until("the new entries are truncated", || last() != Some(8)).await;
-    assert_eq!(last(), Some(3));
+    wait_until("the new entries are appended", || last_index() == Some(8)).await;
+    truncate_conflicting(follower.raft(7), vote(6), log_id(3, 7)).await;
+    wait_until("the new entries are truncated", || last_index() != Some(8)).await;
+    assert_eq!(last_index(), Some(3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_groups_of_a_killed_leader_take_writes_again() {
+async fn all_groups_fail_over_after_their_leader_is_killed() {
     const GROUPS: u64 = 40;
-    let mut brokers = three().await;
+    let mut brokers = start_three_brokers().await;
     for group in 1..=GROUPS {
-        form(&mut brokers, group, Profile::Partition).await;
+        create_group(&mut brokers, group, GroupProfile::Partition).await;
     }
     for group in 1..=GROUPS {
         leader(&brokers, group).await;
-        write_somewhere(&brokers.iter().collect::<Vec<_>>(), group, "before").await;
+        write_with_retry(&brokers.iter().collect::<Vec<_>>(), group, "before").await;
     }
-    let led_by_first = (1..=GROUPS).filter(|group| brokers[0].leads(*group)).count();
+    let led_by_first = (1..=GROUPS).filter(|group| brokers[0].is_leader(*group)).count();
     assert!(led_by_first > 0, "the first broker initialized all groups");
     brokers[0].kill();
-    let left: Vec<_> = brokers[1..].iter().collect();
-    let begun = Instant::now();
-    let waits = join_all((1..=GROUPS).map(|group| write_somewhere(&left, group, "after"))).await;
+    let survivors: Vec<_> = brokers[1..].iter().collect();
+    let started_at = Instant::now();
+    let waits = join_all((1..=GROUPS).map(|group| write_with_retry(&survivors, group, "after"))).await;
     let slowest = waits.into_iter().max().unwrap();
-    println!("{led_by_first} leaders lost, all writable after {:?}, slowest {slowest:?}", begun.elapsed());
+    println!(
+        "{led_by_first} leaders lost, all writable after {:?}, slowest {slowest:?}",
+        started_at.elapsed()
+    );
     for group in 1..=GROUPS {
-        until("both survivors agree", || {
-            left.iter().all(|broker| broker.values(group) == [Bytes::from("before"), Bytes::from("after")])
+        wait_until("both survivors agree", || {
+            survivors
+                .iter()
+                .all(|broker| broker.values(group) == [Bytes::from("before"), Bytes::from("after")])
         })
         .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_metadata_group_takes_writes_again_without_its_leader() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Metadata).await;
-    let led = leader(&brokers, 7).await.id;
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "before").await;
-    brokers.iter().find(|broker| broker.id == led).unwrap().kill();
-    let left: Vec<_> = brokers.iter().filter(|broker| broker.id != led).collect();
-    let took = write_somewhere(&left, 7, "after").await;
-    println!("metadata writable after {took:?}");
+async fn metadata_group_fails_over_after_its_leader_is_killed() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Metadata).await;
+    let leader_id = leader(&brokers, 7).await.id;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "before").await;
+    brokers.iter().find(|broker| broker.id == leader_id).unwrap().kill();
+    let survivors: Vec<_> = brokers.iter().filter(|broker| broker.id != leader_id).collect();
+    let elapsed = write_with_retry(&survivors, 7, "after").await;
+    println!("metadata writable after {elapsed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_broker_is_told_who_leads_and_catches_up_without_a_new_election() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
-    let everyone: Vec<_> = brokers.iter().collect();
-    write_somewhere(&everyone, 7, "one").await;
+async fn restarted_follower_catches_up_without_a_new_election() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    let all_brokers: Vec<_> = brokers.iter().collect();
+    write_with_retry(&all_brokers, 7, "one").await;
     let leader_id = leader(&brokers, 7).await.id;
-    let at = brokers.iter().position(|broker| broker.id != leader_id).unwrap();
-    let victim = brokers.remove(at);
+    let index = brokers.iter().position(|broker| broker.id != leader_id).unwrap();
+    let victim = brokers.remove(index);
     victim.kill();
     let victim_id = BrokerId(victim.id);
-    let left: Vec<_> = brokers.iter().collect();
-    write_somewhere(&left, 7, "two").await;
-    let lead = brokers.iter().find(|broker| broker.leads(7)).unwrap();
-    let term = lead.groups.status(GROUP).unwrap().term;
-    until("the leader declares the killed broker dead", || {
-        lead.groups.peers().verdict(victim_id) == Verdict::Dead
+    let survivors: Vec<_> = brokers.iter().collect();
+    write_with_retry(&survivors, 7, "two").await;
+    let leader_broker = brokers.iter().find(|broker| broker.is_leader(7)).unwrap();
+    let term = leader_broker.groups.status(GROUP).unwrap().term;
+    wait_until("the leader declares the killed broker dead", || {
+        leader_broker.groups.peers().liveness(victim_id) == PeerLiveness::Dead
     })
     .await;
-    let mut back = victim.restart().await;
-    introduce(&[&brokers[0], &brokers[1], &back]);
-    back.open(7, replica(7, back.id), Profile::Partition).await;
-    until("the restarted broker has both values", || back.values(7).len() == 2).await;
-    let status = back.groups.status(GROUP).unwrap();
-    assert_eq!((status.term, status.leader.map(|(_, broker)| broker)), (term, Some(BrokerId(lead.id))));
+    let mut restarted_broker = victim.restart().await;
+    connect_brokers(&[&brokers[0], &brokers[1], &restarted_broker]);
+    restarted_broker.open(7, replica(7, restarted_broker.id), GroupProfile::Partition).await;
+    wait_until("the restarted broker has both values", || restarted_broker.values(7).len() == 2).await;
+    let status = restarted_broker.groups.status(GROUP).unwrap();
+    assert_eq!(
+        (status.term, status.leader.map(|(_, broker)| broker)),
+        (term, Some(BrokerId(leader_broker.id)))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "one").await;
-    until("all replicas have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1)).await;
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "one").await;
+    wait_until("all replicas have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1))
+        .await;
     let leader_id = leader(&brokers, 7).await.id;
     let victim = brokers.remove(brokers.iter().position(|broker| broker.id != leader_id).unwrap());
-    let lead = leader(&brokers, 7).await;
-    let (term, victim_id) = (lead.groups.status(GROUP).unwrap().term, BrokerId(victim.id));
+    let leader_broker = leader(&brokers, 7).await;
+    let (term, victim_id) = (leader_broker.groups.status(GROUP).unwrap().term, BrokerId(victim.id));
     victim.kill();
-    until("the victim is dead", || lead.groups.peers().verdict(victim_id) == Verdict::Dead).await;
+    wait_until("the victim is dead", || {
+        leader_broker.groups.peers().liveness(victim_id) == PeerLiveness::Dead
+    })
+    .await;
 
-    let restarted = Instant::now();
-    let mut back = victim.restart().await;
-    introduce(&[&brokers[0], &brokers[1], &back]);
+    let restarted_at = Instant::now();
+    let mut restarted_broker = victim.restart().await;
+    connect_brokers(&[&brokers[0], &brokers[1], &restarted_broker]);
     // The other follower acknowledges the heartbeat that the new link triggers; the restarted broker rejects it.
-    let port = lead.groups.port(GROUP).unwrap();
+    let running = leader_broker.groups.running_group(GROUP).unwrap();
     let other = replica(7, brokers.iter().find(|broker| broker.id != leader_id).unwrap().id);
-    until("the first heartbeat was sent", || port.acked_within(other, restarted.elapsed())).await;
-    back.open(7, replica(7, back.id), Profile::Partition).await;
-    until("the late replica responds", || port.acked_within(replica(7, back.id), restarted.elapsed())).await;
-    assert_eq!(back.groups.status(GROUP).unwrap().term, term, "no election took place");
+    wait_until("the first heartbeat was sent", || running.acked_within(other, restarted_at.elapsed())).await;
+    restarted_broker.open(7, replica(7, restarted_broker.id), GroupProfile::Partition).await;
+    wait_until("the late replica responds", || {
+        running.acked_within(replica(7, restarted_broker.id), restarted_at.elapsed())
+    })
+    .await;
+    assert_eq!(restarted_broker.groups.status(GROUP).unwrap().term, term, "no election took place");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_brokers_restarted_at_once_elect_and_serve_what_was_acked() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "kept").await;
-    brokers.iter().for_each(harness::Broker::kill);
-    let mut back = Vec::new();
+async fn full_cluster_restart_preserves_acknowledged_writes() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "kept").await;
+    brokers.iter().for_each(harness::TestBroker::kill);
+    let mut restarted = Vec::new();
     for old in brokers {
-        back.push(old.restart().await);
+        restarted.push(old.restart().await);
     }
-    introduce(&back.iter().collect::<Vec<_>>());
-    for broker in &mut back {
-        broker.open(7, replica(7, broker.id), Profile::Partition).await;
+    connect_brokers(&restarted.iter().collect::<Vec<_>>());
+    for broker in &mut restarted {
+        broker.open(7, replica(7, broker.id), GroupProfile::Partition).await;
     }
-    let begun = Instant::now();
-    write_somewhere(&back.iter().collect::<Vec<_>>(), 7, "new").await;
-    println!("writable after {:?}", begun.elapsed());
-    for broker in &back {
-        until("all replicas have both values", || {
+    let started_at = Instant::now();
+    write_with_retry(&restarted.iter().collect::<Vec<_>>(), 7, "new").await;
+    println!("writable after {:?}", started_at.elapsed());
+    for broker in &restarted {
+        wait_until("all replicas have both values", || {
             broker.values(7) == [Bytes::from("kept"), Bytes::from("new")]
         })
         .await;
@@ -198,89 +218,100 @@ async fn all_brokers_restarted_at_once_elect_and_serve_what_was_acked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_and_back() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
+async fn leadership_transfer_succeeds_and_rejects_invalid_requests() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
     let first = leader(&brokers, 7).await;
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
     let second = brokers.iter().find(|broker| broker.id != first.id).unwrap();
-    let wait = Duration::from_secs(3);
-    let to = |broker: &harness::Broker| ReplicaId(replica(7, broker.id));
-    until("the follower has caught up", || {
+    let timeout = Duration::from_secs(3);
+    let replica_of = |broker: &harness::TestBroker| ReplicaId(replica(7, broker.id));
+    wait_until("the follower has caught up", || {
         let status = first.groups.status(GROUP).unwrap();
-        status.matched.get(&to(second)).copied().flatten() == status.last_index
+        status.matched.get(&replica_of(second)).copied().flatten() == status.last_index
     })
     .await;
-    first.groups.transfer(GROUP, to(second), wait).await.unwrap();
-    until("the second broker is the leader", || second.leads(7)).await;
-    let again = first.groups.transfer(GROUP, to(second), wait).await;
-    assert!(matches!(again, Err(GroupError::NotLeader(GROUP))), "{again:?}");
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "b").await;
-    let stranger = second.groups.transfer(GROUP, ReplicaId(999), wait).await;
-    assert!(matches!(stranger, Err(GroupError::Unfit { .. })), "{stranger:?}");
+    first.groups.transfer_leadership(GROUP, replica_of(second), timeout).await.unwrap();
+    wait_until("the second broker is the leader", || second.is_leader(7)).await;
+    let repeated = first.groups.transfer_leadership(GROUP, replica_of(second), timeout).await;
+    assert!(matches!(repeated, Err(GroupError::NotLeader(GROUP))), "{repeated:?}");
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "b").await;
+    let non_member = second.groups.transfer_leadership(GROUP, ReplicaId(999), timeout).await;
+    assert!(matches!(non_member, Err(GroupError::IneligibleTarget { .. })), "{non_member:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_successor_never_stands_does_not_refuse_writes_for_ever() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
+async fn group_accepts_writes_again_after_a_stuck_leadership_transfer() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
     let first = leader(&brokers, 7).await;
     let all: Vec<_> = brokers.iter().collect();
-    write_somewhere(&all, 7, "before").await;
+    write_with_retry(&all, 7, "before").await;
     // Simulate a successor whose disk was wiped during the transfer. No other voter is asked to take over.
-    first.groups.port(GROUP).unwrap().hand_over(ReplicaId(999)).await;
-    write_somewhere(&all, 7, "after").await;
-    until("all replicas have both values", || {
+    first.groups.running_group(GROUP).unwrap().start_transfer(ReplicaId(999)).await;
+    write_with_retry(&all, 7, "after").await;
+    wait_until("all replicas have both values", || {
         all.iter().all(|broker| broker.values(7) == [Bytes::from("before"), Bytes::from("after")])
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_catches_up_from_a_snapshot_in_ranges() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
-    let everyone: Vec<_> = brokers.iter().collect();
+async fn new_replica_catches_up_from_a_snapshot_in_ranges() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    let all_brokers: Vec<_> = brokers.iter().collect();
     for n in 0..200_u32 {
-        write_somewhere(&everyone, 7, &n.to_string()).await;
+        write_with_retry(&all_brokers, 7, &n.to_string()).await;
     }
     let raft = leader(&brokers, 7).await.raft(7).clone();
     raft.trigger().snapshot().await.unwrap();
-    let lead = leader(&brokers, 7).await;
-    until("the snapshot is built", || lead.groups.status(GROUP).unwrap().snapshot >= Some(200)).await;
-    raft.trigger().purge_log(200).await.unwrap();
-    until("the log is purged up to the snapshot", || lead.groups.status(GROUP).unwrap().purged >= Some(200))
+    let leader_broker = leader(&brokers, 7).await;
+    wait_until("the snapshot is built", || leader_broker.groups.status(GROUP).unwrap().snapshot >= Some(200))
         .await;
-    let (lead_id, lead_addr) = (lead.id, lead.machines[&7].1.clone());
+    raft.trigger().purge_log(200).await.unwrap();
+    wait_until("the log is purged up to the snapshot", || {
+        leader_broker.groups.status(GROUP).unwrap().purged >= Some(200)
+    })
+    .await;
+    let (leader_id, leader_machine) = (leader_broker.id, leader_broker.machines[&7].1.clone());
 
-    let mut fourth = harness::Broker::start(4).await;
+    let mut fourth = harness::TestBroker::start(4).await;
     let all: Vec<_> = brokers.iter().chain([&fourth]).collect();
-    introduce(&all);
-    fourth.open(7, replica(7, 4), Profile::Partition).await;
+    connect_brokers(&all);
+    fourth.open(7, replica(7, 4), GroupProfile::Partition).await;
     let learner = members(7, [4]);
     let change = ChangeMembers::AddNodes(learner);
-    brokers.iter().find(|b| b.id == lead_id).unwrap().raft(7).change_membership(change, true).await.unwrap();
-    until("the learner has all values", || fourth.values(7).len() == 200).await;
-    assert_eq!(fourth.values(7), lead_addr.values());
-    let served = lead_addr.served.load(std::sync::atomic::Ordering::Relaxed);
+    brokers
+        .iter()
+        .find(|b| b.id == leader_id)
+        .unwrap()
+        .raft(7)
+        .change_membership(change, true)
+        .await
+        .unwrap();
+    wait_until("the learner has all values", || fourth.values(7).len() == 200).await;
+    assert_eq!(fourth.values(7), leader_machine.values());
+    let served = leader_machine.ranges_served.load(std::sync::atomic::Ordering::Relaxed);
     assert!(served >= 4, "200 values in ranges of 64, served {served}");
     assert!(fourth.fatal.reason().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_leader_is_warmed_before_a_write() {
-    let mut brokers = three().await;
-    form(&mut brokers, 7, Profile::Partition).await;
-    let lead = leader(&brokers, 7).await;
-    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
-    until("the leader lease has expired", || {
-        lead.groups
+async fn idle_leader_renews_its_lease_before_a_write() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    let leader_broker = leader(&brokers, 7).await;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
+    wait_until("the leader lease has expired", || {
+        leader_broker
+            .groups
             .status(GROUP)
             .unwrap()
             .quorum_age_ms
-            .is_some_and(|age| age > Profile::Partition.lease_ms() + 100)
+            .is_some_and(|age| age > GroupProfile::Partition.lease_ms() + 100)
     })
     .await;
-    lead.groups.ensure_warm(GROUP, Profile::Partition).await.unwrap();
-    lead.write(7, "b").await.unwrap();
+    leader_broker.groups.ensure_lease(GROUP, GroupProfile::Partition).await.unwrap();
+    leader_broker.write(7, "b").await.unwrap();
 }

@@ -12,22 +12,22 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::harness::{Broker, form, introduce, leader, until, write_somewhere};
+use super::harness::{TestBroker, connect_brokers, create_group, leader, wait_until, write_with_retry};
 use super::wal::TestWal;
-use crate::raft::Profile;
+use crate::raft::GroupProfile;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
 /// A network that can drop all incoming data on the connections that a broker has opened so far.
 #[derive(Clone, Default)]
 struct SilenceableNet {
-    made: Arc<AtomicU64>,
-    silenced_upto: Arc<AtomicU64>,
+    connection_count: Arc<AtomicU64>,
+    silenced_below: Arc<AtomicU64>,
 }
 
 impl SilenceableNet {
     /// Connections made before this call receive no more data; later ones work.
     fn silence(&self) {
-        self.silenced_upto.store(self.made.load(Ordering::SeqCst), Ordering::SeqCst);
+        self.silenced_below.store(self.connection_count.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 }
 
@@ -39,8 +39,8 @@ impl Net for SilenceableNet {
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
             let stream = TcpNet.connect(addr, deadline).await?;
-            let number = self.made.fetch_add(1, Ordering::SeqCst);
-            Ok(Box::new(SilenceableStream { stream, number, silenced_upto: self.silenced_upto.clone() })
+            let number = self.connection_count.fetch_add(1, Ordering::SeqCst);
+            Ok(Box::new(SilenceableStream { stream, number, silenced_below: self.silenced_below.clone() })
                 as BoxStream)
         }
         .boxed()
@@ -50,7 +50,7 @@ impl Net for SilenceableNet {
 struct SilenceableStream {
     stream: BoxStream,
     number: u64,
-    silenced_upto: Arc<AtomicU64>,
+    silenced_below: Arc<AtomicU64>,
 }
 
 impl AsyncRead for SilenceableStream {
@@ -63,7 +63,7 @@ impl AsyncRead for SilenceableStream {
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
             let ended = buf.filled().len() == before;
-            if ended || self.number >= self.silenced_upto.load(Ordering::SeqCst) {
+            if ended || self.number >= self.silenced_below.load(Ordering::SeqCst) {
                 return Poll::Ready(Ok(()));
             }
             buf.set_filled(before);
@@ -86,21 +86,23 @@ impl AsyncWrite for SilenceableStream {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_heard_but_hears_nothing_connects_anew() {
+async fn leader_reconnects_when_it_receives_no_responses() {
     let nets = [SilenceableNet::default(), SilenceableNet::default(), SilenceableNet::default()];
     let mut brokers = Vec::new();
     for (id, net) in (1..).zip(&nets) {
-        brokers.push(Broker::start_on(Arc::new(net.clone()), id, "127.0.0.1:0", TestWal::new()).await);
+        brokers
+            .push(TestBroker::start_with_net(Arc::new(net.clone()), id, "127.0.0.1:0", TestWal::new()).await);
     }
-    introduce(&brokers.iter().collect::<Vec<_>>());
-    form(&mut brokers, 7, Profile::Partition).await;
-    let lead = leader(&brokers, 7).await.id;
-    let all: Vec<&Broker> = brokers.iter().collect();
-    write_somewhere(&all, 7, "before").await;
+    connect_brokers(&brokers.iter().collect::<Vec<_>>());
+    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    let leader_id = leader(&brokers, 7).await.id;
+    let all: Vec<&TestBroker> = brokers.iter().collect();
+    write_with_retry(&all, 7, "before").await;
 
     // The leader's appends and heartbeats still arrive, so no election starts, but the leader receives no
     // responses.
-    nets.iter().zip(1..).filter(|(_, id)| *id == lead).for_each(|(net, _)| net.silence());
-    write_somewhere(&all, 7, "after").await;
-    until("all replicas have both values", || all.iter().all(|broker| broker.values(7).len() >= 2)).await;
+    nets.iter().zip(1..).filter(|(_, id)| *id == leader_id).for_each(|(net, _)| net.silence());
+    write_with_retry(&all, 7, "after").await;
+    wait_until("all replicas have both values", || all.iter().all(|broker| broker.values(7).len() >= 2))
+        .await;
 }

@@ -6,23 +6,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use raft_store::Start;
+use raft_store::BrokerStart;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
-use super::harness::{Broker, identity, introduce, seams, three, until};
+use super::harness::{TestBroker, connect_brokers, identity, start_three_brokers, test_env, wait_until};
 use crate::raft::peer_state::PeerState;
-use crate::raft::transport::link::{Link, Target};
+use crate::raft::transport::link::{Link, LinkTarget};
 use crate::raft::{
-    Hello, LocalIdentity, PeerAddress, PeerConfig, PeerError, PeerService, Verdict, Witnesses,
+    Hello, LocalIdentity, PeerAddress, PeerConfig, PeerError, PeerLiveness, PeerService, TrustedPeers,
 };
 use crate::runtime::{Clock, Net, Random, TcpNet};
 
-pub(super) struct Echo;
+pub(super) struct EchoService;
 
-impl PeerService for Echo {
+impl PeerService for EchoService {
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         async move {
             if body.is_empty() {
@@ -34,134 +34,151 @@ impl PeerService for Echo {
     }
 }
 
-const WAIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_answer_refuse_and_are_missed() {
-    let brokers = three().await;
-    brokers[1].groups.peers().serve(1, Arc::new(Echo));
+async fn rpc_returns_a_response_a_rejection_or_unreachable() {
+    let brokers = start_three_brokers().await;
+    brokers[1].groups.peers().register_service(1, Arc::new(EchoService));
     let peers = brokers[0].groups.peers();
-    until("both peers are connected", || {
+    wait_until("both peers are connected", || {
         peers.health().values().filter(|health| health.connected).count() == 2
     })
     .await;
     let large = Bytes::from(vec![7; 3 << 20]);
-    assert_eq!(peers.call(BrokerId(2), 1, large.clone(), WAIT).await, Ok(large));
-    let refused = peers.call(BrokerId(2), 1, Bytes::new(), WAIT).await;
-    assert_eq!(refused, Err(PeerError::Refused("empty request from broker 1".into())));
-    assert!(matches!(peers.call(BrokerId(2), 9, Bytes::new(), WAIT).await, Err(PeerError::Refused(_))));
-    let unknown = peers.call(BrokerId(77), 1, Bytes::from_static(b"x"), WAIT).await;
+    assert_eq!(peers.call(BrokerId(2), 1, large.clone(), TIMEOUT).await, Ok(large));
+    let rejected = peers.call(BrokerId(2), 1, Bytes::new(), TIMEOUT).await;
+    assert_eq!(rejected, Err(PeerError::Rejected("empty request from broker 1".into())));
+    assert!(matches!(peers.call(BrokerId(2), 9, Bytes::new(), TIMEOUT).await, Err(PeerError::Rejected(_))));
+    let unknown = peers.call(BrokerId(77), 1, Bytes::from_static(b"x"), TIMEOUT).await;
     assert!(matches!(unknown, Err(PeerError::Unreachable(_))), "{unknown:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seed_is_called_by_address_and_both_sides_learn_each_other() {
-    let (one, two) = (Broker::start(1).await, Broker::start(2).await);
-    two.groups.peers().serve(1, Arc::new(Echo));
-    let answer = one.groups.peers().call_addr(&two.addr, 1, Bytes::from_static(b"hi"), WAIT).await;
-    assert_eq!(answer, Ok(Bytes::from_static(b"hi")));
-    until("each broker has a link to the other", || {
-        let linked = |broker: &Broker, to| {
+async fn calling_a_seed_by_address_links_both_brokers() {
+    let (broker1, broker2) = (TestBroker::start(1).await, TestBroker::start(2).await);
+    broker2.groups.peers().register_service(1, Arc::new(EchoService));
+    let response =
+        broker1.groups.peers().call_addr(&broker2.addr, 1, Bytes::from_static(b"hi"), TIMEOUT).await;
+    assert_eq!(response, Ok(Bytes::from_static(b"hi")));
+    wait_until("each broker has a link to the other", || {
+        let linked = |broker: &TestBroker, to| {
             broker.groups.peers().health().get(&BrokerId(to)).is_some_and(|health| health.connected)
         };
-        linked(&one, 2) && linked(&two, 1)
+        linked(&broker1, 2) && linked(&broker2, 1)
     })
     .await;
-    assert_eq!(one.groups.peers().hello(BrokerId(2)).unwrap().peer, two.addr);
+    assert_eq!(broker1.groups.peers().hello(BrokerId(2)).unwrap().peer_addr, broker2.addr);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_and_a_second_broker_of_one_number_are_refused() {
-    let (one, two) = (Broker::start(1).await, Broker::start(2).await);
-    let mut foreign = identity(2, &two.addr);
+async fn foreign_cluster_and_duplicate_broker_id_are_rejected() {
+    let (broker1, broker2) = (TestBroker::start(1).await, TestBroker::start(2).await);
+    let mut foreign = identity(2, &broker2.addr);
     foreign.cluster_id = Some(Uuid::from_u128(0xBAD));
-    two.identity.send_replace(Arc::new(foreign));
-    two.groups.peers().serve(1, Arc::new(Echo));
-    let short = Duration::from_millis(500);
-    let refused = one.groups.peers().call_addr(&two.addr, 1, Bytes::from_static(b"hi"), short).await;
-    assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
-    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "the handshake never completed");
+    broker2.identity.send_replace(Arc::new(foreign));
+    broker2.groups.peers().register_service(1, Arc::new(EchoService));
+    let short_timeout = Duration::from_millis(500);
+    let rejected =
+        broker1.groups.peers().call_addr(&broker2.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
+    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert_eq!(
+        broker1.groups.peers().liveness(BrokerId(2)),
+        PeerLiveness::Dead,
+        "the handshake never completed"
+    );
 
-    let twin = Broker::start(1).await;
-    let mut other = identity(1, &twin.addr);
-    other.incarnation = Uuid::from_u128(0xBAD);
-    twin.identity.send_replace(Arc::new(other));
-    let refused = twin.groups.peers().call_addr(&one.addr, 1, Bytes::from_static(b"hi"), short).await;
-    assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
+    let duplicate = TestBroker::start(1).await;
+    let mut other = identity(1, &duplicate.addr);
+    other.directory_id = Uuid::from_u128(0xBAD);
+    duplicate.identity.send_replace(Arc::new(other));
+    let rejected =
+        duplicate.groups.peers().call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
+    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_at_an_address_that_nobody_knows_learns_from_a_seed_what_it_is() {
-    let (one, two) = (Broker::start(1).await, Broker::start(2).await);
-    let mut copy = identity(2, &two.addr);
-    copy.starts.begin(5);
-    let directory = (BrokerId(2), copy.incarnation);
-    two.identity.send_replace(Arc::new(copy));
-    let last = Start { number: 1, token: 6 };
-    one.groups.peers().proofs().know([(directory, last)].into());
-    one.groups.peers().serve(1, Arc::new(Echo));
-    let short = Duration::from_millis(500);
-    let peers = two.groups.peers();
-    let refused = peers.call_addr(&one.addr, 1, Bytes::from_static(b"hi"), short).await;
-    assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
+async fn old_copy_at_an_unknown_address_is_detected_through_a_seed() {
+    let (broker1, broker2) = (TestBroker::start(1).await, TestBroker::start(2).await);
+    let mut copy = identity(2, &broker2.addr);
+    copy.incarnations.record(5);
+    let directory = (BrokerId(2), copy.directory_id);
+    broker2.identity.send_replace(Arc::new(copy));
+    let last = BrokerStart { number: 1, token: 6 };
+    broker1.groups.peers().incarnations().add_registered([(directory, last)].into());
+    broker1.groups.peers().register_service(1, Arc::new(EchoService));
+    let short_timeout = Duration::from_millis(500);
+    let peers = broker2.groups.peers();
+    let rejected = peers.call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
+    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
     assert_eq!(
-        *peers.proofs().outdated().borrow(),
+        *peers.incarnations().subscribe_old_copy().borrow(),
         None,
         "the peer may belong to another copy of the cluster"
     );
-    peers.proofs().trust(Witnesses { seeds: [one.addr.clone()].into(), ..Witnesses::default() });
-    let refused = peers.call_addr(&one.addr, 1, Bytes::from_static(b"hi"), short).await;
-    assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
-    assert_eq!(*peers.proofs().outdated().borrow(), Some(last));
-    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "the outdated broker is ignored");
+    peers
+        .incarnations()
+        .set_trusted_peers(TrustedPeers { seeds: [broker1.addr.clone()].into(), ..TrustedPeers::default() });
+    let rejected = peers.call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
+    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert_eq!(*peers.incarnations().subscribe_old_copy().borrow(), Some(last));
+    assert_eq!(
+        broker1.groups.peers().liveness(BrokerId(2)),
+        PeerLiveness::Dead,
+        "the outdated broker is ignored"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_id_that_changes_under_a_link_ends_it() {
-    let (one, two) = (Broker::start(1).await, Broker::start(2).await);
-    introduce(&[&one, &two]);
-    let connected = |health: &Broker, to| {
-        health.groups.peers().health().get(&BrokerId(to)).is_some_and(|health| health.connected)
+async fn cluster_id_change_closes_the_link() {
+    let (broker1, broker2) = (TestBroker::start(1).await, TestBroker::start(2).await);
+    connect_brokers(&[&broker1, &broker2]);
+    let connected = |broker: &TestBroker, to| {
+        broker.groups.peers().health().get(&BrokerId(to)).is_some_and(|health| health.connected)
     };
-    until("the brokers are connected", || connected(&one, 2) && connected(&two, 1)).await;
-    let mut foreign = identity(2, &two.addr);
+    wait_until("the brokers are connected", || connected(&broker1, 2) && connected(&broker2, 1)).await;
+    let mut foreign = identity(2, &broker2.addr);
     foreign.cluster_id = Some(Uuid::from_u128(0xBAD));
-    two.identity.send_replace(Arc::new(foreign));
-    until("the brokers disconnect from each other", || {
-        one.groups.peers().verdict(BrokerId(2)) != Verdict::Alive && !connected(&two, 1)
+    broker2.identity.send_replace(Arc::new(foreign));
+    wait_until("the brokers disconnect from each other", || {
+        broker1.groups.peers().liveness(BrokerId(2)) != PeerLiveness::Alive && !connected(&broker2, 1)
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_changes_while_a_link_is_made_is_told() {
-    let one = Broker::start(1).await;
-    let ours = identity(2, "");
-    let (tell, told) = watch::channel(Arc::new(ours.clone()));
-    let seams = seams(Arc::new(TcpNet), Clock::system());
-    let two = Arc::new(PeerState::new(seams.clone(), told, PeerConfig::default()));
-    let peer = PeerAddress { addr: one.addr.clone(), incarnation: Uuid::from_u128(1) };
-    two.set_addresses([(BrokerId(1), peer)].into());
+async fn identity_change_during_the_handshake_is_sent_to_the_peer() {
+    let broker1 = TestBroker::start(1).await;
+    let local = identity(2, "");
+    let (identity_tx, identity_rx) = watch::channel(Arc::new(local.clone()));
+    let env = test_env(Arc::new(TcpNet), Clock::system());
+    let broker2 = Arc::new(PeerState::new(env.clone(), identity_rx, PeerConfig::default()));
+    let peer = PeerAddress { addr: broker1.addr.clone(), directory_id: Uuid::from_u128(1) };
+    broker2.set_addresses([(BrokerId(1), peer)].into());
     // The broker joins another cluster after the handshake, but before its link starts watching for identity
     // changes.
-    let joins = move |_: &Hello| {
-        tell.send_replace(Arc::new(LocalIdentity {
+    let join_other_cluster = move |_: &Hello| {
+        identity_tx.send_replace(Arc::new(LocalIdentity {
             cluster_id: Some(Uuid::from_u128(0xBAD)),
-            ..ours.clone()
+            ..local.clone()
         }));
     };
-    seams.tasks.spawn("link", 1, Arc::new(Link::new(Target::Broker(BrokerId(1)))).run(two, joins));
-    let verdict = || one.groups.peers().verdict(BrokerId(2));
-    until("the handshake completes", || verdict() == Verdict::Alive).await;
-    until("the peer is rejected as foreign", || verdict() != Verdict::Alive).await;
+    env.tasks.spawn(
+        "link",
+        1,
+        Arc::new(Link::new(LinkTarget::Broker(BrokerId(1)))).run(broker2, join_other_cluster),
+    );
+    let liveness = || broker1.groups.peers().liveness(BrokerId(2));
+    wait_until("the handshake completes", || liveness() == PeerLiveness::Alive).await;
+    wait_until("the peer is rejected as foreign", || liveness() != PeerLiveness::Alive).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_at_the_peer_port_closes_its_own_connection_and_nothing_else() {
-    let brokers = three().await;
+async fn garbage_on_the_peer_port_closes_only_that_connection() {
+    let brokers = start_three_brokers().await;
     let random = Random::from_seed(1);
     for round in 0..40_u64 {
-        let mut stream = TcpNet.connect(&brokers[0].addr, WAIT).await.unwrap();
+        let mut stream = TcpNet.connect(&brokers[0].addr, TIMEOUT).await.unwrap();
         let mut noise: Vec<u8> = (0..64).flat_map(|_| random.u64().to_le_bytes()).collect();
         if round % 2 == 0 {
             // Put a valid header before the noise, so that the handshake body itself must be rejected.
@@ -169,12 +186,12 @@ async fn garbage_at_the_peer_port_closes_its_own_connection_and_nothing_else() {
         }
         let _ = stream.write_all(&noise).await;
         let mut sink = Vec::new();
-        let closed = tokio::time::timeout(WAIT, stream.read_to_end(&mut sink)).await;
+        let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut sink)).await;
         drop(stream);
         assert!(closed.is_ok(), "the connection was not closed after invalid input");
     }
     let peers = brokers[0].groups.peers();
-    until("the peers are still connected", || {
+    wait_until("the peers are still connected", || {
         peers.health().values().filter(|health| health.connected).count() == 2
     })
     .await;

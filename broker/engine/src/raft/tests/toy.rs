@@ -11,10 +11,10 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use raft_store::{BrokerRef, CommittedLeaderId, LogId, StoredMembership};
 use wire::ids::BrokerId;
 
-use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, Types, Untyped};
+use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, TypeConfig, TypeErased};
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct ToyData {
+pub(super) struct TestState {
     pub(super) applied: Option<LogId>,
     membership: StoredMembership,
     pub(super) values: Vec<Bytes>,
@@ -22,38 +22,38 @@ pub(super) struct ToyData {
 
 /// Clones share the state, so that one can be the group's state machine and another its snapshot exchange.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ToyMachine {
-    pub(super) data: Arc<Mutex<ToyData>>,
-    snapshot: Arc<Mutex<Option<ToyData>>>,
+pub(super) struct TestStateMachine {
+    pub(super) data: Arc<Mutex<TestState>>,
+    snapshot: Arc<Mutex<Option<TestState>>>,
     /// Number of ranges read from this replica.
-    pub(super) served: Arc<std::sync::atomic::AtomicUsize>,
+    pub(super) ranges_served: Arc<std::sync::atomic::AtomicUsize>,
 }
 
-impl ToyMachine {
+impl TestStateMachine {
     pub(super) fn values(&self) -> Vec<Bytes> {
         self.data.lock().unwrap().values.clone()
     }
 }
 
-type ToySnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, ToyData>;
+type TestSnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, TestState>;
 
-fn wrap(data: ToyData) -> ToySnapshot {
+fn to_snapshot(data: TestState) -> TestSnapshot {
     let meta = SnapshotMeta { last_log_id: data.applied, last_membership: data.membership.clone() };
     Snapshot { meta, snapshot: data }
 }
 
-impl RaftSnapshotBuilder<Types> for ToyMachine {
-    type SnapshotData = ToyData;
+impl RaftSnapshotBuilder<TypeConfig> for TestStateMachine {
+    type SnapshotData = TestState;
 
-    async fn build_snapshot(&mut self) -> Result<ToySnapshot, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<TestSnapshot, io::Error> {
         let data = self.data.lock().unwrap().clone();
         *self.snapshot.lock().unwrap() = Some(data.clone());
-        Ok(wrap(data))
+        Ok(to_snapshot(data))
     }
 }
 
-impl RaftStateMachine<Types> for ToyMachine {
-    type SnapshotData = ToyData;
+impl RaftStateMachine<TypeConfig> for TestStateMachine {
+    type SnapshotData = TestState;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -63,7 +63,7 @@ impl RaftStateMachine<Types> for ToyMachine {
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -79,7 +79,7 @@ impl RaftStateMachine<Types> for ToyMachine {
                 }
             }
             if let Some(responder) = responder {
-                responder.send(Untyped::new(entry.log_id.index));
+                responder.send(TypeErased::new(entry.log_id.index));
             }
         }
         Ok(())
@@ -89,24 +89,24 @@ impl RaftStateMachine<Types> for ToyMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: ToyData) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: TestState) -> Result<(), io::Error> {
         assert_eq!(meta.last_log_id, snapshot.applied);
         *self.data.lock().unwrap() = snapshot.clone();
         *self.snapshot.lock().unwrap() = Some(snapshot);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<ToySnapshot>, io::Error> {
-        Ok(self.snapshot.lock().unwrap().clone().map(wrap))
+    async fn get_current_snapshot(&mut self) -> Result<Option<TestSnapshot>, io::Error> {
+        Ok(self.snapshot.lock().unwrap().clone().map(to_snapshot))
     }
 }
 
 /// Number of values in a range.
-const PER_RANGE: u64 = 64;
+const VALUES_PER_RANGE: u64 = 64;
 
-impl SnapshotExchange for ToyMachine {
-    fn offer(&self, data: &Untyped) -> Bytes {
-        let data: &ToyData = data.typed();
+impl SnapshotExchange for TestStateMachine {
+    fn offer(&self, data: &TypeErased) -> Bytes {
+        let data: &TestState = data.downcast_ref();
         Bytes::copy_from_slice(&u64::try_from(data.values.len()).unwrap().to_le_bytes())
     }
 
@@ -114,21 +114,25 @@ impl SnapshotExchange for ToyMachine {
         &self,
         _from: BrokerId,
         meta: SnapshotMeta,
-        mut offer: Bytes,
-        pull: RangePuller,
-    ) -> BoxFuture<'static, io::Result<Untyped>> {
+        mut manifest: Bytes,
+        puller: RangePuller,
+    ) -> BoxFuture<'static, io::Result<TypeErased>> {
         async move {
-            let count = offer.get_u64_le();
+            let count = manifest.get_u64_le();
             let mut values = Vec::new();
             while u64::try_from(values.len()).unwrap() < count {
                 let from = u64::try_from(values.len()).unwrap();
-                let mut range = pull.pull(Bytes::copy_from_slice(&from.to_le_bytes())).await?;
+                let mut range = puller.pull(Bytes::copy_from_slice(&from.to_le_bytes())).await?;
                 while range.has_remaining() && u64::try_from(values.len()).unwrap() < count {
                     let len = usize::from(range.get_u16_le());
                     values.push(range.split_to(len));
                 }
             }
-            Ok(Untyped::new(ToyData { applied: meta.last_log_id, membership: meta.last_membership, values }))
+            Ok(TypeErased::new(TestState {
+                applied: meta.last_log_id,
+                membership: meta.last_membership,
+                values,
+            }))
         }
         .boxed()
     }
@@ -136,11 +140,11 @@ impl SnapshotExchange for ToyMachine {
     fn read_range(&self, mut request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
         let from = usize::try_from(request.get_u64_le()).unwrap();
         let mut range = BytesMut::new();
-        for value in self.values().iter().skip(from).take(usize::try_from(PER_RANGE).unwrap()) {
+        for value in self.values().iter().skip(from).take(usize::try_from(VALUES_PER_RANGE).unwrap()) {
             range.put_u16_le(u16::try_from(value.len()).unwrap());
             range.put_slice(value);
         }
-        self.served.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.ranges_served.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         async move { Ok(range.freeze()) }.boxed()
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct TestWal {
 
 impl TestWal {
     pub(super) fn new() -> Self {
-        Self::open(FaultyDisk::quiet())
+        Self::open(FaultyDisk::without_crashes())
     }
 
     fn open(disk: FaultyDisk) -> Self {

@@ -10,12 +10,12 @@ use super::frame::Frame;
 
 /// Buffers shorter than this are copied into a shared buffer, which is cheaper than a separate slice in the
 /// vectored write.
-const COPIED_BELOW: usize = 4 << 10;
+const COPY_THRESHOLD: usize = 4 << 10;
 
 /// A batch of frames to be written in order.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk {
-    pieces: VecDeque<Bytes>,
+    buffers: VecDeque<Bytes>,
     /// Copied bytes that have not been moved to `buffers` yet.
     tail: BytesMut,
     len: usize,
@@ -34,59 +34,59 @@ impl Chunk {
     pub(crate) fn push(&mut self, frame: Frame) {
         self.len += frame.len();
         self.tail.put_slice(&frame.header());
-        for piece in frame.body {
-            if piece.len() < COPIED_BELOW {
-                self.tail.put_slice(&piece);
+        for buffer in frame.body {
+            if buffer.len() < COPY_THRESHOLD {
+                self.tail.put_slice(&buffer);
             } else {
-                self.seal();
-                self.pieces.push_back(piece);
+                self.flush_tail();
+                self.buffers.push_back(buffer);
             }
         }
     }
 
     /// Returns all frames as one `Buf`, ready to be written.
     pub(crate) fn finish(mut self) -> impl Buf + Send {
-        self.seal();
-        Pieces { pieces: self.pieces, len: self.len }
+        self.flush_tail();
+        BufferList { buffers: self.buffers, len: self.len }
     }
 
-    fn seal(&mut self) {
+    fn flush_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.pieces.push_back(self.tail.split().freeze());
+            self.buffers.push_back(self.tail.split().freeze());
         }
     }
 }
 
 /// Non-empty buffers that together form one byte sequence.
-struct Pieces {
-    pieces: VecDeque<Bytes>,
+struct BufferList {
+    buffers: VecDeque<Bytes>,
     len: usize,
 }
 
-impl Buf for Pieces {
+impl Buf for BufferList {
     fn remaining(&self) -> usize {
         self.len
     }
 
     fn chunk(&self) -> &[u8] {
-        self.pieces.front().map_or(&[], |piece| piece)
+        self.buffers.front().map_or(&[], |buffer| buffer)
     }
 
-    fn chunks_vectored<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
-        let slices = into.iter_mut().zip(&self.pieces);
-        slices.map(|(slice, piece)| *slice = IoSlice::new(piece)).count()
+    fn chunks_vectored<'a>(&'a self, dst: &mut [IoSlice<'a>]) -> usize {
+        let slices = dst.iter_mut().zip(&self.buffers);
+        slices.map(|(slice, buffer)| *slice = IoSlice::new(buffer)).count()
     }
 
     fn advance(&mut self, mut count: usize) {
         assert!(count <= self.len, "cannot advance by {count} bytes: only {} remain", self.len);
         self.len -= count;
         while count > 0 {
-            let Some(first) = self.pieces.front_mut() else { return };
+            let Some(first) = self.buffers.front_mut() else { return };
             let step = count.min(first.len());
             first.advance(step);
             count -= step;
             if first.is_empty() {
-                self.pieces.pop_front();
+                self.buffers.pop_front();
             }
         }
     }
@@ -96,25 +96,25 @@ impl Buf for Pieces {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::frame::Kind;
+    use super::super::frame::FrameKind;
     use super::*;
 
     proptest! {
         /// However the socket splits the writes, the output equals the concatenated frames.
         #[test]
-        fn frames_are_written_whole_and_in_order(
+        fn frames_are_written_completely_and_in_order(
             bodies in proptest::collection::vec(proptest::collection::vec(0_usize..9_000, 0..4), 0..6),
             steps in proptest::collection::vec(1_usize..7_000, 1..20),
         ) {
-            let (mut chunk, mut wanted) = (Chunk::default(), Vec::new());
+            let (mut chunk, mut expected) = (Chunk::default(), Vec::new());
             for (group, lens) in (0..).zip(&bodies) {
                 let body: Vec<Bytes> = lens.iter().map(|len| Bytes::from(vec![7; *len])).collect();
-                let frame = Frame::new(Kind::Append, group, body);
-                wanted.extend_from_slice(&frame.header());
-                frame.body.iter().for_each(|piece| wanted.extend_from_slice(piece));
+                let frame = Frame::new(FrameKind::Append, group, body);
+                expected.extend_from_slice(&frame.header());
+                frame.body.iter().for_each(|buffer| expected.extend_from_slice(buffer));
                 chunk.push(frame);
             }
-            prop_assert_eq!(chunk.len(), wanted.len());
+            prop_assert_eq!(chunk.len(), expected.len());
             prop_assert_eq!(chunk.is_empty(), bodies.is_empty());
             let (mut bytes, mut written, mut steps) = (chunk.finish(), Vec::new(), steps.iter().cycle());
             while bytes.has_remaining() {
@@ -127,7 +127,7 @@ mod tests {
                 drop(offered);
                 bytes.advance(step);
             }
-            prop_assert_eq!(written, wanted);
+            prop_assert_eq!(written, expected);
         }
     }
 }

@@ -11,7 +11,7 @@
 //! |      8 |     1 | request: 1 control, 2 bulk; response: 3 accepted, 4 rejected             |
 //! |      9 |     3 | reserved, 0                                                              |
 //! |     12 |     4 | length of the body                                                       |
-//! |     16 |     … | body: a [`Hello`], or the reason for a rejection as text                 |
+//! |     16 |     … | body: a [`InvalidHello`], or the reason for a rejection as text                 |
 //!
 //! Integers are little-endian. A connection without a valid handshake is closed before any frame is read.
 
@@ -30,16 +30,16 @@ use super::frame::{self, FrameError};
 use crate::runtime::{BoxStream, Tasks};
 
 const MAGIC: [u8; 8] = *b"ALTPEER\x01";
-const WELCOME: u8 = 3;
-const REFUSED: u8 = 4;
-const GREETING_LEN: usize = 16;
+const HANDSHAKE_ACCEPTED: u8 = 3;
+const HANDSHAKE_REJECTED: u8 = 4;
+const HANDSHAKE_HEADER_LEN: usize = 16;
 /// Maximum length of a handshake body.
-const GREETING_MAX: usize = 64 << 10;
-const GREETING_DEADLINE: Duration = Duration::from_secs(2);
+const MAX_HANDSHAKE_BYTES: usize = 64 << 10;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of a read buffer. Frames are slices of the buffer, so it stays allocated while any of them is alive.
-const READ_AHEAD: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// With less free space than this, a new buffer is allocated: a smaller read is not worth the system call.
-const READ_AT_LEAST: usize = 16 << 10;
+const MIN_READ_BYTES: usize = 16 << 10;
 
 /// Identifies one of the two connections of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,68 +62,68 @@ pub(crate) enum DialError {
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     #[error("peer rejected the handshake: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error("invalid handshake response: {0}")]
-    Hello(String),
+    InvalidHello(String),
     #[error("handshake timed out")]
-    Deadline,
+    Timeout,
 }
 
 /// Why no more frames can be received.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IncomingError {
+pub(crate) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("connection closed in the middle of a frame")]
-    Cut,
+    Truncated,
     #[error("the sending half of the connection has closed")]
-    Mute,
+    WriterClosed,
 }
 
 /// The receiving half of a connection. Dropping it ends the connection.
-pub(crate) struct Incoming {
+pub(crate) struct FrameReader {
     stream: ReadHalf<BoxStream>,
     buf: BytesMut,
     /// Cancelled by whichever half ends first.
-    ended: CancellationToken,
+    closed: CancellationToken,
 }
 
-impl Drop for Incoming {
+impl Drop for FrameReader {
     fn drop(&mut self) {
-        self.ended.cancel();
+        self.closed.cancel();
     }
 }
 
-impl Incoming {
+impl FrameReader {
     /// Reads one or more complete frames and returns their bytes. Returns `None` at the end of the stream.
     ///
     /// # Cancel safety
     /// This method is cancel safe: bytes that were already read are kept for the next call.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, IncomingError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         loop {
-            let (whole, begun) = frame::whole(&self.buf)?;
-            if whole > 0 {
-                return Ok(Some(self.buf.split_to(whole).freeze()));
+            let (complete_len, partial_len) = frame::scan_frames(&self.buf)?;
+            if complete_len > 0 {
+                return Ok(Some(self.buf.split_to(complete_len).freeze()));
             }
-            let missing = begun.saturating_sub(self.buf.len());
+            let missing = partial_len.saturating_sub(self.buf.len());
             let spare = self.buf.capacity() - self.buf.len();
-            let wanted = missing.max(READ_AHEAD);
-            if spare < missing.max(READ_AT_LEAST) && !self.buf.try_reclaim(wanted) {
+            let additional = missing.max(READ_BUFFER_BYTES);
+            if spare < missing.max(MIN_READ_BYTES) && !self.buf.try_reclaim(additional) {
                 // Avoid `reserve`, which would also move the already consumed frames once they are no longer
                 // referenced.
-                let mut larger = BytesMut::with_capacity(self.buf.len() + wanted);
+                let mut larger = BytesMut::with_capacity(self.buf.len() + additional);
                 larger.extend_from_slice(&self.buf);
                 self.buf = larger;
             }
             let read = tokio::select! {
                 biased;
-                () = self.ended.cancelled() => return Err(IncomingError::Mute),
+                () = self.closed.cancelled() => return Err(ReadError::WriterClosed),
                 read = self.stream.read_buf(&mut self.buf) => read?,
             };
             if read == 0 {
-                return if self.buf.is_empty() { Ok(None) } else { Err(IncomingError::Cut) };
+                return if self.buf.is_empty() { Ok(None) } else { Err(ReadError::Truncated) };
             }
         }
     }
@@ -136,149 +136,167 @@ pub(crate) async fn dial(
     hello: &Hello,
     outgoing: Arc<Channel>,
     tasks: &Tasks,
-) -> Result<(Hello, Incoming), DialError> {
-    let greet = async {
-        put_greeting(&mut stream, class as u8, &hello.encode()).await?;
-        get_greeting(&mut stream).await
+) -> Result<(Hello, FrameReader), DialError> {
+    let handshake = async {
+        write_handshake(&mut stream, class as u8, &hello.encode()).await?;
+        read_handshake(&mut stream).await
     };
-    let greeted = tokio::time::timeout(GREETING_DEADLINE, greet).await;
-    let theirs = match greeted.map_err(|_| DialError::Deadline)?? {
-        (WELCOME, body) => Hello::decode(&body).map_err(|error| DialError::Hello(error.to_string()))?,
-        (REFUSED, body) => return Err(DialError::Refused(String::from_utf8_lossy(&body).into_owned())),
-        (other, _) => return Err(DialError::Hello(format!("unknown message type {other}"))),
+    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+    let peer_hello = match result.map_err(|_| DialError::Timeout)?? {
+        (HANDSHAKE_ACCEPTED, body) => {
+            Hello::decode(&body).map_err(|error| DialError::InvalidHello(error.to_string()))?
+        }
+        (HANDSHAKE_REJECTED, body) => {
+            return Err(DialError::Rejected(String::from_utf8_lossy(&body).into_owned()));
+        }
+        (other, _) => return Err(DialError::InvalidHello(format!("unknown message type {other}"))),
     };
-    let (incoming, outlet) = halves(stream);
-    tasks.spawn("peer-outlet", 0, outlet.run(outgoing, tasks.token()));
-    Ok((theirs, incoming))
+    let (incoming, writer) = split_stream(stream);
+    tasks.spawn("peer-outlet", 0, writer.run(outgoing, tasks.token()));
+    Ok((peer_hello, incoming))
 }
 
 /// How a handshake is rejected.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum HandshakeRejection {
     /// The peer receives this reason.
     Reason(String),
-    /// The peer's data is outdated. It receives this broker's [`Hello`] as proof, and then the connection is
-    /// closed. Given only a reason, the peer would keep running on its outdated data.
+    /// The peer's data is outdated. It receives this broker's [`InvalidHello`] as proof, and then the
+    /// connection is closed. Given only a reason, the peer would keep running on its outdated data.
     Outdated(Box<Hello>),
 }
 
 /// The server side of the handshake: validates peers and takes ownership of accepted connections.
 pub(crate) trait PeerAcceptor: Send + Sync + 'static {
-    /// Validates a peer's handshake. Returns this broker's own [`Hello`], or the rejection to send.
-    fn greet(&self, theirs: &Hello) -> Result<Hello, Refusal>;
+    /// Validates a peer's handshake. Returns this broker's own [`InvalidHello`], or the rejection to send.
+    fn validate_hello(&self, peer_hello: &Hello) -> Result<Hello, HandshakeRejection>;
     /// Takes ownership of an accepted connection. Requests arrive on `incoming`, and replies are sent through
     /// `responses`.
-    fn accept(self: Arc<Self>, class: TrafficClass, theirs: Hello, incoming: Incoming, answers: Arc<Channel>);
+    fn accept(
+        self: Arc<Self>,
+        class: TrafficClass,
+        peer_hello: Hello,
+        incoming: FrameReader,
+        responses: Arc<Channel>,
+    );
 }
 
 /// Serves one inbound connection until it closes or the task scope is cancelled.
 pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>, tasks: Tasks) {
     let stop = tasks.token();
-    let greeted = tokio::select! {
+    let result = tokio::select! {
         () = stop.cancelled() => return,
-        greeted = tokio::time::timeout(GREETING_DEADLINE, receive(&mut stream, acceptor.as_ref())) => greeted,
+        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream, acceptor.as_ref())) => result,
     };
-    let (class, theirs) = match greeted {
-        Ok(Ok(Some(greeted))) => greeted,
+    let (class, peer_hello) = match result {
+        Ok(Ok(Some(result))) => result,
         Ok(Ok(None)) => return,
         Ok(Err(error)) => return tracing::debug!(error = %error, "inbound handshake failed"),
         Err(_) => return tracing::debug!("inbound handshake timed out"),
     };
-    let (incoming, outlet) = halves(stream);
-    let answers = Arc::new(Channel::opened());
-    acceptor.accept(class, theirs, incoming, answers.clone());
-    outlet.run(answers.clone(), stop).await;
+    let (incoming, writer) = split_stream(stream);
+    let responses = Arc::new(Channel::new_open());
+    acceptor.accept(class, peer_hello, incoming, responses.clone());
+    writer.run(responses.clone(), stop).await;
     // Replies can no longer be sent.
-    answers.close();
+    responses.close();
 }
 
 /// Reads a handshake request and responds to it. Returns `None` if it was rejected.
-async fn receive(
+async fn accept_handshake(
     stream: &mut BoxStream,
     acceptor: &dyn PeerAcceptor,
 ) -> io::Result<Option<(TrafficClass, Hello)>> {
-    let (class, body) = get_greeting(stream).await?;
-    let theirs = TrafficClass::from_byte(class)
-        .ok_or_else(|| Refusal::Reason(format!("unknown traffic class {class} in handshake")))
+    let (class, body) = read_handshake(stream).await?;
+    let outcome = TrafficClass::from_byte(class)
+        .ok_or_else(|| HandshakeRejection::Reason(format!("unknown traffic class {class} in handshake")))
         .and_then(|class| {
-            let wrong = |error| Refusal::Reason(format!("invalid handshake: {error}"));
-            let theirs = Hello::decode(&body).map_err(wrong)?;
-            let ours = acceptor.greet(&theirs)?;
-            Ok((class, theirs, ours))
+            let invalid = |error| HandshakeRejection::Reason(format!("invalid handshake: {error}"));
+            let peer_hello = Hello::decode(&body).map_err(invalid)?;
+            let local_hello = acceptor.validate_hello(&peer_hello)?;
+            Ok((class, peer_hello, local_hello))
         });
-    match theirs {
-        Ok((class, theirs, ours)) => {
-            put_greeting(stream, WELCOME, &ours.encode()).await?;
-            return Ok(Some((class, theirs)));
+    match outcome {
+        Ok((class, peer_hello, local_hello)) => {
+            write_handshake(stream, HANDSHAKE_ACCEPTED, &local_hello.encode()).await?;
+            return Ok(Some((class, peer_hello)));
         }
-        Err(Refusal::Reason(why)) => put_greeting(stream, REFUSED, why.as_bytes()).await?,
-        Err(Refusal::Outdated(ours)) => put_greeting(stream, WELCOME, &ours.encode()).await?,
+        Err(HandshakeRejection::Reason(reason)) => {
+            write_handshake(stream, HANDSHAKE_REJECTED, reason.as_bytes()).await?
+        }
+        Err(HandshakeRejection::Outdated(local_hello)) => {
+            write_handshake(stream, HANDSHAKE_ACCEPTED, &local_hello.encode()).await?
+        }
     }
     stream.shutdown().await?;
     Ok(None)
 }
 
-async fn put_greeting(stream: &mut BoxStream, what: u8, body: &[u8]) -> io::Result<()> {
-    let body = body.get(..GREETING_MAX).unwrap_or(body);
+async fn write_handshake(stream: &mut BoxStream, message_type: u8, body: &[u8]) -> io::Result<()> {
+    let body = body.get(..MAX_HANDSHAKE_BYTES).unwrap_or(body);
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    let greeting = [&MAGIC[..], &[what, 0, 0, 0], &len.to_le_bytes(), body].concat();
-    stream.write_all(&greeting).await?;
+    let message = [&MAGIC[..], &[message_type, 0, 0, 0], &len.to_le_bytes(), body].concat();
+    stream.write_all(&message).await?;
     stream.flush().await
 }
 
-async fn get_greeting(stream: &mut BoxStream) -> io::Result<(u8, Vec<u8>)> {
-    let wrong = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
-    let mut head = [0; GREETING_LEN];
-    stream.read_exact(&mut head).await?;
-    let [magic @ .., what, 0, 0, 0, a, b, c, d] = head else { return Err(wrong("reserved bytes are not 0")) };
+async fn read_handshake(stream: &mut BoxStream) -> io::Result<(u8, Vec<u8>)> {
+    let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
+    let mut header = [0; HANDSHAKE_HEADER_LEN];
+    stream.read_exact(&mut header).await?;
+    let [magic @ .., message_type, 0, 0, 0, a, b, c, d] = header else {
+        return Err(invalid("reserved bytes are not 0"));
+    };
     if magic != MAGIC {
-        return Err(wrong("invalid magic bytes: not the peer protocol"));
+        return Err(invalid("invalid magic bytes: not the peer protocol"));
     }
     let len = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-    if len > GREETING_MAX {
-        return Err(wrong("handshake is too large"));
+    if len > MAX_HANDSHAKE_BYTES {
+        return Err(invalid("handshake is too large"));
     }
     let mut body = vec![0; len];
     stream.read_exact(&mut body).await?;
-    Ok((what, body))
+    Ok((message_type, body))
 }
 
 /// The sending half of a connection.
-struct SendHalf {
+struct FrameWriter {
     stream: WriteHalf<BoxStream>,
-    ended: CancellationToken,
+    closed: CancellationToken,
 }
 
-fn halves(stream: BoxStream) -> (Incoming, SendHalf) {
+fn split_stream(stream: BoxStream) -> (FrameReader, FrameWriter) {
     let (read, write) = tokio::io::split(stream);
-    let ended = CancellationToken::new();
-    let incoming = Incoming { stream: read, buf: BytesMut::new(), ended: ended.clone() };
-    (incoming, SendHalf { stream: write, ended })
+    let closed = CancellationToken::new();
+    let incoming = FrameReader { stream: read, buf: BytesMut::new(), closed: closed.clone() };
+    (incoming, FrameWriter { stream: write, closed })
 }
 
-impl SendHalf {
+impl FrameWriter {
     /// Sends frames from the channel until the channel closes, the connection breaks, or the other half ends.
     async fn run(mut self, channel: Arc<Channel>, stop: CancellationToken) {
-        let ended = self.ended.clone();
+        let closed = self.closed.clone();
         let sent = tokio::select! {
             () = stop.cancelled() => Ok(()),
-            () = ended.cancelled() => Ok(()),
+            () = closed.cancelled() => Ok(()),
             sent = self.send(&channel) => sent,
         };
         if let Err(error) = sent {
             tracing::debug!(error = %error, "failed to write to peer connection");
         }
-        ended.cancel();
+        closed.cancel();
     }
 
     async fn send(&mut self, channel: &Channel) -> io::Result<()> {
-        let connection = channel.connection();
+        let connection_id = channel.connection_id();
         loop {
             // When one frame is sent, other tasks are often about to send more. Letting them run first allows
             // one system call for all frames.
-            poll_fn(|cx| channel.has_work(connection, cx)).await;
+            poll_fn(|cx| channel.poll_ready(connection_id, cx)).await;
             tokio::task::yield_now().await;
-            let Some(mut bytes) = poll_fn(|cx| channel.next_chunk(connection, cx)).await else { break };
+            let Some(mut bytes) = poll_fn(|cx| channel.poll_next_chunk(connection_id, cx)).await else {
+                break;
+            };
             self.stream.write_all_buf(&mut bytes).await?;
             self.stream.flush().await?;
         }

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Maximum size of a frame, including its header.
-pub(crate) const FRAME_MAX: usize = 16 << 20;
+pub(crate) const MAX_FRAME_BYTES: usize = 16 << 20;
 /// Length of the header.
 pub(crate) const HEADER_LEN: usize = 24;
 const VERSION: u8 = 1;
@@ -11,12 +11,12 @@ const VERSION: u8 = 1;
 /// Type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     /// An updated [`crate::raft::Hello`] of the sender, or the reply to it.
     Hello = 1,
     /// A link-level heartbeat that carries the sender's clock. See
     /// [`ClusterTime::heartbeat_payload`](crate::raft::ClusterTime).
-    Beat = 2,
+    Heartbeat = 2,
     /// RequestVote, or a pre-vote with [`PRE_VOTE`].
     Vote = 3,
     /// AppendEntries.
@@ -31,27 +31,27 @@ pub(crate) enum Kind {
     Call = 8,
 }
 
-impl Kind {
+impl FrameKind {
     /// Returns true if requests of this kind start with the target replica's ID (8 bytes, little-endian). A
     /// request for one replica must never be handled by another replica of the same group on the same broker
     /// (I4).
-    pub(crate) fn names_replica(self) -> bool {
+    pub(crate) fn has_target_replica(self) -> bool {
         match self {
             Self::Vote | Self::Append | Self::Transfer | Self::Snapshot | Self::Range => true,
-            Self::Hello | Self::Beat | Self::Call => false,
+            Self::Hello | Self::Heartbeat | Self::Call => false,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        const ALL: [Kind; 8] = [
-            Kind::Hello,
-            Kind::Beat,
-            Kind::Vote,
-            Kind::Append,
-            Kind::Transfer,
-            Kind::Snapshot,
-            Kind::Range,
-            Kind::Call,
+        const ALL: [FrameKind; 8] = [
+            FrameKind::Hello,
+            FrameKind::Heartbeat,
+            FrameKind::Vote,
+            FrameKind::Append,
+            FrameKind::Transfer,
+            FrameKind::Snapshot,
+            FrameKind::Range,
+            FrameKind::Call,
         ];
         ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -62,7 +62,7 @@ pub(crate) const REPLY: u8 = 1;
 /// Flag on a reply: the body is an error message.
 pub(crate) const FAILED: u8 = 1 << 1;
 /// Flag on an append: a Raft heartbeat, which is not queued behind entries.
-pub(crate) const HEARTBEAT: u8 = 1 << 2;
+pub(crate) const RAFT_HEARTBEAT: u8 = 1 << 2;
 /// Flag on a vote request: a pre-vote, which does not change the voter's state.
 pub(crate) const PRE_VOTE: u8 = 1 << 3;
 
@@ -82,10 +82,10 @@ pub(crate) const PRE_VOTE: u8 = 1 << 3;
 /// Integers are little endian.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) flags: u8,
     pub(crate) group: u64,
-    pub(crate) call: u64,
+    pub(crate) call_id: u64,
     /// Buffers that together form the body, so that entries need not be copied.
     pub(crate) body: Vec<Bytes>,
 }
@@ -93,27 +93,27 @@ pub(crate) struct Frame {
 /// Why bytes could not be decoded as frames. Any of these errors closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("truncated frame: got {there} of {wanted} bytes")]
-    Cut { there: usize, wanted: usize },
-    #[error("invalid frame length {len}: must be between {HEADER_LEN} and {FRAME_MAX} bytes")]
-    Length { len: usize },
+    #[error("truncated frame: got {actual} of {expected} bytes")]
+    Truncated { actual: usize, expected: usize },
+    #[error("invalid frame length {len}: must be between {HEADER_LEN} and {MAX_FRAME_BYTES} bytes")]
+    InvalidLength { len: usize },
     #[error("unsupported frame version {0}: expected {VERSION}")]
-    Version(u8),
+    UnsupportedVersion(u8),
     #[error("unknown frame kind {0}")]
-    Kind(u8),
+    UnknownKind(u8),
     #[error("unknown frame flags")]
-    Flags,
+    UnknownFlags,
 }
 
 impl Frame {
-    pub(crate) fn new(kind: Kind, group: u64, body: Vec<Bytes>) -> Self {
-        Self { kind, flags: 0, group, call: 0, body }
+    pub(crate) fn new(kind: FrameKind, group: u64, body: Vec<Bytes>) -> Self {
+        Self { kind, flags: 0, group, call_id: 0, body }
     }
 
     /// Builds a request to one replica of a group. The replica ID is prepended to the body.
-    pub(crate) fn to_replica(kind: Kind, group: u64, replica: u64, mut body: Vec<Bytes>) -> Self {
+    pub(crate) fn to_replica(kind: FrameKind, group: u64, replica: u64, mut body: Vec<Bytes>) -> Self {
         debug_assert!(
-            kind.names_replica(),
+            kind.has_target_replica(),
             "this frame kind has no target replica, so the ID would be read as part of the body"
         );
         body.insert(0, Bytes::copy_from_slice(&replica.to_le_bytes()));
@@ -126,11 +126,11 @@ impl Frame {
     }
 
     /// Builds the reply to a request, with the same kind, group and call ID.
-    pub(crate) fn reply(kind: Kind, group: u64, call: u64, body: Vec<Bytes>) -> Self {
-        Self { kind, flags: REPLY, group, call, body }
+    pub(crate) fn reply(kind: FrameKind, group: u64, call_id: u64, body: Vec<Bytes>) -> Self {
+        Self { kind, flags: REPLY, group, call_id, body }
     }
 
-    pub(crate) fn is(&self, flag: u8) -> bool {
+    pub(crate) fn has_flag(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
@@ -142,7 +142,7 @@ impl Frame {
     /// The encoded header.
     pub(crate) fn header(&self) -> [u8; HEADER_LEN] {
         let len = self.len();
-        debug_assert!(len <= FRAME_MAX, "the sender must limit the frame size");
+        debug_assert!(len <= MAX_FRAME_BYTES, "the sender must limit the frame size");
         let mut header = [0; HEADER_LEN];
         let mut out = &mut header[..];
         out.put_u32_le(u32::try_from(len - 4).unwrap_or(u32::MAX));
@@ -151,7 +151,7 @@ impl Frame {
         out.put_u8(self.flags);
         out.put_u8(0);
         out.put_u64_le(self.group);
-        out.put_u64_le(self.call);
+        out.put_u64_le(self.call_id);
         header
     }
 
@@ -162,31 +162,31 @@ impl Frame {
             return Ok(None);
         }
         if bytes.len() < HEADER_LEN {
-            return Err(FrameError::Cut { there: bytes.len(), wanted: HEADER_LEN });
+            return Err(FrameError::Truncated { actual: bytes.len(), expected: HEADER_LEN });
         }
         let declared = usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX);
         let len = declared.saturating_add(4);
-        if !(HEADER_LEN..=FRAME_MAX).contains(&len) {
-            return Err(FrameError::Length { len });
+        if !(HEADER_LEN..=MAX_FRAME_BYTES).contains(&len) {
+            return Err(FrameError::InvalidLength { len });
         }
         if bytes.len() < declared {
-            return Err(FrameError::Cut { there: bytes.len() + 4, wanted: len });
+            return Err(FrameError::Truncated { actual: bytes.len() + 4, expected: len });
         }
         let version = bytes.get_u8();
         if version != VERSION {
-            return Err(FrameError::Version(version));
+            return Err(FrameError::UnsupportedVersion(version));
         }
         let kind_byte = bytes.get_u8();
-        let kind = Kind::from_byte(kind_byte).ok_or(FrameError::Kind(kind_byte))?;
+        let kind = FrameKind::from_byte(kind_byte).ok_or(FrameError::UnknownKind(kind_byte))?;
         let flags = bytes.get_u8();
         let reserved = bytes.get_u8();
-        if flags & !(REPLY | FAILED | HEARTBEAT | PRE_VOTE) != 0 || reserved != 0 {
-            return Err(FrameError::Flags);
+        if flags & !(REPLY | FAILED | RAFT_HEARTBEAT | PRE_VOTE) != 0 || reserved != 0 {
+            return Err(FrameError::UnknownFlags);
         }
         let group = bytes.get_u64_le();
-        let call = bytes.get_u64_le();
+        let call_id = bytes.get_u64_le();
         let body = vec![bytes.split_to(len - HEADER_LEN)];
-        Ok(Some(Self { kind, flags, group, call, body }))
+        Ok(Some(Self { kind, flags, group, call_id, body }))
     }
 
     /// Returns the body as one buffer. This does not copy for a decoded frame, which has only one.
@@ -196,7 +196,7 @@ impl Frame {
             1 => self.body.swap_remove(0),
             _ => {
                 let mut joined = BytesMut::with_capacity(self.len());
-                self.body.iter().for_each(|piece| joined.put_slice(piece));
+                self.body.iter().for_each(|buffer| joined.put_slice(buffer));
                 joined.freeze()
             }
         }
@@ -208,13 +208,13 @@ impl Frame {
 ///
 /// # Errors
 /// If the first frame has an impossible length.
-pub(crate) fn whole(bytes: &[u8]) -> Result<(usize, usize), FrameError> {
+pub(crate) fn scan_frames(bytes: &[u8]) -> Result<(usize, usize), FrameError> {
     let mut end = 0;
     while let Some(declared) = bytes.get(end..).and_then(|rest| rest.first_chunk::<4>()) {
         let len = usize::try_from(u32::from_le_bytes(*declared)).unwrap_or(usize::MAX).saturating_add(4);
-        if !(HEADER_LEN..=FRAME_MAX).contains(&len) {
+        if !(HEADER_LEN..=MAX_FRAME_BYTES).contains(&len) {
             // Deliver the preceding frames first. The next call then reports the error.
-            return if end == 0 { Err(FrameError::Length { len }) } else { Ok((end, 0)) };
+            return if end == 0 { Err(FrameError::InvalidLength { len }) } else { Ok((end, 0)) };
         }
         if bytes.len() - end < len {
             return Ok((end, len));
@@ -232,31 +232,36 @@ mod tests {
 
     fn frame() -> Frame {
         let body = vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")];
-        Frame { call: 7, ..Frame::new(Kind::Append, 5, body).with_flags(HEARTBEAT) }
+        Frame { call_id: 7, ..Frame::new(FrameKind::Append, 5, body).with_flags(RAFT_HEARTBEAT) }
     }
 
     fn encoded(frame: &Frame) -> BytesMut {
         let mut out = BytesMut::from(&frame.header()[..]);
-        frame.body.iter().for_each(|piece| out.put_slice(piece));
+        frame.body.iter().for_each(|buffer| out.put_slice(buffer));
         out
     }
 
     #[test]
-    fn frame_has_these_bytes() {
+    fn frame_encoding_matches_golden_bytes() {
         let out = encoded(&frame());
         let golden = b"\x17\0\0\0\x01\x04\x04\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0abc";
         assert_eq!(&out[..], golden);
         let mut bytes = out.freeze();
-        let read = Frame::decode(&mut bytes).unwrap().unwrap();
-        assert_eq!(read.clone().into_body(), "abc");
-        assert_eq!((read.kind, read.flags, read.group, read.call), (Kind::Append, HEARTBEAT, 5, 7));
+        let decoded = Frame::decode(&mut bytes).unwrap().unwrap();
+        assert_eq!(decoded.clone().into_body(), "abc");
+        assert_eq!(
+            (decoded.kind, decoded.flags, decoded.group, decoded.call_id),
+            (FrameKind::Append, RAFT_HEARTBEAT, 5, 7)
+        );
         assert_eq!(Frame::decode(&mut bytes), Ok(None));
     }
 
     #[test]
-    fn every_request_to_a_group_has_the_replica_before_its_body() {
-        for kind in [Kind::Vote, Kind::Append, Kind::Transfer, Kind::Snapshot, Kind::Range] {
-            assert!(kind.names_replica());
+    fn group_requests_start_with_the_target_replica_id() {
+        for kind in
+            [FrameKind::Vote, FrameKind::Append, FrameKind::Transfer, FrameKind::Snapshot, FrameKind::Range]
+        {
+            assert!(kind.has_target_replica());
             let out = encoded(&Frame::to_replica(kind, 5, 0x0102, vec![Bytes::from_static(b"ab")]));
             let golden = [
                 &b"\x1e\0\0\0\x01"[..],
@@ -266,36 +271,40 @@ mod tests {
             .concat();
             assert_eq!(&out[..], golden);
         }
-        assert!([Kind::Hello, Kind::Beat, Kind::Call].iter().all(|kind| !kind.names_replica()));
+        assert!(
+            [FrameKind::Hello, FrameKind::Heartbeat, FrameKind::Call]
+                .iter()
+                .all(|kind| !kind.has_target_replica())
+        );
     }
 
     #[test]
-    fn lying_frames_are_refused_by_name() {
+    fn malformed_frames_are_rejected_with_specific_errors() {
         let out = encoded(&frame());
-        let with = |at: usize, byte: u8| {
+        let decode_with_byte = |index: usize, byte: u8| {
             let mut bad = out.clone();
-            bad[at] = byte;
+            bad[index] = byte;
             Frame::decode(&mut bad.freeze()).unwrap_err()
         };
-        assert_eq!(with(3, 0xff), FrameError::Length { len: 0xff00_001b });
-        assert_eq!(with(1, 1), FrameError::Cut { there: 27, wanted: 283 });
-        assert_eq!(with(0, 3), FrameError::Length { len: 7 });
-        assert_eq!(with(4, 9), FrameError::Version(9));
-        assert_eq!(with(5, 99), FrameError::Kind(99));
-        assert_eq!(with(6, 0x80), FrameError::Flags);
-        assert_eq!(with(7, 1), FrameError::Flags);
+        assert_eq!(decode_with_byte(3, 0xff), FrameError::InvalidLength { len: 0xff00_001b });
+        assert_eq!(decode_with_byte(1, 1), FrameError::Truncated { actual: 27, expected: 283 });
+        assert_eq!(decode_with_byte(0, 3), FrameError::InvalidLength { len: 7 });
+        assert_eq!(decode_with_byte(4, 9), FrameError::UnsupportedVersion(9));
+        assert_eq!(decode_with_byte(5, 99), FrameError::UnknownKind(99));
+        assert_eq!(decode_with_byte(6, 0x80), FrameError::UnknownFlags);
+        assert_eq!(decode_with_byte(7, 1), FrameError::UnknownFlags);
     }
 
     #[test]
-    fn an_impossible_length_is_refused_once_the_frames_before_it_are_served() {
+    fn invalid_length_is_reported_after_the_preceding_frames() {
         let mut out = encoded(&frame());
         let len = out.len();
         out.put_u32_le(3);
-        assert_eq!(whole(&out), Ok((len, 0)));
-        assert_eq!(whole(&out[len..]), Err(FrameError::Length { len: 7 }));
+        assert_eq!(scan_frames(&out), Ok((len, 0)));
+        assert_eq!(scan_frames(&out[len..]), Err(FrameError::InvalidLength { len: 7 }));
         out.truncate(len);
         out.put_u32_le(u32::MAX);
-        assert!(matches!(whole(&out[len..]), Err(FrameError::Length { .. })));
+        assert!(matches!(scan_frames(&out[len..]), Err(FrameError::InvalidLength { .. })));
     }
 
     proptest! {
@@ -306,17 +315,17 @@ mod tests {
         }
 
         #[test]
-        fn frames_survive_the_wire(group: u64, call: u64, body in proptest::collection::vec(any::<u8>(), 0..50)) {
-            let sent = Frame { call, ..Frame::new(Kind::Call, group, vec![Bytes::from(body)]) };
+        fn frames_round_trip(group: u64, call_id: u64, body in proptest::collection::vec(any::<u8>(), 0..50)) {
+            let sent = Frame { call_id, ..Frame::new(FrameKind::Call, group, vec![Bytes::from(body)]) };
             let mut out = encoded(&sent);
             out.unsplit(encoded(&sent));
-            let all = out.len();
-            for cut in 0..all {
-                let (end, wanted) = whole(&out[..cut]).unwrap();
-                prop_assert_eq!(end, if cut < all / 2 { 0 } else { all / 2 });
-                prop_assert_eq!(wanted, if cut - end < 4 { 0 } else { all / 2 });
+            let total_len = out.len();
+            for cut in 0..total_len {
+                let (end, partial_len) = scan_frames(&out[..cut]).unwrap();
+                prop_assert_eq!(end, if cut < total_len / 2 { 0 } else { total_len / 2 });
+                prop_assert_eq!(partial_len, if cut - end < 4 { 0 } else { total_len / 2 });
             }
-            prop_assert_eq!(whole(&out), Ok((all, 0)));
+            prop_assert_eq!(scan_frames(&out), Ok((total_len, 0)));
             let mut bytes = out.freeze();
             prop_assert_eq!(Frame::decode(&mut bytes), Ok(Some(sent.clone())));
             prop_assert_eq!(Frame::decode(&mut bytes), Ok(Some(sent)));

@@ -30,7 +30,7 @@ use raft_store::{Entry, LogId, StoredMembership, Vote};
 
 pub(crate) use super::super::types::Payload;
 
-use super::super::types::{SnapshotMeta, Types};
+use super::super::types::{SnapshotMeta, TypeConfig};
 
 /// A frame body is malformed for its frame kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,51 +44,51 @@ const ENTRY_HEADER_LEN: usize = 21;
 
 /// The body of a RequestVote request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VoteAsk {
+pub(crate) struct VoteRequestBody {
     pub(crate) vote: Vote,
-    pub(crate) last: Option<LogId>,
-    pub(crate) transfer: bool,
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) leadership_transfer: bool,
 }
 
 /// The body of a RequestVote response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct VoteTell {
+pub(crate) struct VoteResponseBody {
     pub(crate) vote: Vote,
-    pub(crate) last: Option<LogId>,
+    pub(crate) last_log_id: Option<LogId>,
     pub(crate) granted: bool,
 }
 
 /// The body of an AppendEntries request.
 #[derive(Debug, Clone)]
-pub(crate) struct Append {
+pub(crate) struct AppendRequestBody {
     pub(crate) vote: Vote,
-    pub(crate) prev: Option<LogId>,
-    pub(crate) commit: Option<LogId>,
+    pub(crate) prev_log_id: Option<LogId>,
+    pub(crate) leader_commit: Option<LogId>,
     pub(crate) entries: Vec<Entry>,
 }
 
 /// A request from the leader for a replica to take over leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Transfer {
+pub(crate) struct TransferRequestBody {
     pub(crate) from: Vote,
     pub(crate) to: u64,
-    pub(crate) last: Option<LogId>,
+    pub(crate) last_log_id: Option<LogId>,
 }
 
 /// A snapshot offered by the leader.
 #[derive(Debug, Clone)]
-pub(crate) struct Offer {
+pub(crate) struct SnapshotOffer {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
-    pub(crate) offer: Bytes,
+    pub(crate) manifest: Bytes,
 }
 
-fn need(body: &Bytes, len: usize) -> Result<()> {
+fn ensure_remaining(body: &Bytes, len: usize) -> Result<()> {
     if body.len() < len { Err(MessageError("truncated body")) } else { Ok(()) }
 }
 
 /// Decodes one item with `read` and consumes it from the front of the body.
-fn get<T>(
+fn decode_item<T>(
     body: &mut Bytes,
     read: impl FnOnce(&mut &[u8]) -> std::result::Result<T, EntryError>,
 ) -> Result<T> {
@@ -100,7 +100,7 @@ fn get<T>(
 }
 
 fn get_flag(body: &mut Bytes) -> Result<bool> {
-    need(body, 1)?;
+    ensure_remaining(body, 1)?;
     match body.get_u8() {
         0 => Ok(false),
         1 => Ok(true),
@@ -109,14 +109,14 @@ fn get_flag(body: &mut Bytes) -> Result<bool> {
 }
 
 /// Consumes the target replica's ID from the front of a request body.
-pub(crate) fn take_addressee(body: &mut Bytes) -> Result<u64> {
-    need(body, 8)?;
+pub(crate) fn take_target_replica(body: &mut Bytes) -> Result<u64> {
+    ensure_remaining(body, 8)?;
     Ok(body.get_u64_le())
 }
 
-fn get_piece(body: &mut Bytes, len: u32) -> Result<Bytes> {
+fn get_bytes(body: &mut Bytes, len: u32) -> Result<Bytes> {
     let len = usize::try_from(len).map_err(|_| MessageError("length is too large"))?;
-    need(body, len)?;
+    ensure_remaining(body, len)?;
     Ok(body.split_to(len))
 }
 
@@ -124,115 +124,115 @@ fn finish<T>(body: &Bytes, message: T) -> Result<T> {
     if body.is_empty() { Ok(message) } else { Err(MessageError("trailing bytes")) }
 }
 
-impl VoteAsk {
+impl VoteRequestBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(40);
         entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.last.as_ref(), &mut out);
-        out.put_u8(u8::from(self.transfer));
+        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
+        out.put_u8(u8::from(self.leadership_transfer));
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = get(&mut body, entry::decode_vote)?;
-        let last = get(&mut body, entry::decode_optional_log_id)?;
-        let transfer = get_flag(&mut body)?;
-        finish(&body, Self { vote, last, transfer })
+        let vote = decode_item(&mut body, entry::decode_vote)?;
+        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let leadership_transfer = get_flag(&mut body)?;
+        finish(&body, Self { vote, last_log_id, leadership_transfer })
     }
 }
 
-impl VoteTell {
+impl VoteResponseBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(40);
         entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.last.as_ref(), &mut out);
+        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
         out.put_u8(u8::from(self.granted));
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = get(&mut body, entry::decode_vote)?;
-        let last = get(&mut body, entry::decode_optional_log_id)?;
+        let vote = decode_item(&mut body, entry::decode_vote)?;
+        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
         let granted = get_flag(&mut body)?;
-        finish(&body, Self { vote, last, granted })
+        finish(&body, Self { vote, last_log_id, granted })
     }
 }
 
-impl Append {
+impl AppendRequestBody {
     /// Returns the log ID up to which the follower's log matches once it accepts this request.
-    pub(crate) fn last(&self) -> Option<LogId> {
-        self.entries.last().map(|entry| entry.log_id).or(self.prev)
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.log_id).or(self.prev_log_id)
     }
 
     /// Encodes the request as a list of buffers in which headers alternate with payloads, so that the
     /// payloads are not copied.
     pub(crate) fn encode(&self) -> Vec<Bytes> {
-        let mut pieces = Vec::with_capacity(1 + 2 * self.entries.len());
+        let mut buffers = Vec::with_capacity(1 + 2 * self.entries.len());
         let mut out = BytesMut::with_capacity(64 + self.entries.len() * ENTRY_HEADER_LEN);
         entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.prev.as_ref(), &mut out);
-        entry::encode_optional_log_id(self.commit.as_ref(), &mut out);
+        entry::encode_optional_log_id(self.prev_log_id.as_ref(), &mut out);
+        entry::encode_optional_log_id(self.leader_commit.as_ref(), &mut out);
         out.put_u32_le(u32::try_from(self.entries.len()).unwrap_or(u32::MAX));
         for item in &self.entries {
             let (kind, payload) = entry::encode_payload(&item.payload);
             entry::encode_log_id(&item.log_id, &mut out);
             out.put_u8(kind);
             out.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
-            pieces.push(out.split().freeze());
-            pieces.push(payload);
+            buffers.push(out.split().freeze());
+            buffers.push(payload);
         }
         if !out.is_empty() {
-            pieces.push(out.freeze());
+            buffers.push(out.freeze());
         }
-        pieces
+        buffers
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let whole = body.len();
-        let vote = get(&mut body, entry::decode_vote)?;
-        let prev = get(&mut body, entry::decode_optional_log_id)?;
-        let commit = get(&mut body, entry::decode_optional_log_id)?;
-        need(&body, 4)?;
+        let body_len = body.len();
+        let vote = decode_item(&mut body, entry::decode_vote)?;
+        let prev_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let leader_commit = decode_item(&mut body, entry::decode_optional_log_id)?;
+        ensure_remaining(&body, 4)?;
         let count = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
         // Check that the body can hold that many entries before allocating for them.
         if count > body.len() / ENTRY_HEADER_LEN {
             return Err(MessageError("entry count exceeds the body size"));
         }
         let mut entries = Vec::with_capacity(count);
-        let mut before = prev;
+        let mut previous = prev_log_id;
         for _ in 0..count {
-            let item = get_entry(&mut body, whole)?;
-            let follows = before.is_none_or(|b| b.index.checked_add(1) == Some(item.log_id.index));
-            if !follows || before.is_some_and(|b| b.leader_id > item.log_id.leader_id) {
+            let item = get_entry(&mut body, body_len)?;
+            let follows = previous.is_none_or(|b| b.index.checked_add(1) == Some(item.log_id.index));
+            if !follows || previous.is_some_and(|b| b.leader_id > item.log_id.leader_id) {
                 return Err(MessageError("entries are not consecutive"));
             }
-            before = Some(item.log_id);
+            previous = Some(item.log_id);
             entries.push(item);
         }
-        finish(&body, Self { vote, prev, commit, entries })
+        finish(&body, Self { vote, prev_log_id, leader_commit, entries })
     }
 }
 
 /// Decodes an entry. A payload that is only a small part of the body is copied, so that it does not keep the
 /// whole message in memory while it is in the log's cache.
-fn get_entry(body: &mut Bytes, whole: usize) -> Result<Entry> {
-    let log_id = get(body, entry::decode_log_id)?;
-    need(body, 5)?;
+fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
+    let log_id = decode_item(body, entry::decode_log_id)?;
+    ensure_remaining(body, 5)?;
     let kind = body.get_u8();
     let len = body.get_u32_le();
-    let slice = get_piece(body, len)?;
-    let owned = if slice.len() < whole / 4 { Bytes::copy_from_slice(&slice) } else { slice };
+    let slice = get_bytes(body, len)?;
+    let owned = if slice.len() < body_len / 4 { Bytes::copy_from_slice(&slice) } else { slice };
     let payload = entry::decode_payload(kind, owned).map_err(|_| MessageError("invalid entry payload"))?;
     Ok(Entry { log_id, payload })
 }
 
 /// Encodes a follower's response to an append.
-pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRefusal>) -> Bytes {
+pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRejection>) -> Bytes {
     let mut out = BytesMut::with_capacity(20);
     match reply {
         Ok(()) => out.put_u8(0),
-        Err(AppendRefusal::Conflict) => out.put_u8(2),
-        Err(AppendRefusal::HigherVote(vote)) => {
+        Err(AppendRejection::Conflict) => out.put_u8(2),
+        Err(AppendRejection::HigherVote(vote)) => {
             out.put_u8(3);
             entry::encode_vote(vote, &mut out);
         }
@@ -242,15 +242,15 @@ pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRefusal>
 
 /// Why a follower rejected an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum AppendRefusal {
+pub(crate) enum AppendRejection {
     /// The previous entry does not match.
     Conflict,
     /// The follower saw a newer vote.
     HigherVote(Vote),
 }
 
-impl From<StreamAppendError<Types>> for AppendRefusal {
-    fn from(error: StreamAppendError<Types>) -> Self {
+impl From<StreamAppendError<TypeConfig>> for AppendRejection {
+    fn from(error: StreamAppendError<TypeConfig>) -> Self {
         match error {
             StreamAppendError::Conflict(_) => Self::Conflict,
             StreamAppendError::HigherVote(vote) => Self::HigherVote(vote),
@@ -259,58 +259,61 @@ impl From<StreamAppendError<Types>> for AppendRefusal {
 }
 
 /// Decodes a follower's response to an append.
-pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesResponse<Types>> {
-    need(&body, 1)?;
+pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesResponse<TypeConfig>> {
+    ensure_remaining(&body, 1)?;
     let reply = match body.get_u8() {
         0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(get(&mut body, entry::decode_optional_log_id)?),
+        1 => AppendEntriesResponse::PartialSuccess(decode_item(&mut body, entry::decode_optional_log_id)?),
         2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(get(&mut body, entry::decode_vote)?),
+        3 => AppendEntriesResponse::HigherVote(decode_item(&mut body, entry::decode_vote)?),
         _ => return Err(MessageError("unknown append response kind")),
     };
     finish(&body, reply)
 }
 
 /// Returns true if an append response acknowledges the sender as leader, even if it rejects the entries.
-pub(crate) fn is_followed(reply: &Bytes) -> bool {
+pub(crate) fn acknowledges_leader(reply: &Bytes) -> bool {
     matches!(reply.first(), Some(0..=2))
 }
 
-impl Transfer {
+impl TransferRequestBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(48);
         entry::encode_vote(&self.from, &mut out);
         out.put_u64_le(self.to);
-        entry::encode_optional_log_id(self.last.as_ref(), &mut out);
+        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let from = get(&mut body, entry::decode_vote)?;
-        need(&body, 8)?;
+        let from = decode_item(&mut body, entry::decode_vote)?;
+        ensure_remaining(&body, 8)?;
         let to = body.get_u64_le();
-        let last = get(&mut body, entry::decode_optional_log_id)?;
-        finish(&body, Self { from, to, last })
+        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        finish(&body, Self { from, to, last_log_id })
     }
 }
 
-impl Offer {
+impl SnapshotOffer {
     pub(crate) fn encode(&self) -> Vec<Bytes> {
         let mut out = BytesMut::with_capacity(256);
         entry::encode_vote(&self.vote, &mut out);
         entry::encode_optional_log_id(self.meta.last_log_id.as_ref(), &mut out);
         entry::encode_optional_log_id(self.meta.last_membership.log_id().as_ref(), &mut out);
         entry::encode_membership(self.meta.last_membership.membership(), &mut out);
-        vec![out.freeze(), self.offer.clone()]
+        vec![out.freeze(), self.manifest.clone()]
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = get(&mut body, entry::decode_vote)?;
-        let last_log_id = get(&mut body, entry::decode_optional_log_id)?;
-        let set_by = get(&mut body, entry::decode_optional_log_id)?;
-        let membership = get(&mut body, entry::decode_membership)?;
-        let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(set_by, membership) };
-        Ok(Self { vote, meta, offer: body })
+        let vote = decode_item(&mut body, entry::decode_vote)?;
+        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let membership_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let membership = decode_item(&mut body, entry::decode_membership)?;
+        let meta = SnapshotMeta {
+            last_log_id,
+            last_membership: StoredMembership::new(membership_log_id, membership),
+        };
+        Ok(Self { vote, meta, manifest: body })
     }
 }
 
@@ -321,7 +324,7 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
 }
 
 pub(crate) fn decode_vote(mut body: Bytes) -> Result<Vote> {
-    let vote = get(&mut body, entry::decode_vote)?;
+    let vote = decode_item(&mut body, entry::decode_vote)?;
     finish(&body, vote)
 }
 
@@ -335,44 +338,53 @@ mod tests {
 
     use super::*;
 
-    fn at(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogPosition { term, index }.log_id()
     }
 
-    fn joined(pieces: &[Bytes]) -> Bytes {
-        Bytes::from(pieces.concat())
+    fn joined(buffers: &[Bytes]) -> Bytes {
+        Bytes::from(buffers.concat())
     }
 
-    fn append() -> Append {
+    fn append() -> AppendRequestBody {
         let membership = Membership::from(BTreeMap::from([(8, BrokerRef { broker: 2 })]));
         let entries = vec![
-            Entry { log_id: at(2, 5), payload: EntryPayload::Blank },
+            Entry { log_id: log_id(2, 5), payload: EntryPayload::Blank },
             Entry {
-                log_id: at(3, 6),
+                log_id: log_id(3, 6),
                 payload: EntryPayload::Normal(EntryData::new(Bytes::from_static(b"hi"))),
             },
-            Entry { log_id: at(3, 7), payload: EntryPayload::Membership(membership) },
+            Entry { log_id: log_id(3, 7), payload: EntryPayload::Membership(membership) },
         ];
-        Append { vote: Vote::new_committed(3, 8), prev: Some(at(2, 4)), commit: None, entries }
+        AppendRequestBody {
+            vote: Vote::new_committed(3, 8),
+            prev_log_id: Some(log_id(2, 4)),
+            leader_commit: None,
+            entries,
+        }
     }
 
     #[test]
-    fn a_vote_request_has_these_bytes() {
-        let ask = VoteAsk { vote: Vote::new(1, 2), last: Some(at(3, 4)), transfer: true };
+    fn vote_request_encoding_matches_golden_bytes() {
+        let request = VoteRequestBody {
+            vote: Vote::new(1, 2),
+            last_log_id: Some(log_id(3, 4)),
+            leadership_transfer: true,
+        };
         let golden = [
             &[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0][..],
             &[1, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1],
         ]
         .concat();
-        assert_eq!(ask.encode(), golden);
-        assert_eq!(VoteAsk::decode(Bytes::from(golden)), Ok(ask));
+        assert_eq!(request.encode(), golden);
+        assert_eq!(VoteRequestBody::decode(Bytes::from(golden)), Ok(request));
     }
 
     #[test]
-    fn an_append_has_these_bytes_and_shares_the_payload() {
-        let mut one = append();
-        one.entries.truncate(2);
-        let pieces = one.encode();
+    fn append_encoding_matches_golden_bytes_without_copying_the_payload() {
+        let mut request = append();
+        request.entries.truncate(2);
+        let buffers = request.encode();
         let golden = [
             // vote, previous entry, no commit, two entries
             &[3, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1][..],
@@ -385,74 +397,79 @@ mod tests {
             &[3, 0, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, b'h', b'i'],
         ]
         .concat();
-        assert_eq!(joined(&pieces), golden);
-        let EntryPayload::Normal(data) = &one.entries[1].payload else { panic!("expected a normal entry") };
-        assert!(pieces.iter().any(|piece| piece.as_ptr() == data.body.as_ptr()), "the payload was copied");
+        assert_eq!(joined(&buffers), golden);
+        let EntryPayload::Normal(data) = &request.entries[1].payload else {
+            panic!("expected a normal entry")
+        };
+        assert!(buffers.iter().any(|buffer| buffer.as_ptr() == data.body.as_ptr()), "the payload was copied");
     }
 
     #[test]
-    fn an_append_survives_the_wire() {
+    fn append_round_trips() {
         let sent = append();
-        let read = Append::decode(joined(&sent.encode())).unwrap();
-        assert_eq!((read.vote, read.prev, read.commit), (sent.vote, sent.prev, sent.commit));
-        assert_eq!(read.entries, sent.entries);
-        assert_eq!(sent.last(), Some(at(3, 7)));
+        let decoded = AppendRequestBody::decode(joined(&sent.encode())).unwrap();
+        assert_eq!(
+            (decoded.vote, decoded.prev_log_id, decoded.leader_commit),
+            (sent.vote, sent.prev_log_id, sent.leader_commit)
+        );
+        assert_eq!(decoded.entries, sent.entries);
+        assert_eq!(sent.last_log_id(), Some(log_id(3, 7)));
     }
 
     #[test]
-    fn entries_that_do_not_follow_each_other_are_refused() {
+    fn non_consecutive_entries_are_rejected() {
         let mut gap = append();
         gap.entries.remove(1);
-        assert!(Append::decode(joined(&gap.encode())).is_err());
+        assert!(AppendRequestBody::decode(joined(&gap.encode())).is_err());
         let mut backwards = append();
-        backwards.entries[2].log_id = at(1, 7);
-        assert!(Append::decode(joined(&backwards.encode())).is_err());
+        backwards.entries[2].log_id = log_id(1, 7);
+        assert!(AppendRequestBody::decode(joined(&backwards.encode())).is_err());
     }
 
     #[test]
-    fn a_count_that_cannot_be_there_allocates_nothing() {
-        let mut lying = append();
-        lying.entries.clear();
-        let mut bytes = joined(&lying.encode()).to_vec();
-        let at = bytes.len() - 4;
-        bytes[at..].copy_from_slice(&u32::MAX.to_le_bytes());
-        let refused = Append::decode(Bytes::from(bytes)).unwrap_err();
-        assert_eq!(refused, MessageError("entry count exceeds the body size"));
+    fn oversized_entry_count_is_rejected_before_allocation() {
+        let mut malformed = append();
+        malformed.entries.clear();
+        let mut bytes = joined(&malformed.encode()).to_vec();
+        let index = bytes.len() - 4;
+        bytes[index..].copy_from_slice(&u32::MAX.to_le_bytes());
+        let error = AppendRequestBody::decode(Bytes::from(bytes)).unwrap_err();
+        assert_eq!(error, MessageError("entry count exceeds the body size"));
     }
 
     #[test]
-    fn transfers_offers_and_replies_survive_the_wire() {
-        let transfer = Transfer { from: Vote::new_committed(3, 8), to: 9, last: None };
-        assert_eq!(Transfer::decode(transfer.encode()), Ok(transfer));
-        let last_membership = StoredMembership::new(Some(at(1, 1)), Membership::default());
-        let meta = SnapshotMeta { last_log_id: Some(at(2, 2)), last_membership };
-        let offer = Offer { vote: Vote::new(1, 1), meta, offer: Bytes::from_static(b"manifest") };
-        let read = Offer::decode(joined(&offer.encode())).unwrap();
-        assert_eq!((read.vote, read.meta, read.offer), (offer.vote, offer.meta, offer.offer));
-        let higher = encode_append_reply(&Err(AppendRefusal::HigherVote(Vote::new(4, 2))));
+    fn transfers_offers_and_replies_encode_correctly() {
+        let transfer = TransferRequestBody { from: Vote::new_committed(3, 8), to: 9, last_log_id: None };
+        assert_eq!(TransferRequestBody::decode(transfer.encode()), Ok(transfer));
+        let last_membership = StoredMembership::new(Some(log_id(1, 1)), Membership::default());
+        let meta = SnapshotMeta { last_log_id: Some(log_id(2, 2)), last_membership };
+        let offer = SnapshotOffer { vote: Vote::new(1, 1), meta, manifest: Bytes::from_static(b"manifest") };
+        let decoded = SnapshotOffer::decode(joined(&offer.encode())).unwrap();
+        assert_eq!((decoded.vote, decoded.meta, decoded.manifest), (offer.vote, offer.meta, offer.manifest));
+        let higher = encode_append_reply(&Err(AppendRejection::HigherVote(Vote::new(4, 2))));
         assert_eq!(&higher[..], [3, 4, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(&encode_append_reply(&Ok(()))[..], [0]);
-        assert_eq!(&encode_append_reply(&Err(AppendRefusal::Conflict))[..], [2]);
+        assert_eq!(&encode_append_reply(&Err(AppendRejection::Conflict))[..], [2]);
     }
 
     proptest! {
         #[test]
         fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = Bytes::from(bytes);
-            let _ = Append::decode(bytes.clone());
-            let _ = VoteAsk::decode(bytes.clone());
-            let _ = VoteTell::decode(bytes.clone());
-            let _ = Transfer::decode(bytes.clone());
-            let _ = Offer::decode(bytes.clone());
+            let _ = AppendRequestBody::decode(bytes.clone());
+            let _ = VoteRequestBody::decode(bytes.clone());
+            let _ = VoteResponseBody::decode(bytes.clone());
+            let _ = TransferRequestBody::decode(bytes.clone());
+            let _ = SnapshotOffer::decode(bytes.clone());
             let _ = decode_vote(bytes);
         }
 
         #[test]
-        fn a_damaged_append_never_panics(at in 0_usize..200, byte: u8) {
+        fn corrupt_append_never_panics(index in 0_usize..200, byte: u8) {
             let mut bytes = joined(&append().encode()).to_vec();
-            let at = at % bytes.len();
-            bytes[at] = byte;
-            let _ = Append::decode(Bytes::from(bytes));
+            let index = index % bytes.len();
+            bytes[index] = byte;
+            let _ = AppendRequestBody::decode(Bytes::from(bytes));
         }
     }
 }

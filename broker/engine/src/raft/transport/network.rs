@@ -27,30 +27,33 @@ use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::super::error::PeerError;
-use super::super::peer_links::{Nudge, PeerLinks};
+use super::super::peer_links::{ElectionTrigger, PeerLinks};
 use super::super::snapshot::SnapshotExchange;
-use super::super::types::Types;
-use super::super::untyped::Untyped;
+use super::super::types::TypeConfig;
+use super::super::untyped::TypeErased;
 use super::channel::Reply;
 use super::connection::TrafficClass;
-use super::frame::{Frame, HEARTBEAT, Kind, PRE_VOTE};
-use super::link::{Link, permits};
-use super::message::{Append, Offer, Transfer, VoteAsk, VoteTell, decode_append_reply, decode_vote};
+use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
+use super::link::{Link, window_units};
+use super::message::{
+    AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
+    decode_append_reply, decode_vote,
+};
 
 /// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
 /// throughput, but would cause many more, smaller requests.
-const WINDOW: usize = 16;
+const MAX_IN_FLIGHT_APPENDS: usize = 16;
 /// Maximum total size of in-flight appends from one group to one follower. A single request may exceed it.
-const WINDOW_BYTES: usize = 4 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 /// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
 /// hours. The wait also ends if the link closes.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the clients of one group.
 pub(crate) struct GroupNetwork {
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) group: u64,
-    pub(crate) me: u64,
+    pub(crate) local_replica: u64,
     pub(crate) snapshots: Arc<dyn SnapshotExchange>,
 }
 
@@ -59,27 +62,27 @@ pub(crate) struct MemberClient {
     links: Arc<PeerLinks>,
     link: Arc<Link>,
     group: u64,
-    me: u64,
+    local_replica: u64,
     target: u64,
-    heartbeat: bool,
+    is_heartbeat: bool,
     snapshots: Arc<dyn SnapshotExchange>,
 }
 
 impl GroupNetwork {
-    fn client(&self, target: u64, node: BrokerRef, heartbeat: bool) -> MemberClient {
+    fn client(&self, target: u64, node: BrokerRef, is_heartbeat: bool) -> MemberClient {
         MemberClient {
             links: self.links.clone(),
             link: self.links.link(BrokerId(node.broker)),
             group: self.group,
-            me: self.me,
+            local_replica: self.local_replica,
             target,
-            heartbeat,
+            is_heartbeat,
             snapshots: self.snapshots.clone(),
         }
     }
 }
 
-impl RaftNetworkFactory<Types> for GroupNetwork {
+impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &BrokerRef) -> Self::Network {
@@ -94,66 +97,73 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
 impl MemberClient {
     /// Builds a frame for this member. Requests include the target replica's ID, because the member's broker
     /// may have lost its disk and now host a new replica of the group.
-    fn frame(&self, kind: Kind, body: Vec<Bytes>) -> Frame {
+    fn frame(&self, kind: FrameKind, body: Vec<Bytes>) -> Frame {
         Frame::to_replica(kind, self.group, self.target, body)
     }
 
-    fn failed(&self, error: PeerError, action: RPCTypes, waited: Duration) -> RPCError<Types> {
+    fn to_rpc_error(&self, error: PeerError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
         match error {
             PeerError::Timeout(_) => {
-                RPCError::Timeout(Timeout { action, id: self.me, target: self.target, timeout: waited })
+                RPCError::Timeout(Timeout { action, id: self.local_replica, target: self.target, timeout })
             }
             // The group may not be running on the peer yet. Make openraft back off instead of retrying in a
             // tight loop.
-            PeerError::Unreachable(_) | PeerError::Refused(_) => {
+            PeerError::Unreachable(_) | PeerError::Rejected(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         }
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         frame: Frame,
         action: RPCTypes,
         option: &RPCOption,
-    ) -> Result<Bytes, RPCError<Types>> {
-        let waited = option.soft_ttl();
-        let answer = self.link.call(TrafficClass::Control, frame, waited).await;
-        answer.map_err(|error| self.failed(error, action, waited))
+    ) -> Result<Bytes, RPCError<TypeConfig>> {
+        let timeout = option.soft_ttl();
+        let response = self.link.call(TrafficClass::Control, frame, timeout).await;
+        response.map_err(|error| self.to_rpc_error(error, action, timeout))
     }
 
-    async fn ask_vote(
+    async fn request_vote(
         &self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         flags: u8,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask =
-            VoteAsk { vote: request.vote, last: request.last_log_id, transfer: request.leadership_transfer };
-        let frame = self.frame(Kind::Vote, vec![ask.encode()]).with_flags(flags);
-        let body = self.ask(frame, RPCTypes::Vote, &option).await?;
-        let tell = VoteTell::decode(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        if !tell.granted && tell.last > ask.last {
-            self.links.outranked(self.group);
-        } else if !tell.granted && flags == 0 && tell.vote.leader_id.term < ask.vote.leader_id.term {
-            self.links.nudge(self.group, Nudge::Refused);
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote_request = VoteRequestBody {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            leadership_transfer: request.leadership_transfer,
+        };
+        let frame = self.frame(FrameKind::Vote, vec![vote_request.encode()]).with_flags(flags);
+        let body = self.send_request(frame, RPCTypes::Vote, &option).await?;
+        let response =
+            VoteResponseBody::decode(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        if !response.granted && response.last_log_id > vote_request.last_log_id {
+            self.links.mark_outranked(self.group);
+        } else if !response.granted
+            && flags == 0
+            && response.vote.leader_id.term < vote_request.vote.leader_id.term
+        {
+            self.links.trigger_election(self.group, ElectionTrigger::VoteRejected);
         }
-        Ok(VoteResponse::new(tell.vote, tell.last, tell.granted))
+        Ok(VoteResponse::new(response.vote, response.last_log_id, response.granted))
     }
 }
 
-impl RaftNetworkV2<Types> for MemberClient {
-    type SnapshotData = Untyped;
+impl RaftNetworkV2<TypeConfig> for MemberClient {
+    type SnapshotData = TypeErased;
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let body = message_of(request).encode();
-        let flags = if self.heartbeat { HEARTBEAT } else { 0 };
-        let frame = self.frame(Kind::Append, body).with_flags(flags);
-        let body = self.ask(frame, RPCTypes::AppendEntries, &option).await?;
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let body = to_append_body(request).encode();
+        let flags = if self.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
+        let frame = self.frame(FrameKind::Append, body).with_flags(flags);
+        let body = self.send_request(frame, RPCTypes::AppendEntries, &option).await?;
         decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -163,84 +173,92 @@ impl RaftNetworkV2<Types> for MemberClient {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
     >
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let window = PollSemaphore::new(self.link.window.clone());
-        let pipeline = Pipeline {
+        let pipeline = AppendPipeline {
             client: self,
             input: Some(input),
             staged: None,
-            sent: None,
+            last_sent: None,
             window,
-            flying: VecDeque::new(),
-            bytes: 0,
-            broken: None,
-            answered: false,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            send_error: None,
+            follower_accepted: false,
             ended: false,
-            patience: option.soft_ttl(),
+            timeout: option.soft_ttl(),
         };
         async move { Ok(pipeline.boxed()) }.boxed()
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(request, 0, option).await
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(request, 0, option).await
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(request, PRE_VOTE, option).await
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(request, PRE_VOTE, option).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, BrokerRef, Untyped>,
+        snapshot: Snapshot<CommittedLeaderId, u64, BrokerRef, TypeErased>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let offer = Offer { vote, meta: snapshot.meta, offer: self.snapshots.offer(&snapshot.snapshot) };
-        let frame = self.frame(Kind::Snapshot, offer.encode());
-        let answer = tokio::select! {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let offer =
+            SnapshotOffer { vote, meta: snapshot.meta, manifest: self.snapshots.offer(&snapshot.snapshot) };
+        let frame = self.frame(FrameKind::Snapshot, offer.encode());
+        let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            answer = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_DEADLINE) => answer,
+            response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT) => response,
         };
-        let body = answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        let body = response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let vote = decode_vote(body).map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         Ok(SnapshotResponse::new(vote))
     }
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let from = *request.from_leader();
-        let transfer = Transfer { from, to: *request.to_node_id(), last: request.last_log_id().copied() };
-        let frame = self.frame(Kind::Transfer, vec![transfer.encode()]);
-        let body = self.ask(frame, RPCTypes::TransferLeader, &option).await?;
+        let transfer = TransferRequestBody {
+            from,
+            to: *request.to_node_id(),
+            last_log_id: request.last_log_id().copied(),
+        };
+        let frame = self.frame(FrameKind::Transfer, vec![transfer.encode()]);
+        let body = self.send_request(frame, RPCTypes::TransferLeader, &option).await?;
         if body.as_ref() == [0] {
             return Ok(Ok(()));
         }
         // The leader treats all rejection reasons the same way.
-        Ok(Err(TransferLeaderError::LogNotFlushed { expected: transfer.last, actual: None }))
+        Ok(Err(TransferLeaderError::LogNotFlushed { expected: transfer.last_log_id, actual: None }))
     }
 }
 
-fn message_of(request: AppendEntriesRequest<Types>) -> Append {
-    Append {
+fn to_append_body(request: AppendEntriesRequest<TypeConfig>) -> AppendRequestBody {
+    AppendRequestBody {
         vote: request.vote,
-        prev: request.prev_log_id,
-        commit: request.leader_commit,
+        prev_log_id: request.prev_log_id,
+        leader_commit: request.leader_commit,
         entries: request.entries,
     }
 }
@@ -250,69 +268,79 @@ fn is_metadata(group: u64) -> bool {
 }
 
 /// An append that was sent and is waiting for its response.
-struct InFlight {
-    answer: oneshot::Receiver<Reply>,
-    prev: Option<LogId>,
-    last: Option<LogId>,
+struct InFlightAppend {
+    response: oneshot::Receiver<Reply>,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
     bytes: usize,
-    _room: Option<tokio::sync::OwnedSemaphorePermit>,
+    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 /// An append that is waiting for space in the group's and the link's windows.
-struct Staged {
+struct StagedAppend {
     frame: Frame,
-    prev: Option<LogId>,
-    last: Option<LogId>,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
 }
 
 /// Pipelines appends to one follower: sends requests while the windows have space and yields the responses in
 /// order. It is driven by polling and has no task of its own.
-struct Pipeline<'s, S> {
+struct AppendPipeline<'s, S> {
     client: &'s MemberClient,
     input: Option<S>,
-    staged: Option<Staged>,
+    staged: Option<StagedAppend>,
     /// The last entry of the previous request; `None` before the first request.
-    sent: Option<Option<LogId>>,
+    last_sent: Option<Option<LogId>>,
     window: PollSemaphore,
-    flying: VecDeque<InFlight>,
-    bytes: usize,
+    in_flight: VecDeque<InFlightAppend>,
+    in_flight_bytes: usize,
     /// The error that stopped sending. It is reported after the in-flight requests have completed.
-    broken: Option<PeerError>,
+    send_error: Option<PeerError>,
     /// Whether the follower has accepted a request on this stream. Until then only one request is in flight,
     /// because a follower without disk space would reject all of them on each of openraft's retries.
-    answered: bool,
+    follower_accepted: bool,
     ended: bool,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl<S> Unpin for Pipeline<'_, S> {}
+impl<S> Unpin for AppendPipeline<'_, S> {}
 
-impl<S> Pipeline<'_, S>
+impl<S> AppendPipeline<'_, S>
 where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     /// Sends requests until there are none left or a window is full.
-    fn fill(&mut self, cx: &mut Context<'_>) -> Result<(), PeerError> {
-        let window = if self.answered { WINDOW } else { 1 };
-        while self.flying.len() < window && (self.flying.is_empty() || self.bytes < WINDOW_BYTES) {
-            if self.staged.is_none() && !self.stage(cx)? {
+    fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), PeerError> {
+        let window = if self.follower_accepted { MAX_IN_FLIGHT_APPENDS } else { 1 };
+        while self.in_flight.len() < window
+            && (self.in_flight.is_empty() || self.in_flight_bytes < MAX_IN_FLIGHT_BYTES)
+        {
+            if self.staged.is_none() && !self.stage_next(cx)? {
                 return Ok(());
             }
             let Some(bytes) = self.staged.as_ref().map(|staged| staged.frame.len()) else { return Ok(()) };
-            let room = match self.room(cx, bytes) {
-                Poll::Ready(room) => room,
+            let permit = match self.poll_reserve(cx, bytes) {
+                Poll::Ready(permit) => permit,
                 Poll::Pending => return Ok(()),
             };
-            let Some(Staged { frame, prev, last }) = self.staged.take() else { return Ok(()) };
-            let answer = self.client.link.begin(TrafficClass::Control, frame)?;
-            self.bytes += bytes;
-            self.flying.push_back(InFlight { answer, prev, last, bytes, _room: room });
+            let Some(StagedAppend { frame, prev_log_id, last_log_id }) = self.staged.take() else {
+                return Ok(());
+            };
+            let response = self.client.link.start_call(TrafficClass::Control, frame)?;
+            self.in_flight_bytes += bytes;
+            self.in_flight.push_back(InFlightAppend {
+                response,
+                prev_log_id,
+                last_log_id,
+                bytes,
+                _permit: permit,
+            });
         }
         Ok(())
     }
 
     /// Stages the next request from openraft. Returns false if none is available.
-    fn stage(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerError> {
+    fn stage_next(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerError> {
         loop {
             let Some(input) = self.input.as_mut() else { return Ok(false) };
             let request = match input.poll_next_unpin(cx) {
@@ -323,17 +351,17 @@ where
                 }
                 Poll::Ready(Some(request)) => request,
             };
-            let append = message_of(request);
-            let (prev, last) = (append.prev, append.last());
-            let only_commits = self.only_commits(&append);
-            self.sent = Some(last);
-            let flags = if self.client.heartbeat { HEARTBEAT } else { 0 };
-            let frame = self.client.frame(Kind::Append, append.encode()).with_flags(flags);
-            if !only_commits {
-                self.staged = Some(Staged { frame, prev, last });
+            let append = to_append_body(request);
+            let (prev_log_id, last_log_id) = (append.prev_log_id, append.last_log_id());
+            let is_commit_only = self.is_commit_only(&append);
+            self.last_sent = Some(last_log_id);
+            let flags = if self.client.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
+            let frame = self.client.frame(FrameKind::Append, append.encode()).with_flags(flags);
+            if !is_commit_only {
+                self.staged = Some(StagedAppend { frame, prev_log_id, last_log_id });
                 return Ok(true);
             }
-            self.client.link.tell_later(frame)?;
+            self.client.link.defer_commit(frame)?;
         }
     }
 
@@ -342,75 +370,80 @@ where
     /// followers may receive the commit index one heartbeat later, but metadata followers may not, because
     /// brokers act on committed metadata. openraft counts the previous response for this request too, which
     /// is why reads confirm leadership separately (see the `read_index` module).
-    fn only_commits(&self, append: &Append) -> bool {
-        let follows = self.sent == Some(append.prev);
-        follows && append.entries.is_empty() && !self.client.heartbeat && !is_metadata(self.client.group)
+    fn is_commit_only(&self, append: &AppendRequestBody) -> bool {
+        let follows = self.last_sent == Some(append.prev_log_id);
+        follows && append.entries.is_empty() && !self.client.is_heartbeat && !is_metadata(self.client.group)
     }
 
     /// Reserves space in the link's window; heartbeats need none.
-    fn room(
+    fn poll_reserve(
         &mut self,
         cx: &mut Context<'_>,
         bytes: usize,
     ) -> Poll<Option<tokio::sync::OwnedSemaphorePermit>> {
-        if self.client.heartbeat {
+        if self.client.is_heartbeat {
             return Poll::Ready(None);
         }
-        self.window.poll_acquire_many(cx, permits(bytes))
+        self.window.poll_acquire_many(cx, window_units(bytes))
     }
 
-    fn landed(&mut self, reply: Reply) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
-        let flight = self.flying.pop_front();
-        let (prev, last) = flight.map_or((None, None), |flight| {
-            self.bytes = self.bytes.saturating_sub(flight.bytes);
-            (flight.prev, flight.last)
+    fn complete_oldest(
+        &mut self,
+        reply: Reply,
+    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let append = self.in_flight.pop_front();
+        let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
+            self.in_flight_bytes = self.in_flight_bytes.saturating_sub(append.bytes);
+            (append.prev_log_id, append.last_log_id)
         });
         let body =
-            reply.map_err(|error| self.client.failed(error, RPCTypes::AppendEntries, self.patience))?;
-        let answer =
+            reply.map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout))?;
+        let response =
             decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        if answer.is_conflict() && prev.is_none() {
-            let why = "follower reported a conflict for an append without a previous log ID";
-            return Err(RPCError::Network(NetworkError::from_string(why)));
+        if response.is_conflict() && prev_log_id.is_none() {
+            let reason = "follower reported a conflict for an append without a previous log ID";
+            return Err(RPCError::Network(NetworkError::from_string(reason)));
         }
-        Ok(answer.into_stream_result(prev, last))
+        Ok(response.into_stream_result(prev_log_id, last_log_id))
     }
 }
 
-impl<S> Stream for Pipeline<'_, S>
+impl<S> Stream for AppendPipeline<'_, S>
 where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    type Item = Result<StreamAppendResult<Types>, RPCError<Types>>;
+    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.ended {
             return Poll::Ready(None);
         }
-        if self.broken.is_none() {
-            self.broken = self.fill(cx).err();
+        if self.send_error.is_none() {
+            self.send_error = self.fill_window(cx).err();
         }
-        let Some(first) = self.flying.front_mut() else {
-            return match self.broken.take() {
+        let Some(first) = self.in_flight.front_mut() else {
+            return match self.send_error.take() {
                 Some(error) => {
                     self.ended = true;
-                    let failed = self.client.failed(error, RPCTypes::AppendEntries, self.patience);
-                    Poll::Ready(Some(Err(failed)))
+                    let rpc_error = self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout);
+                    Poll::Ready(Some(Err(rpc_error)))
                 }
                 None if self.input.is_none() && self.staged.is_none() => Poll::Ready(None),
                 None => Poll::Pending,
             };
         };
-        let reply = match first.answer.poll_unpin(cx) {
-            Poll::Pending if mutant::on(Mutant::HighWatermarkFromAppend) => Ok(Bytes::from_static(&[0])),
+        let reply = match first.response.poll_unpin(cx) {
+            Poll::Pending if mutant::is_active(Mutant::HighWatermarkFromAppend) => {
+                Ok(Bytes::from_static(&[0]))
+            }
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(reply)) => reply,
             Poll::Ready(Err(_)) => Err(PeerError::Timeout("link closed".into())),
         };
-        let item = self.landed(reply);
+        let item = self.complete_oldest(reply);
         // After a rejection, openraft starts a new stream and the in-flight requests are discarded.
-        self.answered = matches!(item, Ok(Ok(_)));
-        self.ended = !self.answered;
+        self.follower_accepted = matches!(item, Ok(Ok(_)));
+        self.ended = !self.follower_accepted;
         Poll::Ready(Some(item))
     }
 }

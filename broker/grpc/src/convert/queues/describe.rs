@@ -1,73 +1,73 @@
 //! Protobuf conversions for queue descriptions and seek results.
 
-use api::{QueueDescription, QueuePartition, QueueStanding, SoughtPartition};
+use api::{PartitionSeekResult, QueueDescription, QueuePartition, QueuePartitionStatus};
 use wire::pb;
 
-use super::settings::settings_out;
+use super::settings::settings_to_proto;
 
 /// Converts a queue description. Signing secrets are included only in the response to the request that
 /// created them.
-pub(crate) fn described(description: QueueDescription) -> pb::QueueDescription {
-    let QueueDescription { queue, new_secrets, partitions, endpoint, dead } = description;
+pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDescription {
+    let QueueDescription { queue, new_secrets, partitions, endpoint, dead_letter_count: dead } = description;
     let settings = &queue.settings;
     let paused = settings.paused.as_ref();
-    let standings: Vec<QueueStanding> =
+    let statuses: Vec<QueuePartitionStatus> =
         partitions.iter().filter_map(|partition| partition.result.as_ref().ok()).copied().collect();
-    let sum = |part: fn(&QueueStanding) -> u64| standings.iter().map(part).sum();
+    let sum = |field: fn(&QueuePartitionStatus) -> u64| statuses.iter().map(field).sum();
     // A secret with an expiry time has been replaced by a newer one, and was already returned when it was
     // created.
     let secrets = settings.push.iter().flat_map(|push| &push.secrets);
-    let new = secrets.filter(|secret| new_secrets && secret.until_ms.is_none());
+    let unrevealed = secrets.filter(|secret| new_secrets && secret.until_ms.is_none());
     pb::QueueDescription {
         name: queue.name.0.clone(),
-        settings: Some(settings_out(settings)),
+        settings: Some(settings_to_proto(settings)),
         created_ms: queue.created_ms,
         paused: paused.map(|paused| paused.reason.clone()).unwrap_or_default(),
         paused_ms: paused.map_or(0, |paused| paused.since_ms),
-        open: sum(|standing| standing.open),
-        leased: sum(|standing| standing.leased),
-        waiting: sum(|standing| standing.waiting),
-        oldest_ms: standings.iter().map(|standing| standing.oldest_ms).max().unwrap_or(0),
+        open: sum(|status| status.backlog),
+        leased: sum(|status| status.leased),
+        waiting: sum(|status| status.waiting),
+        oldest_ms: statuses.iter().map(|status| status.oldest_ms).max().unwrap_or(0),
         partitions: partitions.into_iter().map(partition).collect(),
         endpoint: endpoint.map(pb::EndpointState::from),
         dead,
-        secrets: new.map(|secret| secret.secret.0.clone()).collect(),
+        secrets: unrevealed.map(|secret| secret.secret.0.clone()).collect(),
     }
 }
 
 fn partition(QueuePartition { topic, partition, result }: QueuePartition) -> pb::QueuePartition {
-    let blank = pb::QueuePartition { topic, partition: partition.0, ..Default::default() };
+    let base = pb::QueuePartition { topic, partition: partition.0, ..Default::default() };
     match result {
-        Err(error) => pb::QueuePartition { error: Some(error.into()), ..blank },
-        Ok(standing) => pb::QueuePartition {
-            floor: standing.floor,
-            high_watermark: standing.high_watermark,
-            open: standing.open,
-            leased: standing.leased,
-            waiting: standing.waiting,
-            oldest_ms: standing.oldest_ms,
-            lost: standing.lost,
-            ..blank
+        Err(error) => pb::QueuePartition { error: Some(error.into()), ..base },
+        Ok(status) => pb::QueuePartition {
+            floor: status.floor,
+            high_watermark: status.high_watermark,
+            open: status.backlog,
+            leased: status.leased,
+            waiting: status.waiting,
+            oldest_ms: status.oldest_ms,
+            lost: status.lost,
+            ..base
         },
     }
 }
 
 /// Converts the per-partition results of a queue seek.
-pub(crate) fn sought(partitions: Vec<SoughtPartition>) -> pb::SeekQueueResponse {
-    let one = |SoughtPartition { topic, partition, result }| {
-        let blank = pb::SoughtPartition { topic, partition: partition.0, ..Default::default() };
+pub(crate) fn seek_response(partitions: Vec<PartitionSeekResult>) -> pb::SeekQueueResponse {
+    let to_proto = |PartitionSeekResult { topic, partition, result }| {
+        let base = pb::SoughtPartition { topic, partition: partition.0, ..Default::default() };
         match result {
-            Err(error) => pb::SoughtPartition { error: Some(error.into()), ..blank },
-            Ok(moved) => pb::SoughtPartition {
-                before: moved.before.unwrap_or(moved.log_start).0,
-                after: moved.after.0,
-                log_start_offset: moved.log_start.0,
-                high_watermark: moved.high_watermark.0,
-                ..blank
+            Err(error) => pb::SoughtPartition { error: Some(error.into()), ..base },
+            Ok(offsets) => pb::SoughtPartition {
+                before: offsets.before.unwrap_or(offsets.log_start).0,
+                after: offsets.after.0,
+                log_start_offset: offsets.log_start.0,
+                high_watermark: offsets.high_watermark.0,
+                ..base
             },
         }
     };
-    pb::SeekQueueResponse { partitions: partitions.into_iter().map(one).collect() }
+    pb::SeekQueueResponse { partitions: partitions.into_iter().map(to_proto).collect() }
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_told_once() {
+    fn secret_is_returned_only_when_created() {
         let secret = |text: &str, until_ms| SigningSecret { secret: Secret(text.into()), until_ms };
         let secrets = vec![secret("whsec_new", None), secret("whsec_old", Some(5))];
         let push = PushSettings { secrets, ..PushSettings::default() };
@@ -91,21 +91,21 @@ mod tests {
             created_ms: 1,
             settings: QueueSettings { push: Some(push), ..QueueSettings::default() },
         };
-        let standing = |open, oldest_ms| QueuePartition {
+        let partition_with = |open, oldest_ms| QueuePartition {
             topic: "orders".into(),
             partition: PartitionIndex(0),
-            result: Ok(QueueStanding { open, oldest_ms, ..QueueStanding::default() }),
+            result: Ok(QueuePartitionStatus { backlog: open, oldest_ms, ..QueuePartitionStatus::default() }),
         };
         let description = |new_secrets| QueueDescription {
             queue: Arc::new(queue.clone()),
             new_secrets,
-            partitions: vec![standing(2, 70), standing(3, 50)],
+            partitions: vec![partition_with(2, 70), partition_with(3, 50)],
             endpoint: None,
-            dead: 0,
+            dead_letter_count: 0,
         };
-        let told = described(description(true));
-        assert_eq!(told.secrets, ["whsec_new"]);
-        assert_eq!((told.open, told.oldest_ms), (5, 70));
-        assert!(!format!("{:?}", described(description(false))).contains("whsec"));
+        let response = description_to_proto(description(true));
+        assert_eq!(response.secrets, ["whsec_new"]);
+        assert_eq!((response.open, response.oldest_ms), (5, 70));
+        assert!(!format!("{:?}", description_to_proto(description(false))).contains("whsec"));
     }
 }

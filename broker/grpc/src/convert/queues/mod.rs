@@ -5,7 +5,11 @@ mod letters;
 mod settings;
 mod work;
 
-pub(crate) use describe::{described, sought};
-pub(crate) use letters::{letter_query, letters, scheduled, settle_letters, traced};
-pub(crate) use settings::{put, seek};
-pub(crate) use work::{answer_bytes, leased, receive, refused, settle};
+pub(crate) use describe::{description_to_proto, seek_response};
+pub(crate) use letters::{
+    dead_letter_query, dead_letters_response, scheduled_response, settle_dead_letters_request, trace_response,
+};
+pub(crate) use settings::{put_request, seek_request};
+pub(crate) use work::{
+    max_response_bytes, receive_request, receive_response, settle_request, settle_response,
+};

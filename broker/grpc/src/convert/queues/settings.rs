@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{
-    PushSettings, PushWishes, PutQueueRequest, QueueSettings, QueueWishes, ResetTarget, SeekQueueRequest,
-    Start,
+    PushSettings, PushUpdate, PutQueueRequest, QueueSettings, QueueStart, QueueUpdate, ResetTarget,
+    SeekQueueRequest,
 };
 use wire::api_error::ApiError;
 use wire::ids::Offset;
@@ -15,50 +15,54 @@ use wire::pb::seek_queue_request::To;
 use super::super::invalid;
 
 /// Builds the request to create or update a queue.
-pub(crate) fn put(name: String, settings: Option<pb::QueueSettings>, dry_run: bool) -> PutQueueRequest {
-    PutQueueRequest { name, wishes: settings.map(wishes).unwrap_or_default(), dry_run }
+pub(crate) fn put_request(
+    name: String,
+    settings: Option<pb::QueueSettings>,
+    dry_run: bool,
+) -> PutQueueRequest {
+    PutQueueRequest { name, update: settings.map(update_from_proto).unwrap_or_default(), dry_run }
 }
 
-fn wishes(settings: pb::QueueSettings) -> QueueWishes {
-    QueueWishes {
+fn update_from_proto(settings: pb::QueueSettings) -> QueueUpdate {
+    QueueUpdate {
         topics: settings.topics,
         mode: settings.mode,
         start: settings.start,
-        lease: settings.lease_ms.map(short),
+        lease: settings.lease_ms.map(duration_from_ms),
         max_attempts: settings.max_attempts,
-        backoff_first: settings.backoff_first_ms.map(Duration::from_millis),
-        backoff_most: settings.backoff_most_ms.map(Duration::from_millis),
+        initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
+        max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
         ttl: settings.ttl_ms.map(Duration::from_millis),
         dead_letters: settings.dead_letters,
         filter: settings.filter,
-        push: settings.push.map(push_wishes),
+        push: settings.push.map(push_update_from_proto),
     }
 }
 
-fn push_wishes(push: pb::PushSettings) -> PushWishes {
-    PushWishes {
+fn push_update_from_proto(push: pb::PushSettings) -> PushUpdate {
+    PushUpdate {
         url: push.url,
         // Protobuf cannot distinguish an unset map from an empty one.
         headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
         batch: push.batch,
         rate: push.rate,
-        timeout: push.timeout_ms.map(short),
+        timeout: push.timeout_ms.map(duration_from_ms),
         max_in_flight: push.max_in_flight,
-        connect_timeout: push.connect_timeout_ms.map(short),
-        probe_every: push.probe_every_ms.map(short),
+        connect_timeout: push.connect_timeout_ms.map(duration_from_ms),
+        probe_every: push.probe_every_ms.map(duration_from_ms),
     }
 }
 
-fn short(ms: u32) -> Duration {
+fn duration_from_ms(ms: u32) -> Duration {
     Duration::from_millis(u64::from(ms))
 }
 
 /// Converts queue settings to their protobuf form, without secrets.
-pub(crate) fn settings_out(settings: &QueueSettings) -> pb::QueueSettings {
+pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
     let topics = settings.topics.topics.iter().cloned();
     let start = match settings.start {
-        Start::Earliest => "earliest",
-        Start::Latest => "latest",
+        QueueStart::Earliest => "earliest",
+        QueueStart::Latest => "latest",
     };
     pb::QueueSettings {
         topics: topics.chain(settings.topics.patterns.iter().map(ToString::to_string)).collect(),
@@ -67,15 +71,15 @@ pub(crate) fn settings_out(settings: &QueueSettings) -> pb::QueueSettings {
         lease_ms: Some(settings.lease_ms),
         max_attempts: Some(settings.max_attempts),
         backoff_first_ms: Some(settings.backoff.first_ms),
-        backoff_most_ms: Some(settings.backoff.most_ms),
+        backoff_most_ms: Some(settings.backoff.max_ms),
         ttl_ms: Some(settings.ttl_ms.unwrap_or(0)),
         dead_letters: Some(settings.dead_letters.clone().unwrap_or_default()),
         filter: Some(settings.filter.clone().unwrap_or_default()),
-        push: settings.push.as_ref().map(push_out),
+        push: settings.push.as_ref().map(push_to_proto),
     }
 }
 
-fn push_out(push: &PushSettings) -> pb::PushSettings {
+fn push_to_proto(push: &PushSettings) -> pb::PushSettings {
     // Omit header values, which may be secrets.
     let headers: BTreeMap<_, _> = push.headers.keys().map(|name| (name.clone(), String::new())).collect();
     pb::PushSettings {
@@ -92,7 +96,7 @@ fn push_out(push: &PushSettings) -> pb::PushSettings {
 }
 
 /// Converts a request to reset a queue's offsets.
-pub(crate) fn seek(request: pb::SeekQueueRequest) -> Result<SeekQueueRequest, ApiError> {
+pub(crate) fn seek_request(request: pb::SeekQueueRequest) -> Result<SeekQueueRequest, ApiError> {
     let to = match request.to {
         Some(To::Earliest(true)) => ResetTarget::Earliest,
         Some(To::Latest(true)) => ResetTarget::Latest,
@@ -115,29 +119,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_absent_stays_as_it_is_and_no_answer_has_a_secret() {
-        let asked = pb::QueueSettings { max_attempts: Some(0), ..Default::default() };
-        let PutQueueRequest { wishes, .. } = put("billing".into(), Some(asked), false);
-        assert_eq!((wishes.max_attempts, wishes.mode, wishes.lease), (Some(0), None, None));
-        let push = push_wishes(pb::PushSettings { timeout_ms: Some(100), ..Default::default() });
+    fn unset_fields_stay_unset_and_responses_omit_secrets() {
+        let requested = pb::QueueSettings { max_attempts: Some(0), ..Default::default() };
+        let PutQueueRequest { update, .. } = put_request("billing".into(), Some(requested), false);
+        assert_eq!((update.max_attempts, update.mode, update.lease), (Some(0), None, None));
+        let push = push_update_from_proto(pb::PushSettings { timeout_ms: Some(100), ..Default::default() });
         assert_eq!((push.headers, push.timeout), (None, Some(Duration::from_millis(100))));
 
-        let planted = || Secret("planted".into());
+        let secret = || Secret("planted".into());
         let push = PushSettings {
             url: "https://example.org".into(),
-            secrets: vec![SigningSecret { secret: planted(), until_ms: None }],
-            headers: [("authorization".to_owned(), planted())].into(),
+            secrets: vec![SigningSecret { secret: secret(), until_ms: None }],
+            headers: [("authorization".to_owned(), secret())].into(),
             ..PushSettings::default()
         };
-        let told = settings_out(&QueueSettings { push: Some(push), ..QueueSettings::default() });
-        assert!(!format!("{told:?}").contains("planted"));
-        assert_eq!(told.push.expect("push settings are present").headers["authorization"], "");
+        let response = settings_to_proto(&QueueSettings { push: Some(push), ..QueueSettings::default() });
+        assert!(!format!("{response:?}").contains("planted"));
+        assert_eq!(response.push.expect("push settings are present").headers["authorization"], "");
     }
 
     #[test]
-    fn a_seek_without_a_place_is_refused() {
+    fn seek_without_target_is_rejected() {
         for to in [None, Some(To::Earliest(false))] {
-            assert!(seek(pb::SeekQueueRequest { to, ..Default::default() }).is_err());
+            assert!(seek_request(pb::SeekQueueRequest { to, ..Default::default() }).is_err());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Response types for a subscription's webhook endpoint and its delivery status.
 
-use api::{Attempt, EndpointReport, PushSettings};
+use api::{EndpointReport, PushSettings, WebhookAttempt};
 use wire::place::time_text;
 
 use crate::document::document;
@@ -34,7 +34,7 @@ document! {
         open_since_ms: Option<i64> = report.open_since_ms,
         /// Since when connection probes to the idle endpoint have been failing, as Unix time in milliseconds.
         /// Null if they succeed or none was made.
-        silent_since_ms: Option<i64> = report.silent_since_ms,
+        silent_since_ms: Option<i64> = report.unreachable_since_ms,
         /// The `fault` of the most recent failed request since the last success, or null if there is none.
         last_fault: Option<String> = Some(report.last_fault).filter(|fault| !fault.is_empty()),
         /// Number of requests in flight.
@@ -51,7 +51,7 @@ document! {
         /// The most recent requests, newest first. Empty in list responses.
         pub(super) attempts: Vec<AttemptDocument> = report.attempts.into_iter().map(AttemptDocument::from).collect(),
     } where {
-        let circuit = report.map(|report| if report.is_open { "open" } else { "closed" });
+        let circuit = report.map(|report| if report.is_circuit_open { "open" } else { "closed" });
         let report = report.cloned().unwrap_or_default();
     }
 }
@@ -59,7 +59,7 @@ document! {
 document! {
     /// One delivery attempt to an endpoint.
     #[schemars(rename = "Attempt")]
-    pub(in crate::rest) struct AttemptDocument from attempt: Attempt {
+    pub(in crate::rest) struct AttemptDocument from attempt: WebhookAttempt {
         /// The request's `webhook-id`, which is the same for every attempt to deliver these records.
         webhook_id: String = attempt.id,
         /// When the request was sent.
@@ -76,6 +76,6 @@ document! {
         /// on success.
         fault: Option<String> = Some(attempt.fault).filter(|fault| !fault.is_empty()),
         /// The start of the response body, as text.
-        answer: String = attempt.answer,
+        answer: String = attempt.response_body,
     }
 }

@@ -5,8 +5,8 @@ mod settings;
 mod standing;
 
 use api::{
-    ListQueuesRequest, NamedQueue, PauseQueueRequest, PutQueueRequest, QueueDescription, SeekQueueRequest,
-    SoughtPartition,
+    DeleteQueueRequest, ListQueuesRequest, PartitionSeekResult, PauseQueueRequest, PutQueueRequest,
+    QueueDescription, SeekQueueRequest,
 };
 use futures::StreamExt as _;
 use http::StatusCode;
@@ -16,7 +16,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::lookup;
-use super::operation::{Answered, Asked, Content, operations};
+use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
 use super::query::{DRY_RUN, Parameter};
 use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
@@ -27,30 +27,30 @@ pub(super) use settings::{NewSubscription, SubscriptionChange};
 pub(super) use standing::QueueDocument;
 
 /// Default number of queues per page.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of queues whose leaders are queried concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
-pub(super) const LIST: &[Parameter] = &[
+pub(super) const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("name", "Return only names that contain this text"),
     Parameter::number("limit", (1, 1_000), "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
-    "GET /api/v1/queues" "List queues" => new(list), parameters(LIST);
+    "GET /api/v1/queues" "List queues" => new(list), parameters(LIST_PARAMETERS);
     "POST /api/v1/queues" "Create a queue"
-        => taking(|asked, new: NewQueue| create(asked, new.name.clone(), new.into())),
+        => with_json_body(|req, new: NewQueue| create(req, new.name.clone(), new.into())),
         succeeds_with(StatusCode::CREATED);
     "GET /api/v1/queues/{queue}" "Describe a queue and its backlog" => new(describe);
     "PATCH /api/v1/queues/{queue}" "Update the settings of a queue"
-        => taking(|asked, change: QueueChange| update(asked, change.into()));
+        => with_json_body(|req, change: QueueChange| update(req, change.into()));
     "DELETE /api/v1/queues/{queue}" "Delete a queue; its topics are kept" => new(delete), parameters(DRY_RUN);
-    "POST /api/v1/queues/{queue}/pause" "Pause delivery" => new(|asked| set_paused(asked, true));
-    "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|asked| set_paused(asked, false));
+    "POST /api/v1/queues/{queue}/pause" "Pause delivery" => new(|req| set_paused(req, true));
+    "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|req| set_paused(req, false));
     "POST /api/v1/queues/{queue}/seek" "Reset a queue to deliver from a position, skipping everything before it"
-        => taking(|asked, Seek { to, topic, dry_run }| go_on(asked, to, topic, dry_run)),
-        answers(StatusCode::MULTI_STATUS, Content::json::<Sought>());
+        => with_json_body(|req, SeekBody { to, topic, dry_run }| seek(req, to, topic, dry_run)),
+        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<SeekResult>());
 }
 
 /// A page of queues.
@@ -66,7 +66,7 @@ struct Queues {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Seek")]
 #[serde(deny_unknown_fields)]
-struct Seek {
+struct SeekBody {
     /// The new position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time such
     /// as `@2026-11-20T10:00Z` or `@-15m`.
     to: String,
@@ -79,7 +79,7 @@ struct Seek {
 /// The result of resetting the offsets of a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "MovedQueue")]
-pub(super) struct Sought {
+pub(super) struct SeekResult {
     /// One entry per partition.
     offsets: Vec<SoughtOffset>,
     /// True if this was a dry run and nothing was changed.
@@ -89,7 +89,7 @@ pub(super) struct Sought {
 document! {
     /// The old and new position of a queue in one partition.
     #[schemars(rename = "MovedQueueOffset")]
-    struct SoughtOffset from sought: SoughtPartition {
+    struct SoughtOffset from sought: PartitionSeekResult {
         /// The topic name.
         topic: String = sought.topic,
         /// The partition index.
@@ -115,123 +115,128 @@ pub(super) struct DeletedQueue {
     deleted: bool,
 }
 
-async fn list(asked: Asked) -> Result<Answered<Queues>, Problem> {
-    let (queues, next) = page(&asked, false).await?;
+async fn list(req: RestRequest) -> Result<JsonResponse<Queues>, Problem> {
+    let (queues, next) = list_page(&req, false).await?;
     Ok(Queues { queues, next }.into())
 }
 
 /// Returns one page of queues (only webhook subscriptions if `push_only` is set), and the `after` value for
 /// the next page.
-pub(super) async fn page(
-    asked: &Asked,
+pub(super) async fn list_page(
+    req: &RestRequest,
     push_only: bool,
 ) -> Result<(Vec<QueueDocument>, Option<String>), Problem> {
-    let filter = asked.query.text("name").unwrap_or_default().to_owned();
-    let found = asked.api.list_queues(&asked.context, ListQueuesRequest { filter, push_only }).await?;
-    let (found, next) = asked.query.page(PAGE, found, |one| &one.queue.name.0);
-    let described = found.into_iter().map(|one| async {
-        let standing = asked.api.describe_queue(&asked.context, one.queue.name.0.clone()).await;
-        QueueDocument::in_list(&standing.unwrap_or(one))
+    let filter = req.query.text("name").unwrap_or_default().to_owned();
+    let queues = req.api.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
+    let (queues, next) = req.query.paginate(DEFAULT_PAGE_SIZE, queues, |entry| &entry.queue.name.0);
+    let described = queues.into_iter().map(|entry| async {
+        let detailed = req.api.describe_queue(&req.context, entry.queue.name.0.clone()).await;
+        QueueDocument::summary(&detailed.unwrap_or(entry))
     });
-    Ok((futures::stream::iter(described).buffered(AT_ONCE).collect().await, next))
+    Ok((futures::stream::iter(described).buffered(MAX_CONCURRENT_DESCRIBES).collect().await, next))
 }
 
 /// Creates a queue or a subscription. Its `Location` is the request path followed by its name.
 pub(super) async fn create(
-    asked: Asked,
+    req: RestRequest,
     name: String,
     request: PutQueueRequest,
-) -> Result<Answered<QueueDocument>, Problem> {
-    let address = format!("{}/{}", asked.call.head.uri.path().trim_end_matches('/'), in_path(&name));
-    let created = asked.api.create_queue(&asked.context, PutQueueRequest { name, ..request }).await?;
-    Ok(Answered::created(address, QueueDocument::changed(&asked, &created)?))
+) -> Result<JsonResponse<QueueDocument>, Problem> {
+    let location =
+        format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
+    let created = req.api.create_queue(&req.context, PutQueueRequest { name, ..request }).await?;
+    Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created)?))
 }
 
 /// Percent-encodes a name as a path segment, because group names can contain any character.
-fn in_path(name: &str) -> String {
-    let letter = |byte: u8| match byte {
+fn encode_path_segment(name: &str) -> String {
+    let encode_byte = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
         byte => format!("%{byte:02X}"),
     };
-    name.bytes().map(letter).collect()
+    name.bytes().map(encode_byte).collect()
 }
 
 /// Describes the queue or subscription in the path. A queue without an endpoint is not a subscription, and
 /// must not be modified as one.
-async fn found(asked: &Asked) -> Result<QueueDescription, Problem> {
-    let (queue, subscription) = (asked.parameter("queue"), asked.parameter("subscription"));
-    let found = asked.api.describe_queue(&asked.context, queue + &subscription).await?;
-    if !subscription.is_empty() && found.queue.settings.push.is_none() {
-        let message = format!("{:?} is a queue, not a subscription: it has no endpoint", found.queue.name.0);
+async fn load_queue(req: &RestRequest) -> Result<QueueDescription, Problem> {
+    let (queue, subscription) = (req.path_param("queue"), req.path_param("subscription"));
+    let description = req.api.describe_queue(&req.context, queue + &subscription).await?;
+    if !subscription.is_empty() && description.queue.settings.push.is_none() {
+        let message =
+            format!("{:?} is a queue, not a subscription: it has no endpoint", description.queue.name.0);
         let hint = "manage it under /api/v1/queues";
         return Err(ApiError::new(ErrorCode::UnknownGroup, message).hint(hint).into());
     }
-    Ok(found)
+    Ok(description)
 }
 
 /// Returns the name in the path. A subscription is looked up to verify that it is one; a queue needs no
 /// lookup.
-pub(super) async fn name(asked: &Asked) -> Result<String, Problem> {
-    match asked.parameter("queue") {
-        name if name.is_empty() => Ok(found(asked).await?.queue.name.0.clone()),
+pub(super) async fn resolve_name(req: &RestRequest) -> Result<String, Problem> {
+    match req.path_param("queue") {
+        name if name.is_empty() => Ok(load_queue(req).await?.queue.name.0.clone()),
         name => Ok(name),
     }
 }
 
-pub(super) async fn describe(asked: Asked) -> Result<Answered<QueueDocument>, Problem> {
-    Ok(QueueDocument::from(&found(&asked).await?).into())
+pub(super) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
+    Ok(QueueDocument::from(&load_queue(&req).await?).into())
 }
 
 pub(super) async fn update(
-    asked: Asked,
+    req: RestRequest,
     request: PutQueueRequest,
-) -> Result<Answered<QueueDocument>, Problem> {
-    let request = PutQueueRequest { name: name(&asked).await?, ..request };
-    Ok(QueueDocument::changed(&asked, &asked.api.update_queue(&asked.context, request).await?)?.into())
+) -> Result<JsonResponse<QueueDocument>, Problem> {
+    let request = PutQueueRequest { name: resolve_name(&req).await?, ..request };
+    Ok(QueueDocument::from_change(&req, &req.api.update_queue(&req.context, request).await?)?.into())
 }
 
-pub(super) async fn delete(asked: Asked) -> Result<Answered<DeletedQueue>, Problem> {
-    let (name, dry_run) = (name(&asked).await?, asked.query.flag("dry_run"));
-    asked.api.delete_queue(&asked.context, NamedQueue { name: name.clone(), dry_run }).await?;
+pub(super) async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedQueue>, Problem> {
+    let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
+    req.api.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run }).await?;
     Ok(DeletedQueue { name, deleted: !dry_run }.into())
 }
 
-pub(super) async fn set_paused(asked: Asked, paused: bool) -> Result<Answered<QueueDocument>, Problem> {
-    let request = PauseQueueRequest { name: name(&asked).await?, paused };
-    Ok(QueueDocument::from(&asked.api.pause_queue(&asked.context, request).await?).into())
+pub(super) async fn set_paused(
+    req: RestRequest,
+    paused: bool,
+) -> Result<JsonResponse<QueueDocument>, Problem> {
+    let request = PauseQueueRequest { name: resolve_name(&req).await?, paused };
+    Ok(QueueDocument::from(&req.api.pause_queue(&req.context, request).await?).into())
 }
 
 /// Resets the offsets of a queue and returns the new positions. Fails only if the reset failed for every
 /// partition.
-pub(super) async fn go_on(
-    asked: Asked,
+pub(super) async fn seek(
+    req: RestRequest,
     to: String,
     topic: Option<String>,
     dry_run: Option<bool>,
-) -> Result<Answered<Sought>, Problem> {
-    let (to, dry_run) = (lookup::target(&asked.api, &to)?, dry_run.unwrap_or(false));
-    let (name, topic) = (name(&asked).await?, topic.unwrap_or_default());
+) -> Result<JsonResponse<SeekResult>, Problem> {
+    let (to, dry_run) = (lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
+    let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
-    let sought = asked.api.seek_queue(&asked.context, request).await?;
-    let failed = sought.iter().filter_map(|one| one.result.as_ref().err()).collect::<Vec<_>>();
-    if let Some(first) = failed.first().filter(|_| failed.len() == sought.len()) {
+    let results = req.api.seek_queue(&req.context, request).await?;
+    let failed = results.iter().filter_map(|entry| entry.result.as_ref().err()).collect::<Vec<_>>();
+    if let Some(first) = failed.first().filter(|_| failed.len() == results.len()) {
         return Err(Problem::from((*first).clone()));
     }
     let status = if failed.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    let offsets = sought.into_iter().map(SoughtOffset::from).collect();
-    Ok(Answered { status, header: None, body: Sought { offsets, dry_run } })
+    let offsets = results.into_iter().map(SoughtOffset::from).collect();
+    Ok(JsonResponse { status, header: None, body: SeekResult { offsets, dry_run } })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::router::decoded;
+    use crate::router::percent_decode;
 
     #[test]
-    fn any_name_fits_into_an_address() {
+    fn any_name_round_trips_as_a_path_segment() {
         for name in ["billing", "a/b ä?#%", ".."] {
-            let part = in_path(name);
-            assert!(!part.contains('/') && decoded(&part).as_deref() == Some(name), "{part}");
+            let segment = encode_path_segment(name);
+            assert!(!segment.contains('/') && percent_decode(&segment).as_deref() == Some(name), "{segment}");
         }
     }
 }

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{Mode, PushSettings, PushWishes, PutQueueRequest, QueueSettings, QueueWishes};
+use api::{PushSettings, PushUpdate, PutQueueRequest, QueueMode, QueueSettings, QueueUpdate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::rest::times::{Every, Pauses, Span};
+use crate::rest::times::{BackoffRange, HumanDuration, RepeatInterval};
 
 /// Declares a request struct with its own fields plus those common to queues and subscriptions.
 /// `#[serde(flatten)]` is not used because it loses error locations.
@@ -50,25 +50,25 @@ macro_rules! settings {
         impl From<$name> for PutQueueRequest {
             fn from(body: $name) -> Self {
                 let dry_run = body.dry_run.unwrap_or(false);
-                Self { name: String::new(), wishes: body.into_update(), dry_run }
+                Self { name: String::new(), update: body.into_update(), dry_run }
             }
         }
 
         impl $name {
             /// Converts the fields that queues and subscriptions have in common.
-            fn common(&mut self) -> QueueWishes {
+            fn common(&mut self) -> QueueUpdate {
                 let defaults = QueueSettings::default();
                 let ms = Duration::from_millis;
-                let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.most_ms)) };
+                let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.max_ms)) };
                 let backoff = self.backoff.take().map(|range| range.unwrap_or(full));
-                QueueWishes {
+                QueueUpdate {
                     max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
-                    backoff_first: backoff.and_then(|range| range.first),
-                    backoff_most: backoff.and_then(|range| range.max),
+                    initial_backoff: backoff.and_then(|range| range.first),
+                    max_backoff: backoff.and_then(|range| range.max),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
                     dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
-                    ..QueueWishes::default()
+                    ..QueueUpdate::default()
                 }
             }
         }
@@ -88,7 +88,7 @@ settings! {
         /// The start position: `earliest` (default) or `latest`.
         from: Option<String>,
         /// The lease duration (visibility timeout) for workers that do not request one (default: `30s`).
-        lease: Option<Span>,
+        lease: Option<HumanDuration>,
     }
 }
 
@@ -104,7 +104,7 @@ settings! {
         /// The lease duration (visibility timeout) for workers that do not request one.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["30s"]))]
-        lease: Option<Option<Span>>,
+        lease: Option<Option<HumanDuration>>,
     }
 }
 
@@ -130,15 +130,15 @@ settings! {
         /// Rate limit in requests per second (default: unlimited).
         rate: Option<u32>,
         /// The response timeout (default: `15s`).
-        timeout: Option<Span>,
+        timeout: Option<HumanDuration>,
         /// Maximum number of in-flight requests across the cluster (default: chosen by the brokers).
         max_in_flight: Option<u32>,
         /// Timeout for the DNS lookup, connection and TLS handshake (default: `3s`).
-        connect_timeout: Option<Span>,
+        connect_timeout: Option<HumanDuration>,
         /// Interval at which an idle endpoint is probed by connecting without sending a request (default:
         /// `15s`). `none` disables the probes.
         #[schemars(extend("examples" = ["15s", "none"]))]
-        probe_every: Option<Every>,
+        probe_every: Option<RepeatInterval>,
     }
 }
 
@@ -164,7 +164,7 @@ settings! {
         /// The response timeout.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s"]))]
-        timeout: Option<Option<Span>>,
+        timeout: Option<Option<HumanDuration>>,
         /// Maximum number of in-flight requests across the cluster; null lets the brokers choose.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<u32>")]
@@ -172,12 +172,12 @@ settings! {
         /// Timeout for the DNS lookup, connection and TLS handshake.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["3s"]))]
-        connect_timeout: Option<Option<Span>>,
+        connect_timeout: Option<Option<HumanDuration>>,
         /// Interval at which an idle endpoint is probed by connecting without sending a request. `none`
         /// disables the probes.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
-        probe_every: Option<Option<Every>>,
+        probe_every: Option<Option<RepeatInterval>>,
     }
 }
 
@@ -195,27 +195,27 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Res
 }
 
 impl NewQueue {
-    fn wishes(mut self) -> QueueWishes {
+    fn into_update(mut self) -> QueueUpdate {
         let common = self.common();
         let lease = self.lease.map(|lease| lease.0);
-        QueueWishes { topics: self.topics, mode: self.mode, start: self.from, lease, ..common }
+        QueueUpdate { topics: self.topics, mode: self.mode, start: self.from, lease, ..common }
     }
 }
 
 impl QueueChange {
-    fn wishes(mut self) -> QueueWishes {
+    fn into_update(mut self) -> QueueUpdate {
         let common = self.common();
-        let usual = Duration::from_millis(u64::from(QueueSettings::default().lease_ms));
-        let lease = self.lease.map(|given| given.map_or(usual, |lease| lease.0));
-        let mode = self.mode.map(|mode| mode.unwrap_or_else(|| Mode::default().name().to_owned()));
-        QueueWishes { topics: self.topics.unwrap_or_default(), mode, lease, ..common }
+        let default_lease = Duration::from_millis(u64::from(QueueSettings::default().lease_ms));
+        let lease = self.lease.map(|value| value.map_or(default_lease, |lease| lease.0));
+        let mode = self.mode.map(|mode| mode.unwrap_or_else(|| QueueMode::default().name().to_owned()));
+        QueueUpdate { topics: self.topics.unwrap_or_default(), mode, lease, ..common }
     }
 }
 
 impl NewSubscription {
-    fn wishes(mut self) -> QueueWishes {
+    fn into_update(mut self) -> QueueUpdate {
         let common = self.common();
-        let push = PushWishes {
+        let push = PushUpdate {
             url: Some(self.url),
             headers: self.headers,
             batch: self.batch,
@@ -223,34 +223,34 @@ impl NewSubscription {
             timeout: self.timeout.map(|timeout| timeout.0),
             max_in_flight: self.max_in_flight,
             connect_timeout: self.connect_timeout.map(|timeout| timeout.0),
-            probe_every: self.probe_every.map(|every| every.0),
+            probe_every: self.probe_every.map(|interval| interval.0),
         };
-        let mode = self.order_by.map(|OrderBy::Key| Mode::KeyedQueue.name().to_owned());
-        QueueWishes { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
+        let mode = self.order_by.map(|OrderBy::Key| QueueMode::KeyedQueue.name().to_owned());
+        QueueUpdate { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
     }
 }
 
 impl SubscriptionChange {
-    fn wishes(mut self) -> QueueWishes {
+    fn into_update(mut self) -> QueueUpdate {
         let common = self.common();
-        let usual = PushSettings::default();
+        let defaults = PushSettings::default();
         let ms = |ms: u32| Duration::from_millis(u64::from(ms));
-        let terms = &usual.terms;
-        let push = PushWishes {
+        let terms = &defaults.terms;
+        let push = PushUpdate {
             url: self.url,
             headers: self.headers.map(Option::unwrap_or_default),
-            batch: self.batch.map(|batch| batch.unwrap_or(usual.batch)),
-            rate: self.rate.map(|rate| rate.unwrap_or(usual.rate)),
-            timeout: self.timeout.map(|given| given.map_or(ms(usual.timeout_ms), |given| given.0)),
-            max_in_flight: self.max_in_flight.map(|most| most.unwrap_or(terms.max_in_flight)),
+            batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
+            rate: self.rate.map(|rate| rate.unwrap_or(defaults.rate)),
+            timeout: self.timeout.map(|value| value.map_or(ms(defaults.timeout_ms), |value| value.0)),
+            max_in_flight: self.max_in_flight.map(|max| max.unwrap_or(terms.max_in_flight)),
             connect_timeout: self
                 .connect_timeout
-                .map(|given| given.map_or(ms(terms.connect_timeout_ms), |given| given.0)),
+                .map(|value| value.map_or(ms(terms.connect_timeout_ms), |value| value.0)),
             probe_every: self
                 .probe_every
-                .map(|given| given.map_or(ms(terms.probe_every_ms), |given| given.0)),
+                .map(|value| value.map_or(ms(terms.probe_every_ms), |value| value.0)),
         };
-        QueueWishes { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
+        QueueUpdate { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
     }
 }
 
@@ -260,29 +260,31 @@ mod tests {
     use crate::rest::body;
 
     #[test]
-    fn what_is_missing_stays_and_null_is_the_default() {
-        let wishes = |json: &str| body::read::<SubscriptionChange>(json.as_bytes()).unwrap().wishes();
-        let kept = wishes("{}");
+    fn omitted_field_is_unchanged_and_null_restores_default() {
+        let parse_update =
+            |json: &str| body::parse::<SubscriptionChange>(json.as_bytes()).unwrap().into_update();
+        let kept = parse_update("{}");
         assert!(kept.ttl.is_none() && kept.mode.is_none() && kept.push.unwrap().headers.is_none());
-        let reset = wishes(r#"{"ttl":null,"backoff":null,"headers":null,"timeout":null}"#);
-        assert_eq!((reset.ttl, reset.backoff_most), (Some(Duration::ZERO), Some(Duration::from_secs(600))));
+        let reset = parse_update(r#"{"ttl":null,"backoff":null,"headers":null,"timeout":null}"#);
+        assert_eq!((reset.ttl, reset.max_backoff), (Some(Duration::ZERO), Some(Duration::from_secs(600))));
         let push = reset.push.unwrap();
         assert_eq!((push.headers, push.timeout), (Some(BTreeMap::new()), Some(Duration::from_secs(15))));
-        let set = wishes(r#"{"backoff":"2s..1m","timeout":"3s"}"#);
-        assert_eq!((set.mode, set.backoff_first), (None, Some(Duration::from_secs(2))));
-        let probed = |json: &str| wishes(json).push.unwrap().probe_every;
-        assert_eq!(probed(r#"{"probe_every":"none"}"#), Some(Duration::ZERO));
-        assert_eq!(probed(r#"{"probe_every":null}"#), Some(Duration::from_secs(15)));
+        let set = parse_update(r#"{"backoff":"2s..1m","timeout":"3s"}"#);
+        assert_eq!((set.mode, set.initial_backoff), (None, Some(Duration::from_secs(2))));
+        let probe_interval = |json: &str| parse_update(json).push.unwrap().probe_every;
+        assert_eq!(probe_interval(r#"{"probe_every":"none"}"#), Some(Duration::ZERO));
+        assert_eq!(probe_interval(r#"{"probe_every":null}"#), Some(Duration::from_secs(15)));
     }
 
     #[test]
-    fn a_wrong_setting_is_named() {
-        let refused = |json: &str| {
-            let problem = body::read::<NewQueue>(json.as_bytes()).err().expect("the body should be rejected");
-            serde_json::to_string(&problem.document()).unwrap()
+    fn invalid_setting_is_identified_in_the_error() {
+        let error_json = |json: &str| {
+            let problem =
+                body::parse::<NewQueue>(json.as_bytes()).err().expect("the body should be rejected");
+            serde_json::to_string(&problem.to_document()).unwrap()
         };
-        let wrong = refused(r#"{"name":"q","topics":["t"],"backoff":"soon"}"#);
-        assert!(wrong.contains("invalid duration") && wrong.contains(r#""pointer":"/backoff""#), "{wrong}");
-        assert!(refused(r#"{"name":"q","topics":["t"],"leese":"1s"}"#).contains("did you mean lease?"));
+        let error = error_json(r#"{"name":"q","topics":["t"],"backoff":"soon"}"#);
+        assert!(error.contains("invalid duration") && error.contains(r#""pointer":"/backoff""#), "{error}");
+        assert!(error_json(r#"{"name":"q","topics":["t"],"leese":"1s"}"#).contains("did you mean lease?"));
     }
 }

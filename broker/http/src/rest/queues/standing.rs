@@ -5,7 +5,7 @@ use api::{QueueDescription, QueuePartition, QueueSettings};
 use super::endpoint::Endpoint;
 use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
-use crate::rest::operation::Asked;
+use crate::rest::operation::RestRequest;
 
 document! {
     /// A queue or webhook subscription.
@@ -39,7 +39,7 @@ document! {
         /// Number of records that are waiting to be redelivered.
         waiting_records: Option<u64> = sum(|one| one.waiting_records),
         /// Number of dead letters that have not been redriven or dropped.
-        dead_letters: u64 = found.dead,
+        dead_letters: u64 = found.dead_letter_count,
         /// The queue's settings.
         settings: Settings = settings.into(),
         /// The endpoint that records are pushed to, or null if workers pull them.
@@ -78,7 +78,7 @@ document! {
         /// The retry backoff after the first failure, in milliseconds. It doubles with each further failure.
         backoff_first_ms: u64 = settings.backoff.first_ms,
         /// The maximum retry backoff, in milliseconds.
-        backoff_most_ms: u64 = settings.backoff.most_ms,
+        backoff_most_ms: u64 = settings.backoff.max_ms,
         /// Records older than this many milliseconds are dead-lettered; null means no limit.
         ttl_ms: Option<u64> = settings.ttl_ms,
         /// The dead-letter topic.
@@ -101,7 +101,7 @@ document! {
         /// The offset after the last record.
         high_watermark: Option<u64> = standing.map(|standing| standing.high_watermark),
         /// Number of unacknowledged records.
-        lag_records: Option<u64> = standing.map(|standing| standing.open),
+        lag_records: Option<u64> = standing.map(|standing| standing.backlog),
         /// Age of the oldest unacknowledged record in milliseconds, or 0 if there is none.
         lag_ms: Option<u64> = standing.map(|standing| standing.oldest_ms),
         /// Number of records that are leased to workers (in flight).
@@ -122,11 +122,11 @@ document! {
 impl QueueDocument {
     /// Builds the response to a create or update request. Missing topics produce a warning: they may be
     /// created later, but the name may also be misspelled.
-    pub(in crate::rest) fn changed(asked: &Asked, found: &QueueDescription) -> Result<Self, Problem> {
-        let named: Vec<String> = found.queue.settings.topics.topics.iter().cloned().collect();
-        let mut document = Self::from(found);
-        if !named.is_empty() {
-            let topics = asked.api.describe_topics(&asked.context, &named)?;
+    pub(in crate::rest) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, Problem> {
+        let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
+        let mut document = Self::from(queue);
+        if !topic_names.is_empty() {
+            let topics = req.api.describe_topics(&req.context, &topic_names)?;
             let missing = topics.into_iter().filter(|topic| topic.result.is_err()).map(|topic| topic.name);
             let missing: Vec<String> = missing.collect();
             let warning = || {
@@ -141,8 +141,8 @@ impl QueueDocument {
     }
 
     /// Builds a list entry, which omits the partitions and delivery attempts.
-    pub(in crate::rest) fn in_list(found: &QueueDescription) -> Self {
-        let mut document = Self::from(found);
+    pub(in crate::rest) fn summary(queue: &QueueDescription) -> Self {
+        let mut document = Self::from(queue);
         document.partitions.clear();
         document.endpoint.iter_mut().for_each(|endpoint| endpoint.attempts.clear());
         document
@@ -153,7 +153,7 @@ impl QueueDocument {
 mod tests {
     use std::sync::Arc;
 
-    use api::{PushSettings, Queue, QueueId, QueueStanding, Secret, SigningSecret};
+    use api::{PushSettings, Queue, QueueId, QueuePartitionStatus, Secret, SigningSecret};
     use serde_json::{Value, json};
     use wire::api_error::ApiError;
     use wire::error_code::ErrorCode;
@@ -169,26 +169,26 @@ mod tests {
             new_secrets: true,
             partitions: Vec::new(),
             endpoint: None,
-            dead: 0,
+            dead_letter_count: 0,
         }
     }
 
-    fn document(found: &QueueDescription) -> Value {
-        serde_json::to_value(QueueDocument::from(found)).unwrap()
+    fn document(queue: &QueueDescription) -> Value {
+        serde_json::to_value(QueueDocument::from(queue)).unwrap()
     }
 
     /// A secret appears only in the response to the change that created it. Header values never appear.
     #[test]
-    fn secrets_are_shown_once() {
+    fn secrets_are_returned_only_once() {
         let secret =
             |name: &str, until_ms| SigningSecret { secret: Secret(format!("whsec_{name}")), until_ms };
-        let mut found = description(Some(PushSettings {
+        let mut queue = description(Some(PushSettings {
             url: "https://hooks.example/orders".into(),
             secrets: vec![secret("new", None), secret("old", Some(7))],
             headers: [("authorization".to_owned(), Secret("planted".into()))].into(),
             ..PushSettings::default()
         }));
-        let first = document(&found);
+        let first = document(&queue);
         assert_eq!(first["secrets"], json!(["whsec_new"]));
         assert_eq!(first["endpoint"]["headers"], json!(["authorization"]));
         assert_eq!(first["endpoint"]["old_secret_until_ms"], 7);
@@ -196,27 +196,29 @@ mod tests {
             !first.to_string().contains("planted") && !first.to_string().contains("whsec_old"),
             "{first}"
         );
-        found.new_secrets = false;
-        assert!(!document(&found).to_string().contains("whsec"));
+        queue.new_secrets = false;
+        assert!(!document(&queue).to_string().contains("whsec"));
     }
 
     #[test]
-    fn what_a_leader_does_not_say_is_not_summed_up() {
-        let mut found = description(None);
-        assert_eq!(document(&found)["lag_records"], Value::Null, "no leader was queried");
-        let standing = |open, oldest_ms| Ok(QueueStanding { open, oldest_ms, ..QueueStanding::default() });
+    fn totals_are_null_if_any_leader_did_not_respond() {
+        let mut queue = description(None);
+        assert_eq!(document(&queue)["lag_records"], Value::Null, "no leader was queried");
+        let status = |open, oldest_ms| {
+            Ok(QueuePartitionStatus { backlog: open, oldest_ms, ..QueuePartitionStatus::default() })
+        };
         let partition =
             |number, result| QueuePartition { topic: "t".into(), partition: PartitionIndex(number), result };
-        found.partitions = vec![partition(0, standing(3, 40)), partition(1, standing(4, 7))];
-        let known = document(&found);
+        queue.partitions = vec![partition(0, status(3, 40)), partition(1, status(4, 7))];
+        let known = document(&queue);
         assert_eq!((&known["lag_records"], &known["lag_ms"]), (&json!(7), &json!(40)));
-        let away = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
-        found.partitions.push(partition(2, Err(away)));
-        let partly = document(&found);
+        let no_leader = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
+        queue.partitions.push(partition(2, Err(no_leader)));
+        let partial = document(&queue);
         assert_eq!(
-            (&partly["lag_records"], &partly["partitions"][0]["lag_records"]),
+            (&partial["lag_records"], &partial["partitions"][0]["lag_records"]),
             (&Value::Null, &json!(3))
         );
-        assert!(partly["partitions"][2]["error"]["code"].is_string(), "{partly}");
+        assert!(partial["partitions"][2]["error"]["code"].is_string(), "{partial}");
     }
 }

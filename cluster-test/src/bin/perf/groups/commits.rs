@@ -10,61 +10,62 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
-use crate::altair::bench_at;
-use crate::contest::{Contest, Figures, Row};
+use crate::altair::bench_cluster;
+use crate::contest::{Benchmark, Measurements, MetricRow};
 
 /// Number of partitions in each commit request.
 const PARTITIONS: u32 = 250;
 /// Number of groups that commit concurrently.
 const GROUPS: u64 = 8;
 /// Target rate, in committed partition offsets per second.
-const WANTED: f64 = 50_000.0;
+const TARGET_RATE: f64 = 50_000.0;
 /// Duration of each phase of the benchmark.
-const RUN: Duration = Duration::from_secs(8);
+const PHASE_DURATION: Duration = Duration::from_secs(8);
 
-pub(super) fn contest() -> Contest {
+pub(super) fn benchmark() -> Benchmark {
     let rows = vec![
-        Row::new("commits", "/s", "partition offsets committed per second, no other load").at_least(WANTED),
-        Row::new(
+        MetricRow::new("commits", "/s", "partition offsets committed per second, no other load")
+            .at_least(TARGET_RATE),
+        MetricRow::new(
             "beside",
             "/s",
             "partition offsets committed per second alongside producers, at a target rate of 50,000",
         )
-        .at_least(WANTED * 0.95),
-        Row::new("lost", "%", "producer throughput lost to commits, at 4,000 records/s of 1 KiB")
+        .at_least(TARGET_RATE * 0.95),
+        MetricRow::new("lost", "%", "producer throughput lost to commits, at 4,000 records/s of 1 KiB")
             .at_most(20.0),
-        Row::new("p99_alone", "ms", "… p99 ack latency without commits"),
-        Row::new("p99_beside", "ms", "… p99 ack latency during commits"),
+        MetricRow::new("p99_alone", "ms", "… p99 ack latency without commits"),
+        MetricRow::new("p99_beside", "ms", "… p99 ack latency during commits"),
     ];
-    Contest::alone("commits", "eight groups commit offsets at full speed", (1, measure), rows)
+    Benchmark::altair_only("commits", "eight groups commit offsets at full speed", (1, measure), rows)
 }
 
-async fn measure() -> Result<Figures> {
+async fn measure() -> Result<Measurements> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
     // The topic that offsets are committed for needs no replication. The topic that is produced to has three
     // replicas.
-    cluster.topic(&client, "wide", PARTITIONS, 1).await?;
-    cluster.topic(&client, "orders", 6, 3).await?;
-    let (most, ()) = commit_during(&cluster, None, async {
-        tokio::time::sleep(RUN).await;
+    cluster.create_topic(&client, "wide", PARTITIONS, 1).await?;
+    cluster.create_topic(&client, "orders", 6, 3).await?;
+    let (max_rate, ()) = commit_during(&cluster, None, async {
+        tokio::time::sleep(PHASE_DURATION).await;
         Ok(())
     })
     .await?;
     // A steady load, far below the capacity of the brokers.
     let args = ["produce", "--topic", "orders", "--rate", "4000"];
     let bootstrap = cluster.brokers.bootstrap();
-    let produce = || bench_at(&bootstrap, &args, Some(RUN.as_secs()));
-    let alone = produce().await?;
-    let (commits, beside) = commit_during(&cluster, Some(WANTED), produce()).await?;
-    let of = |figures: &Figures, name| figures.get(name).copied().context(name);
-    let lost = 1.0 - of(&beside, "records")? / of(&alone, "records")?;
-    Ok(Figures::from([
-        ("commits", most),
+    let produce = || bench_cluster(&bootstrap, &args, Some(PHASE_DURATION.as_secs()));
+    let baseline = produce().await?;
+    let (commits, with_commits) = commit_during(&cluster, Some(TARGET_RATE), produce()).await?;
+    let metric = |measurements: &Measurements, name| measurements.get(name).copied().context(name);
+    let throughput_loss = 1.0 - metric(&with_commits, "records")? / metric(&baseline, "records")?;
+    Ok(Measurements::from([
+        ("commits", max_rate),
         ("beside", commits),
-        ("lost", lost.max(0.0) * 100.0),
-        ("p99_alone", of(&alone, "p99")?),
-        ("p99_beside", of(&beside, "p99")?),
+        ("lost", throughput_loss.max(0.0) * 100.0),
+        ("p99_alone", metric(&baseline, "p99")?),
+        ("p99_beside", metric(&with_commits, "p99")?),
     ]))
 }
 
@@ -73,50 +74,50 @@ async fn measure() -> Result<Figures> {
 async fn commit_during<T>(
     cluster: &TestCluster,
     rate: Option<f64>,
-    other: impl Future<Output = Result<T>>,
+    workload: impl Future<Output = Result<T>>,
 ) -> Result<(f64, T)> {
     let stop = Arc::new(AtomicBool::new(false));
-    let ended = Arc::clone(&stop);
-    let (commits, other) = tokio::join!(commit_until(cluster, rate, stop), async move {
-        let other = other.await;
-        ended.store(true, Ordering::Relaxed);
-        other
+    let stop_flag = Arc::clone(&stop);
+    let (commits, result) = tokio::join!(commit_until(cluster, rate, stop), async move {
+        let result = workload.await;
+        stop_flag.store(true, Ordering::Relaxed);
+        result
     });
-    Ok((commits?, other?))
+    Ok((commits?, result?))
 }
 
 /// Commits offsets for all partitions on behalf of groups without members, until `stop` is set. Returns the
 /// committed partition offsets per second.
 async fn commit_until(cluster: &TestCluster, rate: Option<f64>, stop: Arc<AtomicBool>) -> Result<f64> {
-    let done = Arc::new(AtomicU64::new(0));
+    let committed = Arc::new(AtomicU64::new(0));
     let started = Instant::now();
     let mut tasks = JoinSet::new();
     for group in 0..GROUPS {
-        let (client, stop, done) = (cluster.client().await?, Arc::clone(&stop), Arc::clone(&done));
+        let (client, stop, committed) = (cluster.client().await?, Arc::clone(&stop), Arc::clone(&committed));
         tasks.spawn(async move {
-            let every =
+            let interval =
                 rate.map(|rate| Duration::from_secs_f64(f64::from(PARTITIONS) * GROUPS as f64 / rate));
-            let mut ticks = tokio::time::interval(every.unwrap_or(Duration::from_nanos(1)));
+            let mut ticks = tokio::time::interval(interval.unwrap_or(Duration::from_nanos(1)));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
             let mut offset = 0;
             while !stop.load(Ordering::Relaxed) {
-                if every.is_some() {
+                if interval.is_some() {
                     ticks.tick().await;
                 }
                 offset += 1;
-                client.groups().commit_offsets(commit(group, offset)).await?;
-                done.fetch_add(u64::from(PARTITIONS), Ordering::Relaxed);
+                client.groups().commit_offsets(commit_request(group, offset)).await?;
+                committed.fetch_add(u64::from(PARTITIONS), Ordering::Relaxed);
             }
             anyhow::Ok(())
         });
     }
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
-    Ok(done.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
+    Ok(committed.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
 }
 
-fn commit(group: u64, offset: u64) -> pb::CommitOffsetsRequest {
+fn commit_request(group: u64, offset: u64) -> pb::CommitOffsetsRequest {
     let partitions = (0..PARTITIONS).map(|partition| pb::PartitionCommit {
         topic: "wide".into(),
         partition,

@@ -9,53 +9,53 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use wire::pb;
 
-use crate::altair::processor;
-use crate::contest::{Contest, Figures, Row};
+use crate::altair::measure_cpu_percent;
+use crate::contest::{Benchmark, Measurements, MetricRow};
 
 const GROUPS: usize = 1_000;
 /// Number of simulated client processes. Each has its own connection to every broker.
 const CLIENTS: usize = 50;
-const WATCHED: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(120);
+const MEASURE_DURATION: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) fn contest() -> Contest {
-    let cost = "1,000 idle groups, heartbeats every 3 s: total CPU of all brokers";
+pub(super) fn benchmark() -> Benchmark {
+    let description = "1,000 idle groups, heartbeats every 3 s: total CPU of all brokers";
     let rows = vec![
-        Row::new("with", "% of a core", cost).at_most(10.0),
-        Row::new("without", "% of a core", "… without any group"),
+        MetricRow::new("with", "% of a core", description).at_most(10.0),
+        MetricRow::new("without", "% of a core", "… without any group"),
     ];
-    Contest::alone("idle-groups", "1,000 idle consumer groups", (1, measure), rows)
+    Benchmark::altair_only("idle-groups", "1,000 idle consumer groups", (1, measure), rows)
 }
 
-async fn measure() -> Result<Figures> {
+async fn measure() -> Result<Measurements> {
     let cluster = TestCluster::start(3).await?;
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
-    let first = cluster.client().await?;
-    let without = processor(&cluster, WATCHED).await?;
+    let admin_client = cluster.client().await?;
+    let baseline_cpu = measure_cpu_percent(&cluster, MEASURE_DURATION).await?;
     for number in 0..CLIENTS {
         let client = cluster.client().await?;
         for group in 0..GROUPS / CLIENTS {
-            member(&client, &format!("idle-{number}-{group}"), &stop, &mut tasks)?;
+            spawn_idle_member(&client, &format!("idle-{number}-{group}"), &stop, &mut tasks)?;
         }
     }
-    eventually("all groups to have one member", PATIENCE, || async {
-        let groups = first.groups().list_groups(pb::ListGroupsRequest::default()).await.ok()?.groups;
+    eventually("all groups to have one member", WAIT_TIMEOUT, || async {
+        let groups = admin_client.groups().list_groups(pb::ListGroupsRequest::default()).await.ok()?.groups;
         (groups.iter().filter(|group| group.members == 1).count() == GROUPS).then_some(())
     })
     .await?;
     // Wait for the activity caused by the joins to subside.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let with = processor(&cluster, WATCHED).await?;
+    let cpu_with_groups = measure_cpu_percent(&cluster, MEASURE_DURATION).await?;
     stop.cancel();
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
-    Ok(Figures::from([("with", with), ("without", without)]))
+    Ok(Measurements::from([("with", cpu_with_groups), ("without", baseline_cpu)]))
 }
 
 /// Spawns a group member that subscribes to a pattern that no topic ever matches.
-fn member(
+fn spawn_idle_member(
     client: &Client,
     group: &str,
     stop: &CancellationToken,

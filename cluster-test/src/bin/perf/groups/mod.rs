@@ -6,8 +6,8 @@ mod idle;
 mod replace;
 mod settle;
 
-use super::contest::Contest;
+use super::contest::Benchmark;
 
-pub(super) fn contests() -> Vec<Contest> {
-    vec![commits::contest(), settle::contest(), idle::contest(), replace::contest()]
+pub(super) fn benchmarks() -> Vec<Benchmark> {
+    vec![commits::benchmark(), settle::benchmark(), idle::benchmark(), replace::benchmark()]
 }

@@ -13,138 +13,151 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-use super::super::{End, LinkState, Links};
+use super::super::{LinkEndpoint, LinkState, LinkStates};
 
 /// Size of the buffer that is reserved for each read.
-const PIECE: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// Maximum number of bytes that one direction buffers while it holds or delays them. This exceeds the append
 /// window of a peer link. At the limit, the proxy stops reading from the sender.
-const KEPT_MAX: usize = 48 << 20;
+const MAX_BUFFERED_BYTES: usize = 48 << 20;
 /// Maximum number of chunks that one direction buffers, which bounds the memory overhead of tiny chunks.
-const PIECES_MAX: usize = 1 << 16;
+const MAX_BUFFERED_CHUNKS: usize = 1 << 16;
 
 /// The link of a connection, and a receiver for the states of all links.
-type Watched = ((End, End), watch::Receiver<Links>);
+type LinkWatch = ((LinkEndpoint, LinkEndpoint), watch::Receiver<LinkStates>);
 
 /// An event that the reading half passes to the writing half: a chunk of data, the end of the stream, or a
 /// read error.
-enum Piece {
-    Bytes { read_at: Instant, bytes: Bytes, _room: OwnedSemaphorePermit },
-    Finished,
-    Broken,
+enum StreamEvent {
+    Bytes { read_at: Instant, bytes: Bytes, _permit: OwnedSemaphorePermit },
+    Eof,
+    ReadError,
 }
 
 /// Error for a stream from which bytes were dropped. TCP cannot have gaps, so the whole connection must be
 /// reset.
-struct Holed;
+struct StreamGap;
 
 /// Returns the state of a link. Links without an entry are healthy.
-pub(super) fn state(links: &Links, link: (End, End)) -> LinkState {
+pub(super) fn link_state(links: &LinkStates, link: (LinkEndpoint, LinkEndpoint)) -> LinkState {
     links.get(&link).copied().unwrap_or_default()
 }
 
 /// Forwards a connection until both directions have ended or the connection is reset.
-pub(super) async fn carry(mut dialler: TcpStream, mut target: TcpStream, watched: Watched, chance: u64) {
+pub(super) async fn forward(
+    mut downstream: TcpStream,
+    mut upstream: TcpStream,
+    link_watch: LinkWatch,
+    seed: u64,
+) {
     // Disable Nagle's algorithm, so that the proxy does not delay small frames.
-    let _ = (dialler.set_nodelay(true), target.set_nodelay(true));
+    let _ = (downstream.set_nodelay(true), upstream.set_nodelay(true));
     let must_reset = {
-        let (link, mut links) = watched.clone();
-        let (from_dialler, to_dialler) = dialler.split();
-        let (from_target, to_target) = target.split();
+        let (link, mut links) = link_watch.clone();
+        let (downstream_reader, downstream_writer) = downstream.split();
+        let (upstream_reader, upstream_writer) = upstream.split();
         // If one direction fails, the other continues, and delivers its buffered data later.
-        let pumps = async {
+        let both_directions = async {
             tokio::try_join!(
-                pump(from_dialler, to_target, watched.clone(), chance),
-                pump(from_target, to_dialler, watched.clone(), !chance)
+                forward_direction(downstream_reader, upstream_writer, link_watch.clone(), seed),
+                forward_direction(upstream_reader, downstream_writer, link_watch.clone(), !seed)
             )
         };
         tokio::select! {
-            ended = pumps => ended.is_err(),
+            result = both_directions => result.is_err(),
             // An error means that the proxy was shut down, which closes all connections.
-            _ = links.wait_for(|links| state(links, link) == LinkState::Reset) => true,
+            _ = links.wait_for(|links| link_state(links, link) == LinkState::Reset) => true,
         }
     };
     if must_reset {
         // This fails harmlessly if a socket is already closed.
-        let _ = (dialler.set_zero_linger(), target.set_zero_linger());
+        let _ = (downstream.set_zero_linger(), upstream.set_zero_linger());
     }
 }
 
 /// Forwards one direction of a connection until it ends.
-async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, watched: Watched, chance: u64) -> Result<(), Holed> {
-    let (pieces, kept) = mpsc::channel(PIECES_MAX);
+async fn forward_direction(
+    from: ReadHalf<'_>,
+    to: WriteHalf<'_>,
+    link_watch: LinkWatch,
+    seed: u64,
+) -> Result<(), StreamGap> {
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::select! {
-        ended = write(kept, to, watched, chance) => ended,
+        result = write_loop(receiver, to, link_watch, seed) => result,
         // When the reader finishes, the writer must still deliver the buffered data.
-        () = async { read(from, pieces).await; std::future::pending().await } => Ok(()),
+        () = async { read_loop(from, sender).await; std::future::pending().await } => Ok(()),
     }
 }
 
-async fn write(
-    mut kept: mpsc::Receiver<Piece>,
+async fn write_loop(
+    mut receiver: mpsc::Receiver<StreamEvent>,
     mut to: WriteHalf<'_>,
-    (link, mut links): Watched,
-    chance: u64,
-) -> Result<(), Holed> {
-    let mut chance = StdRng::seed_from_u64(chance);
+    (link, mut links): LinkWatch,
+    seed: u64,
+) -> Result<(), StreamGap> {
+    let mut rng = StdRng::seed_from_u64(seed);
     // Chunks must stay in order regardless of jitter.
-    let (mut is_holed, mut not_before) = (false, Instant::now());
+    let (mut has_gap, mut not_before) = (false, Instant::now());
     loop {
-        let piece = kept.recv().await;
-        let is_end = !matches!(piece, Some(Piece::Bytes { .. }));
-        if let Some(Piece::Bytes { read_at, .. }) = &piece {
-            let delay = delay(state(&links.borrow(), link), &mut chance);
+        let event = receiver.recv().await;
+        let is_end = !matches!(event, Some(StreamEvent::Bytes { .. }));
+        if let Some(StreamEvent::Bytes { read_at, .. }) = &event {
+            let delay = sample_delay(link_state(&links.borrow(), link), &mut rng);
             not_before = not_before.max(*read_at + delay);
             tokio::time::sleep_until(not_before).await;
         }
         // The end of a stream is never dropped: it waits until the link is restored. An error means that the
         // proxy was shut down, which also ends the connection.
-        let waits = |state| state == LinkState::Held || is_end && state == LinkState::BlackHole;
-        let now = links.wait_for(|links| !waits(state(links, link))).await.map(|links| state(&links, link));
-        if matches!(now, Ok(LinkState::BlackHole)) {
-            is_holed = true;
+        let must_wait = |state| state == LinkState::Held || is_end && state == LinkState::BlackHole;
+        let current_state = links
+            .wait_for(|links| !must_wait(link_state(links, link)))
+            .await
+            .map(|links| link_state(&links, link));
+        if matches!(current_state, Ok(LinkState::BlackHole)) {
+            has_gap = true;
             continue;
         }
-        if is_holed {
-            return Err(Holed);
+        if has_gap {
+            return Err(StreamGap);
         }
-        match piece {
-            Some(Piece::Bytes { bytes, .. }) if to.write_all(&bytes).await.is_ok() => continue,
+        match event {
+            Some(StreamEvent::Bytes { bytes, .. }) if to.write_all(&bytes).await.is_ok() => continue,
             // The write failed because the receiver is gone, so there is no need to signal the end of the
             // stream.
-            Some(Piece::Bytes { .. }) => {}
-            Some(Piece::Finished) => _ = to.shutdown().await,
-            Some(Piece::Broken) | None => _ = to.as_ref().set_zero_linger(),
+            Some(StreamEvent::Bytes { .. }) => {}
+            Some(StreamEvent::Eof) => _ = to.shutdown().await,
+            Some(StreamEvent::ReadError) | None => _ = to.as_ref().set_zero_linger(),
         }
         return Ok(());
     }
 }
 
-fn delay(state: LinkState, chance: &mut StdRng) -> Duration {
+fn sample_delay(state: LinkState, rng: &mut StdRng) -> Duration {
     let LinkState::Shaped(shape) = state else { return Duration::ZERO };
-    let least = shape.delay_ms.saturating_sub(shape.jitter_ms);
-    let most = shape.delay_ms.saturating_add(shape.jitter_ms);
-    Duration::from_millis(chance.random_range(least..=most).into())
+    let min_ms = shape.delay_ms.saturating_sub(shape.jitter_ms);
+    let max_ms = shape.delay_ms.saturating_add(shape.jitter_ms);
+    Duration::from_millis(rng.random_range(min_ms..=max_ms).into())
 }
 
 /// Reads from the sender until its stream ends, pausing while the buffer is full.
-async fn read(mut from: ReadHalf<'_>, pieces: mpsc::Sender<Piece>) {
-    let room = Arc::new(Semaphore::new(KEPT_MAX));
+async fn read_loop(mut from: ReadHalf<'_>, sender: mpsc::Sender<StreamEvent>) {
+    let capacity = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
     let mut buffer = BytesMut::new();
     loop {
-        buffer.reserve(PIECE);
-        let piece = match from.read_buf(&mut buffer).await {
-            Ok(0) => Piece::Finished,
-            Err(_) => Piece::Broken,
+        buffer.reserve(CHUNK_BYTES);
+        let event = match from.read_buf(&mut buffer).await {
+            Ok(0) => StreamEvent::Eof,
+            Err(_) => StreamEvent::ReadError,
             Ok(_) => {
                 let bytes = buffer.split().freeze();
                 let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-                let Ok(room) = room.clone().acquire_many_owned(len).await else { return };
-                Piece::Bytes { read_at: Instant::now(), bytes, _room: room }
+                let Ok(permit) = capacity.clone().acquire_many_owned(len).await else { return };
+                StreamEvent::Bytes { read_at: Instant::now(), bytes, _permit: permit }
             }
         };
-        let last = !matches!(piece, Piece::Bytes { .. });
-        if pieces.send(piece).await.is_err() || last {
+        let is_last = !matches!(event, StreamEvent::Bytes { .. });
+        if sender.send(event).await.is_err() || is_last {
             return;
         }
     }

@@ -10,67 +10,67 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 /// Number of partitions that the clients assign among themselves.
-const WORK: u8 = 7;
+const PARTITIONS: u8 = 7;
 const CLIENTS: usize = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Does {
+enum ClientState {
     /// The client is not running.
-    Nothing,
+    Stopped,
     /// The client will send `JoinGroup` next.
-    Joins,
+    Joining,
     /// The client is waiting for the response to this request.
-    Waits(Ticket),
+    Waiting(RequestTicket),
     /// The client will send `SyncGroup` next.
-    Syncs {
-        leads: bool,
+    Syncing {
+        is_leader: bool,
     },
-    Works,
+    Consuming,
 }
 
 struct Client {
     member: Option<MemberId>,
     instance: Option<String>,
     generation: i32,
-    everybody: Vec<MemberId>,
-    does: Does,
-    work: Vec<u8>,
+    all_members: Vec<MemberId>,
+    state: ClientState,
+    partitions: Vec<u8>,
 }
 
-struct Storm {
+struct Simulation {
     random: StdRng,
-    group: LiveGroup,
+    group: ClassicGroupMachine,
     now: Duration,
-    kept: ClassicGroup,
-    orders: VecDeque<Order>,
+    stored: ClassicGroup,
+    pending_writes: VecDeque<ClassicWrite>,
     clients: Vec<Client>,
-    tickets: Ticket,
+    last_ticket: RequestTicket,
     /// Requests that are waiting for a response, each with the index of its client.
-    open: BTreeMap<Ticket, usize>,
+    pending_requests: BTreeMap<RequestTicket, usize>,
     /// The member that each partition was assigned to, by generation and leader.
-    given: BTreeMap<(i32, MemberId), BTreeMap<u8, MemberId>>,
+    owners: BTreeMap<(i32, MemberId), BTreeMap<u8, MemberId>>,
 }
 
-impl Storm {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let client = |n: usize| Client {
             member: None,
             instance: (n < 2).then(|| format!("i{n}")),
             generation: 0,
-            everybody: Vec::new(),
-            does: Does::Joins,
-            work: Vec::new(),
+            all_members: Vec::new(),
+            state: ClientState::Joining,
+            partitions: Vec::new(),
         };
         Self {
             random: StdRng::seed_from_u64(seed),
-            group: LiveGroup::restored(&ClassicGroup::default(), Duration::ZERO),
+            group: ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO),
             now: Duration::ZERO,
-            kept: ClassicGroup::default(),
-            orders: VecDeque::new(),
+            stored: ClassicGroup::default(),
+            pending_writes: VecDeque::new(),
             clients: (0..CLIENTS).map(client).collect(),
-            tickets: 0,
-            open: BTreeMap::new(),
-            given: BTreeMap::new(),
+            last_ticket: 0,
+            pending_requests: BTreeMap::new(),
+            owners: BTreeMap::new(),
         }
     }
 
@@ -78,180 +78,193 @@ impl Storm {
         self.random.random_range(0..100) < percent
     }
 
-    fn step(&mut self, wild: bool) {
+    fn step(&mut self, inject_faults: bool) {
         self.now += Duration::from_millis(self.random.random_range(0..800));
-        self.group.at(self.now).pass();
-        self.collect();
+        self.group.set_time(self.now).tick();
+        self.process_output();
         let n = self.random.random_range(0..CLIENTS);
-        if wild && self.chance(3) {
-            self.disturb(n);
+        if inject_faults && self.chance(3) {
+            self.inject_client_fault(n);
         }
-        if wild && self.chance(1) {
-            self.coordinator_dies();
+        if inject_faults && self.chance(1) {
+            self.crash_coordinator();
         }
         for n in 0..CLIENTS {
-            self.act(n);
-            self.collect();
+            self.step_client(n);
+            self.process_output();
         }
-        while !self.orders.is_empty() && self.chance(70) {
-            self.store();
+        while !self.pending_writes.is_empty() && self.chance(70) {
+            self.apply_next_write();
         }
     }
 
     /// Makes a client crash, leave or restart.
-    fn disturb(&mut self, n: usize) {
-        let was = self.clients[n].does;
-        if let Does::Waits(ticket) = was {
-            self.open.remove(&ticket);
+    fn inject_client_fault(&mut self, n: usize) {
+        let previous_state = self.clients[n].state;
+        if let ClientState::Waiting(ticket) = previous_state {
+            self.pending_requests.remove(&ticket);
             if self.chance(50) {
-                self.group.abandon(ticket);
+                self.group.cancel_request(ticket);
             }
         }
         if self.chance(40)
             && let Some(member) = self.clients[n].member
         {
-            self.tickets += 1;
-            self.group.leave(self.tickets, &[LeaveCall { member: Some(member), instance: None }]);
+            self.last_ticket += 1;
+            self.group
+                .leave(self.last_ticket, &[ClassicLeaveRequest { member: Some(member), instance: None }]);
         }
-        let back = was == Does::Nothing || self.chance(60);
+        let restarts = previous_state == ClientState::Stopped || self.chance(60);
         let client = &mut self.clients[n];
-        (client.member, client.work) = (None, Vec::new());
-        client.does = if back { Does::Joins } else { Does::Nothing };
+        (client.member, client.partitions) = (None, Vec::new());
+        client.state = if restarts { ClientState::Joining } else { ClientState::Stopped };
     }
 
-    fn coordinator_dies(&mut self) {
-        while !self.orders.is_empty() && self.chance(50) {
-            self.store();
+    fn crash_coordinator(&mut self) {
+        while !self.pending_writes.is_empty() && self.chance(50) {
+            self.apply_next_write();
         }
-        self.orders.clear();
-        self.group = LiveGroup::restored(&self.kept, self.now);
-        for (_, n) in std::mem::take(&mut self.open) {
-            self.clients[n].does = Does::Joins;
+        self.pending_writes.clear();
+        self.group = ClassicGroupMachine::from_stored(&self.stored, self.now);
+        for (_, n) in std::mem::take(&mut self.pending_requests) {
+            self.clients[n].state = ClientState::Joining;
         }
     }
 
-    fn store(&mut self) {
-        let Some(order) = self.orders.pop_front() else { return };
-        match order.change {
-            StoredChange::Keep(group) => self.kept = group,
-            StoredChange::Remove(members) => drop(self.kept.remove(&members)),
+    fn apply_next_write(&mut self) {
+        let Some(write) = self.pending_writes.pop_front() else { return };
+        match write.change {
+            StoredChange::Replace(group) => self.stored = group,
+            StoredChange::Remove(members) => drop(self.stored.remove(&members)),
         }
-        self.group.stored(order.number, Ok(()));
-        self.collect();
+        self.group.on_write_complete(write.sequence, Ok(()));
+        self.process_output();
     }
 
-    fn act(&mut self, n: usize) {
+    fn step_client(&mut self, n: usize) {
         let client = &mut self.clients[n];
-        self.tickets += 1;
-        let (ticket, generation) = (self.tickets, client.generation);
-        match client.does {
-            Does::Nothing | Does::Waits(_) => return,
-            Does::Joins => {
+        self.last_ticket += 1;
+        let (ticket, generation) = (self.last_ticket, client.generation);
+        match client.state {
+            ClientState::Stopped | ClientState::Waiting(_) => return,
+            ClientState::Joining => {
                 let details = details("c", client.instance.as_deref(), &[("range", "")]);
-                let call = JoinCall {
+                let request = ClassicJoinRequest {
                     member: client.member,
-                    fresh: id(u128::from(ticket)),
-                    takes_id_first: true,
-                    takes_skip: false,
+                    new_member_id: id(u128::from(ticket)),
+                    requires_known_member_id: true,
+                    supports_skip_assignment: false,
                     protocol_type: "consumer".into(),
                     details,
                 };
-                client.does = Does::Waits(ticket);
-                client.work.clear();
-                self.group.join(ticket, call);
+                client.state = ClientState::Waiting(ticket);
+                client.partitions.clear();
+                self.group.join(ticket, request);
             }
-            Does::Syncs { leads } => {
-                let count = client.everybody.len();
-                let share = |n: usize| (0..WORK).filter(|work| usize::from(*work) % count == n).collect();
+            ClientState::Syncing { is_leader } => {
+                let count = client.all_members.len();
+                let partitions_for = |n: usize| {
+                    (0..PARTITIONS).filter(|partition| usize::from(*partition) % count == n).collect()
+                };
                 let assignments: Vec<_> =
-                    client.everybody.iter().enumerate().map(|(n, id)| (*id, share(n))).collect();
-                let call = SyncCall {
+                    client.all_members.iter().enumerate().map(|(n, id)| (*id, partitions_for(n))).collect();
+                let request = ClassicSyncRequest {
                     member: client.member.unwrap(),
                     instance: client.instance.clone(),
                     generation,
                     protocol_type: None,
                     protocol: None,
-                    assignments: if leads { assignments } else { Vec::new() },
+                    assignments: if is_leader { assignments } else { Vec::new() },
                 };
-                client.does = Does::Waits(ticket);
-                self.group.sync(ticket, call);
+                client.state = ClientState::Waiting(ticket);
+                self.group.sync(ticket, request);
             }
-            Does::Works => {
-                let beat =
+            ClientState::Consuming => {
+                let heartbeat =
                     self.group.heartbeat(client.member.unwrap(), client.instance.as_deref(), generation);
-                if let Err(error) = beat {
-                    client.refused(error.code());
+                if let Err(error) = heartbeat {
+                    client.on_error(error.code());
                 }
                 return;
             }
         }
-        self.open.insert(ticket, n);
+        self.pending_requests.insert(ticket, n);
     }
 
-    fn collect(&mut self) {
-        let step = self.group.take_step();
-        self.orders.extend(step.orders);
-        for (ticket, answer) in step.answers {
-            let Some(n) = self.open.remove(&ticket) else { continue };
+    fn process_output(&mut self) {
+        let output = self.group.take_output();
+        self.pending_writes.extend(output.writes);
+        for (ticket, response) in output.responses {
+            let Some(n) = self.pending_requests.remove(&ticket) else { continue };
             let client = &mut self.clients[n];
-            assert_eq!(client.does, Does::Waits(ticket));
-            match answer {
-                Answer::IdRequired(id) => (client.member, client.does) = (Some(id), Does::Joins),
-                Answer::Joined(joined) => {
+            assert_eq!(client.state, ClientState::Waiting(ticket));
+            match response {
+                ClassicResponse::MemberIdRequired(id) => {
+                    (client.member, client.state) = (Some(id), ClientState::Joining)
+                }
+                ClassicResponse::Joined(joined) => {
                     client.member = Some(joined.member);
                     client.generation = joined.generation;
-                    client.everybody = joined.members.iter().map(|member| member.id).collect();
-                    client.does = Does::Syncs { leads: joined.leader == joined.member };
+                    client.all_members = joined.members.iter().map(|member| member.id).collect();
+                    client.state = ClientState::Syncing { is_leader: joined.leader == joined.member };
                 }
-                Answer::Synced { assignment, .. } => {
+                ClassicResponse::Synced { assignment, .. } => {
                     let (generation, member) = (client.generation, client.member.unwrap());
-                    client.does = Does::Works;
-                    client.work.clone_from(&assignment);
+                    client.state = ClientState::Consuming;
+                    client.partitions.clone_from(&assignment);
                     // A generation that was never stored can be reused by the next coordinator, with a
                     // different leader's assignment.
-                    let leader = self.group.picture().leader.unwrap();
-                    let given = self.given.entry((generation, leader)).or_default();
-                    for work in assignment {
-                        let first = *given.entry(work).or_insert(member);
-                        let holder = self.group.picture().members.contains_key(&first);
+                    let leader = self.group.to_stored().leader.unwrap();
+                    let owners = self.owners.entry((generation, leader)).or_default();
+                    for partition in assignment {
+                        let first_owner = *owners.entry(partition).or_insert(member);
+                        let is_still_member = self.group.to_stored().members.contains_key(&first_owner);
                         assert!(
-                            first == member || !holder,
-                            "partition {work} is assigned twice in generation {generation}"
+                            first_owner == member || !is_still_member,
+                            "partition {partition} is assigned twice in generation {generation}"
                         );
                     }
                 }
-                Answer::Refused(error) => client.refused(error.code),
-                Answer::Left(_) => unreachable!("no client waits for a leave response"),
+                ClassicResponse::Rejected(error) => client.on_error(error.code),
+                ClassicResponse::Left(_) => unreachable!("no client waits for a leave response"),
             }
         }
     }
 }
 
 impl Client {
-    fn refused(&mut self, code: ErrorCode) {
+    fn on_error(&mut self, code: ErrorCode) {
         if code == ErrorCode::UnknownMember || code == ErrorCode::FencedInstanceId {
             self.member = None;
         }
-        self.work.clear();
-        self.does = Does::Joins;
+        self.partitions.clear();
+        self.state = ClientState::Joining;
     }
 }
 
 #[test]
-fn after_any_storm_everybody_has_work_and_nobody_waits() {
+fn group_converges_after_random_faults() {
     for seed in 0..300 {
-        let mut storm = Storm::new(seed);
-        (0..600).for_each(|_| storm.step(true));
-        (0..800).for_each(|_| storm.step(false));
+        let mut simulation = Simulation::new(seed);
+        (0..600).for_each(|_| simulation.step(true));
+        (0..800).for_each(|_| simulation.step(false));
         let alive: Vec<&Client> =
-            storm.clients.iter().filter(|client| client.does != Does::Nothing).collect();
+            simulation.clients.iter().filter(|client| client.state != ClientState::Stopped).collect();
         let generations: BTreeSet<i32> = alive.iter().map(|client| client.generation).collect();
-        let mut work: Vec<u8> = alive.iter().flat_map(|client| client.work.iter().copied()).collect();
-        work.sort_unstable();
-        let all = if alive.is_empty() { Vec::new() } else { (0..WORK).collect() };
-        assert!(alive.iter().all(|client| client.does == Does::Works), "seed {seed}: {:?}", storm.group);
-        assert!(storm.open.is_empty() && generations.len() <= 1, "seed {seed}: {generations:?}");
-        assert_eq!(work, all, "seed {seed}: {:?}", storm.group);
-        assert_eq!(storm.kept.members.len(), alive.len(), "seed {seed}: number of stored members");
+        let mut partitions: Vec<u8> =
+            alive.iter().flat_map(|client| client.partitions.iter().copied()).collect();
+        partitions.sort_unstable();
+        let expected = if alive.is_empty() { Vec::new() } else { (0..PARTITIONS).collect() };
+        assert!(
+            alive.iter().all(|client| client.state == ClientState::Consuming),
+            "seed {seed}: {:?}",
+            simulation.group
+        );
+        assert!(
+            simulation.pending_requests.is_empty() && generations.len() <= 1,
+            "seed {seed}: {generations:?}"
+        );
+        assert_eq!(partitions, expected, "seed {seed}: {:?}", simulation.group);
+        assert_eq!(simulation.stored.members.len(), alive.len(), "seed {seed}: number of stored members");
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, Offset, TopicIdPartition};
 
-use crate::group::{Loss, Losses};
+use crate::group::{PartitionLoss, PartitionLosses};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::level;
 use crate::metadata::state::MetadataState;
@@ -18,7 +18,7 @@ const LOSSES_MAX: usize = 4_096;
 
 impl MetadataImage {
     /// The recorded losses of a group. The call decodes them all.
-    pub fn losses(&self, group: &GroupId) -> Losses {
+    pub fn losses(&self, group: &GroupId) -> PartitionLosses {
         self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES)).unwrap_or_default()
     }
 }
@@ -28,21 +28,27 @@ impl MetadataState {
     pub(super) fn record_loss(
         &mut self,
         id: &GroupId,
-        at: TopicIdPartition,
+        partition: TopicIdPartition,
         log_start: Offset,
         time_ms: i64,
     ) {
-        let committed = self.image.consumer_groups.get(id).and_then(|entry| entry.committed(at));
+        let committed = self.image.consumer_groups.get(id).and_then(|entry| entry.committed(partition));
         let Some(next) = committed.map(|committed| committed.offset) else { return };
         let mut losses = self.current_losses(id);
-        let known = losses.get(&at).copied().unwrap_or_default();
-        let more = known.uncounted(next, log_start);
-        let is_full = losses.len() >= LOSSES_MAX && !losses.contains_key(&at);
-        if more == 0 || is_full || self.image.feature_level < level::GROUP_LOSSES {
+        let previous = losses.get(&partition).copied().unwrap_or_default();
+        let newly_lost = previous.uncounted(next, log_start);
+        let is_full = losses.len() >= LOSSES_MAX && !losses.contains_key(&partition);
+        if newly_lost == 0 || is_full || self.image.feature_level < level::GROUP_LOSSES {
             return;
         }
-        losses
-            .insert(at, Loss { records: known.records.saturating_add(more), counted_to: log_start, time_ms });
+        losses.insert(
+            partition,
+            PartitionLoss {
+                records: previous.records.saturating_add(newly_lost),
+                counted_to: log_start,
+                time_ms,
+            },
+        );
         self.store_losses(id, &losses);
     }
 
@@ -54,14 +60,14 @@ impl MetadataState {
     }
 
     /// The losses of the partitions in which the group still has an offset.
-    fn current_losses(&self, id: &GroupId) -> Losses {
+    fn current_losses(&self, id: &GroupId) -> PartitionLosses {
         let entry = self.image.consumer_groups.get(id);
         let mut losses = self.image.losses(id);
-        losses.retain(|at, _| entry.is_some_and(|entry| entry.committed(*at).is_some()));
+        losses.retain(|partition, _| entry.is_some_and(|entry| entry.committed(*partition).is_some()));
         losses
     }
 
-    fn store_losses(&mut self, id: &GroupId, losses: &Losses) {
+    fn store_losses(&mut self, id: &GroupId, losses: &PartitionLosses) {
         let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id) else { return };
         // `LOSSES_MAX` keeps the value far below the size at which encoding fails.
         if let Ok(changed) = fields.clone().with(GROUP_LOSSES, losses) {
@@ -78,32 +84,37 @@ mod tests {
     use super::*;
     use crate::group::GroupCommand;
     use crate::metadata::command::Command;
-    use crate::metadata::state::testing::{Cluster, create};
-    use crate::metadata::stored::Applied;
+    use crate::metadata::state::testing::{MetadataFixture, new_topic};
+    use crate::metadata::stored::AppliedState;
 
-    const AT: TopicIdPartition =
+    const PARTITION: TopicIdPartition =
         TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(0) };
 
     /// Applies a command and returns the group's total, as read back from a snapshot.
-    fn total_after(cluster: &mut Cluster, command: GroupCommand) -> u64 {
+    fn total_after(cluster: &mut MetadataFixture, command: GroupCommand) -> u64 {
         let id = GroupId("g".into());
-        cluster.fine(Command::Group { id: id.clone(), command });
-        let snapshot =
-            Applied { state: cluster.state.clone(), ..Applied::default() }.encode_snapshot().unwrap();
-        let restored = Applied::decode_snapshot(&snapshot).unwrap();
-        restored.state.image().losses(&id).get(&AT).map_or(0, |loss| loss.records)
+        cluster.apply_ok(Command::Group { id: id.clone(), command });
+        let snapshot = AppliedState { state: cluster.state.clone(), ..AppliedState::default() }
+            .encode_snapshot()
+            .unwrap();
+        let restored = AppliedState::decode_snapshot(&snapshot).unwrap();
+        restored.state.image().losses(&id).get(&PARTITION).map_or(0, |loss| loss.records)
     }
 
     #[test]
     fn each_lost_record_is_counted_once_until_the_offset_is_deleted() {
-        let seek = |offset| GroupCommand::Reset { offsets: vec![(AT, Offset(offset))], time_ms: 1 };
-        let remove = |start| GroupCommand::RecordLoss { at: AT, log_start: Offset(start), time_ms: 2 };
-        let mut cluster = Cluster::of(1);
-        cluster.fine(Command::RaiseLevel { level: level::GROUP_LOSSES - 1 });
-        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
+        let seek = |offset| GroupCommand::Reset { offsets: vec![(PARTITION, Offset(offset))], time_ms: 1 };
+        let remove = |start| GroupCommand::RecordLoss {
+            topic_partition: PARTITION,
+            log_start: Offset(start),
+            time_ms: 2,
+        };
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::RaiseLevel { level: level::GROUP_LOSSES - 1 });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
         total_after(&mut cluster, seek(10));
         assert_eq!(total_after(&mut cluster, remove(30)), 0, "older brokers could not read the total");
-        cluster.fine(Command::RaiseLevel { level: level::GROUP_LOSSES });
+        cluster.apply_ok(Command::RaiseLevel { level: level::GROUP_LOSSES });
         let steps = [
             (remove(10), 0),
             (remove(30), 20),
@@ -113,7 +124,7 @@ mod tests {
             (remove(60), 35),
             (seek(0), 35),
             (remove(61), 36),
-            (GroupCommand::DeleteOffsets { partitions: vec![AT] }, 0),
+            (GroupCommand::DeleteOffsets { partitions: vec![PARTITION] }, 0),
             (remove(70), 0),
         ];
         for (command, total) in steps {
