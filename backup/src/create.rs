@@ -10,16 +10,16 @@ use wire::pb;
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
-use crate::chain;
+use crate::backup_partition::{BackupTarget, backup_partition};
 use crate::cluster::ClusterClients;
-use crate::copy::{BackupTarget, backup_partition};
 use crate::exclusions::ExcludedBatches;
+use crate::incremental;
 use crate::layout;
 use crate::manifest::{
     CompactionState, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFile, RunManifest,
     TopicBackup, is_compacted,
 };
-use crate::partition::PartitionClient;
+use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
 use crate::prune::prune;
 use crate::runs::{self, StoredRun};
@@ -194,7 +194,7 @@ impl TopicCopier<'_> {
             self.snapshot.ends.get(&(topic.name.as_str(), index)).copied().unwrap_or_default();
         let (stable, end) = (stable.max(start), end.max(start));
         let before = if partition.reads_raw_log { Some(partition.state().await?.compaction) } else { None };
-        let chain = chain::trim_to_partition(
+        let chain = incremental::trim_to_partition(
             self.reusable_files(index, before, start),
             &mut partition,
             (start, stable),
@@ -237,13 +237,13 @@ impl TopicCopier<'_> {
             .previous
             .and_then(|previous| previous.partitions.get(usize::try_from(index).ok()?))
             .unwrap_or(&empty);
-        let chain = chain::build_chain(
+        let chain = incremental::build_chain(
             &previous.files,
             self.files.get(&index).map(Vec::as_slice).unwrap_or_default(),
         );
         let was_compacted = self.previous.is_some_and(|previous| is_compacted(&previous.config));
         match compaction {
-            Some(compaction) => chain::truncate_at_compaction(chain, previous, compaction, start),
+            Some(compaction) => incremental::truncate_at_compaction(chain, previous, compaction, start),
             None if was_compacted || is_compacted(&self.topic.config) => Vec::new(),
             None => chain,
         }

@@ -16,36 +16,36 @@
 //!
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
 
-mod chain;
+mod backup_partition;
 mod cluster;
-mod copy;
 mod create;
-mod cut;
 mod exclusions;
 mod groups;
+mod incremental;
 mod layout;
+mod location;
 mod manifest;
-mod partition;
-mod pick;
-mod place;
-mod places;
+mod partition_client;
 mod point_in_time;
 mod progress;
 mod prune;
 mod restore;
+mod restore_offsets;
+mod restore_partition;
+mod restore_point;
 mod runs;
+mod slice;
 mod snapshot;
 mod store;
 mod verify;
-mod write;
 
 pub use cluster::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
+pub use location::BackupLocation;
 pub use manifest::{
     CompactionState, DecidedTransactions, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
     QueueProgressBackup, QueueSettingsBackup, RecordFile, RunManifest, TopicBackup, WebhookBackup,
 };
-pub use place::BackupLocation;
 pub use progress::CopyProgress;
 pub use restore::{RestoreOptions, RestoredTopic, restore};
 pub use runs::{BackupSummary, StoredRun, list_backups, list_runs};

@@ -20,14 +20,14 @@ use crate::cluster::ClusterClients;
 use crate::exclusions::ExcludedBatches;
 use crate::layout;
 use crate::manifest::TopicBackup;
-use crate::partition::PartitionClient;
-use crate::pick::select_topics;
-use crate::places::OffsetRestorer;
+use crate::partition_client::PartitionClient;
 use crate::point_in_time::SelectedTopic;
 use crate::progress::CopyProgress;
+use crate::restore_offsets::OffsetRestorer;
+use crate::restore_partition::{RecordFileReader, restore_partition};
+use crate::restore_point::select_topics;
 use crate::runs;
 use crate::store::BackupStore;
-use crate::write::{RecordFileReader, restore_partition};
 
 /// Number of partitions that are restored concurrently. Limits memory use.
 const MAX_CONCURRENT_PARTITIONS: usize = 4;

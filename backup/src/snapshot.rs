@@ -17,12 +17,12 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::record::{Marker, read_marker, split_batches};
 
+use crate::backup_partition::FETCH_BYTES;
 use crate::cluster::ClusterClients;
-use crate::copy::FETCH_BYTES;
 use crate::exclusions::ExcludedBatches;
 use crate::groups;
 use crate::manifest::{DecidedTransactions, GroupBackup, QueueBackup};
-use crate::partition::PartitionClient;
+use crate::partition_client::PartitionClient;
 
 /// Number of partitions whose offsets are requested concurrently.
 const CONCURRENT_REQUESTS: usize = 32;

@@ -9,9 +9,9 @@ use wire::error_code::ErrorCode;
 use crate::layout;
 use crate::manifest::{PartitionBackup, RecordFile, RunManifest};
 use crate::progress::CopyProgress;
+use crate::restore_partition::RecordFileReader;
 use crate::runs;
 use crate::store::BackupStore;
-use crate::write::RecordFileReader;
 
 /// Number of files that are read concurrently. Limits memory use.
 const MAX_CONCURRENT_READS: usize = 4;

@@ -5,9 +5,9 @@
 
 pub mod certificates;
 pub mod config;
-pub mod doors;
-mod issuer;
+pub mod frontends;
+mod http_client;
+mod jwks_refresh;
 pub mod node;
 pub mod telemetry;
 mod traces;
-mod web;

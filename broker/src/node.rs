@@ -22,10 +22,10 @@ use wire::ids::{BrokerId, ReplicaId};
 
 use crate::certificates;
 use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
-use crate::doors::frontends;
-use crate::{issuer, traces};
+use crate::frontends::frontends;
+use crate::{jwks_refresh, traces};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, Frontend, RunningFrontend};
-use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, level};
+use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
 use engine::partition::{PartitionManager, PartitionManagerArgs};
 use engine::raft::{ClusterTime, LocalIdentity, PeerConfig, RaftGroups, read_last_time};
 use engine::runtime::{
@@ -444,7 +444,7 @@ fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Ta
     let security_tasks = tasks.child("security");
     api.start_security_tasks(&security_tasks);
     if config.security.enabled {
-        issuer::spawn_refresher(&config.oidc, api, &tasks.child("issuer"));
+        jwks_refresh::spawn_refresher(&config.oidc, api, &tasks.child("issuer"));
     }
     security_tasks
 }
@@ -653,7 +653,7 @@ fn local_identity(config: &BrokerConfig, identity: &NodeIdentity, bound: &BoundL
         peer_addr: peer,
         rack: config.node.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: level::supported(),
+        feature_level: feature_level::supported(),
         cluster_name: config.cluster.name.clone(),
         incarnations: identity.starts.clone(),
         low_on_disk: false,

@@ -1,8 +1,8 @@
 //! Exports the broker's spans for traced records to an OpenTelemetry collector, using OTLP over HTTP with
 //! protobuf encoding.
 
-mod names;
 mod otlp;
+mod semantic_conventions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::config::TelemetryConfig;
-use crate::web::{HttpClient, HttpClientError, REQUEST_TIMEOUT, redact};
+use crate::http_client::{HttpClient, HttpClientError, REQUEST_TIMEOUT, redact};
 
 /// Maximum number of spans queued for export. This is about one second of a busy broker's spans, or a few
 /// MiB.
@@ -160,8 +160,10 @@ impl CollectorConfig {
             parse_pairs(&non_empty_var("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default())
                 .map(|(key, value)| (key.to_owned(), String::from_utf8_lossy(&value).into_owned()))
                 .collect();
-        resource
-            .extend(non_empty_var("OTEL_SERVICE_NAME").map(|service| (names::SERVICE.to_owned(), service)));
+        resource.extend(
+            non_empty_var("OTEL_SERVICE_NAME")
+                .map(|service| (semantic_conventions::SERVICE.to_owned(), service)),
+        );
         let ignored = FIXED_OPTIONS.into_iter().filter_map(|(suffix, fixed)| {
             option(suffix).filter(|(_, value)| !value.eq_ignore_ascii_case(fixed)).map(|(name, _)| name)
         });

@@ -3,8 +3,8 @@
 
 #![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
-#[path = "../../cli/src/tests/found.rs"]
-mod found;
+#[path = "../../cli/src/tests/command_scanner.rs"]
+mod command_scanner;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -102,7 +102,7 @@ fn every_suggested_command_parses() {
     let home = tempfile::tempdir().expect("temp dir should be created");
     let run = |args: &[&str]| altair(home.path(), args).output().expect("altair should start");
     let suggested: BTreeSet<Vec<String>> =
-        found::scan_repository("altair").into_iter().map(|(_, words)| words).collect();
+        command_scanner::scan_repository("altair").into_iter().map(|(_, words)| words).collect();
     let mut checked = 0;
     for words in suggested {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();

@@ -9,7 +9,6 @@ use client::{ClientConfig, ConfigProblems};
 use wire::place::{Place, Range};
 use wire::topic_label::Selector;
 
-use crate::candidates;
 use crate::command::acl::args::Acl;
 use crate::command::audit::args::Audit;
 use crate::command::backup::args::Backup;
@@ -29,6 +28,7 @@ use crate::command::token::args::Token;
 use crate::command::transaction::args::Transaction;
 use crate::command::user::args::User;
 use crate::command::verify::args::Verify;
+use crate::completion_candidates;
 use crate::convert;
 use crate::escape;
 use crate::output::OutputFormat;
@@ -321,7 +321,7 @@ pub(crate) enum TopicCommand {
     /// Show topics with their partitions and settings
     Describe {
         /// Topic names
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
         names: Vec<String>,
         #[command(flatten)]
         watch: WatchArgs,
@@ -334,7 +334,7 @@ pub(crate) enum TopicCommand {
     /// Compact topics now, keeping only the latest record for each key
     Compact {
         /// Topic names
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
         names: Vec<String>,
     },
     /// Recover deleted topics with their records and group offsets, if their data has not been purged yet
@@ -345,7 +345,7 @@ pub(crate) enum TopicCommand {
     /// Delete topics with all their records
     Delete {
         /// Topic names
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
         names: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
@@ -391,7 +391,7 @@ pub(crate) struct TopicCreateArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TopicUndeleteArgs {
     /// Topic names
-    #[arg(required = true, add = ArgValueCompleter::new(candidates::deleted_topics))]
+    #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::deleted_topics))]
     pub(crate) names: Vec<String>,
     /// ID of the topic, if several deleted topics had this name [default: the most recently deleted one]
     #[arg(long, value_name = "TOPIC_ID")]
@@ -407,7 +407,7 @@ pub(crate) struct TopicUndeleteArgs {
 #[derive(Debug, Args)]
 pub(crate) struct TopicUpdateArgs {
     /// Name of the topic
-    #[arg(add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) name: String,
     /// New number of partitions; it can only be increased
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -451,7 +451,7 @@ pub(crate) enum PartitionCommand {
     /// List partitions with leader, replicas, offsets and size
     List {
         /// List only the partitions of this topic
-        #[arg(add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
         watch: WatchArgs,
@@ -524,7 +524,7 @@ Examples:\n  \
     apt-cache dumpavail | altair-cli produce packages --delimiter '\\n\\n' --key-field Package --compression zstd")]
 pub(crate) struct ProduceArgs {
     /// Topic to write to
-    #[arg(add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: String,
     /// Value of a single record; if omitted, records are read from --file or standard input
     #[arg(conflicts_with_all = ["file", "delimiter", "key_separator", "key_field", "format"])]
@@ -603,7 +603,7 @@ pub(crate) struct ProduceArgs {
 )]
 pub(crate) struct ConsumeArgs {
     /// Topic to read
-    #[arg(add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: String,
     /// Start position, or a range such as 100..200 [default: earliest; latest with --follow; the committed
     /// offsets with --group]
@@ -633,7 +633,7 @@ pub(crate) struct ConsumeArgs {
     pub(crate) delimiter: std::vec::Vec<u8>,
     /// Read as a member of this consumer group, from its committed offsets; the topic may then be a pattern (orders.*,
     /// orders.>)
-    #[arg(long, short, value_name = "GROUP", conflicts_with_all = ["partition", "to"], add = ArgValueCompleter::new(candidates::groups))]
+    #[arg(long, short, value_name = "GROUP", conflicts_with_all = ["partition", "to"], add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) group: Option<String>,
 }
 

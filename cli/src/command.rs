@@ -21,7 +21,6 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 mod record;
 pub(crate) mod schedule;
-mod shown;
 pub(crate) mod sub;
 pub(crate) mod token;
 mod topic;
@@ -30,11 +29,12 @@ mod upgrade;
 pub(crate) mod user;
 pub(crate) mod verify;
 mod version;
+mod view;
 
-use crate::advice::HintContext;
 use crate::args::{Cli, Command};
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::hints::HintContext;
 
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]

@@ -8,9 +8,9 @@ use client::{Client, ClientConfig, RetryConfig};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::advice::HintContext;
 use crate::args::GlobalArgs;
 use crate::exit::{DENIED, Failure, TIMEOUT, UNAVAILABLE, exit_code};
+use crate::hints::HintContext;
 use crate::interrupt::Interrupts;
 use crate::output::{Output, OutputFormat, OutputSchema, Row, View};
 use crate::terminal;

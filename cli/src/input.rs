@@ -5,9 +5,9 @@
 
 pub(crate) mod columns;
 pub(crate) mod csv;
+pub(crate) mod input_record;
 pub(crate) mod json;
 pub(crate) mod key;
-pub(crate) mod piece;
 pub(crate) mod split;
 pub(crate) mod text;
 
@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use self::piece::{InputError, InputRecord, RecordContent};
+use self::input_record::{InputError, InputRecord, RecordContent};
 use crate::exit::Failure;
 use crate::terminal;
 

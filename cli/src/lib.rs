@@ -5,25 +5,25 @@
 //! Messages for the user go to standard error. Errors have a code, a reason and a hint. The exit code is
 //! meaningful to scripts (see [`exit`](mod@exit)).
 
-mod advice;
 mod args;
-mod brokers_time;
-mod candidates;
+mod cluster_time;
 mod command;
 mod completion;
+mod completion_candidates;
 mod context;
 mod convert;
 pub mod dev_cluster;
 mod escape;
 pub mod exit;
+mod hints;
 mod input;
 mod interrupt;
 mod output;
+pub mod sanitize;
 mod suggestions;
 mod terminal;
 #[cfg(test)]
 mod tests;
-pub mod visible;
 mod watch;
 mod wrong_port;
 mod yaml;
@@ -34,9 +34,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::advice::HintContext;
 use crate::args::Cli;
 use crate::exit::Failure;
+use crate::hints::HintContext;
 
 /// The program name when the CLI runs as a subcommand of the broker binary.
 const SUBCOMMAND_NAME: &str = "altair cli";

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 pub(crate) use self::row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
 use crate::exit::Failure;
+use crate::sanitize;
 use crate::terminal;
-use crate::visible;
 use crate::yaml::to_yaml;
 
 /// Schema version of the `-o json|yaml|ndjson` output. Increment it when a field is removed or changes its
@@ -157,24 +157,24 @@ impl Output {
                     Some(text) => text,
                     None => render(view.schema, &view.rows, self.format == OutputFormat::Wide),
                 };
-                writeln!(out, "{}", sanitize_for_stdout(&text, visible::escape_text))?;
+                writeln!(out, "{}", sanitize_for_stdout(&text, sanitize::escape_text))?;
             }
             OutputFormat::Json => {
                 let document = format!("{:#}", to_document(view.schema, view.rows, view.single));
-                writeln!(out, "{}", sanitize_for_stdout(&document, visible::escape_json))?;
+                writeln!(out, "{}", sanitize_for_stdout(&document, sanitize::escape_json))?;
             }
             OutputFormat::Yaml => {
                 let document = to_yaml(&to_document(view.schema, view.rows, view.single));
-                write!(out, "{}", sanitize_for_stdout(&document, visible::escape_json))?;
+                write!(out, "{}", sanitize_for_stdout(&document, sanitize::escape_json))?;
             }
             OutputFormat::Ndjson => {
                 for row in view.rows {
-                    writeln!(out, "{}", sanitize_for_stdout(&row.json.to_string(), visible::escape_json))?;
+                    writeln!(out, "{}", sanitize_for_stdout(&row.json.to_string(), sanitize::escape_json))?;
                 }
             }
             OutputFormat::Name => {
                 for row in view.rows {
-                    writeln!(out, "{}", sanitize_for_stdout(&row.name, visible::escape_line))?;
+                    writeln!(out, "{}", sanitize_for_stdout(&row.name, sanitize::escape_line))?;
                 }
             }
             OutputFormat::Value | OutputFormat::Help => {
@@ -241,7 +241,7 @@ pub(crate) fn render(schema: &OutputSchema, rows: &[Row], wide: bool) -> String 
     table.set_header(columns.iter().map(|i| schema.columns[*i].title));
     for row in rows {
         let cells = columns.iter().map(|i| row.cells.get(*i).map_or("", String::as_str));
-        table.add_row(cells.map(|cell| sanitize_for_stdout(cell, visible::escape_line)));
+        table.add_row(cells.map(|cell| sanitize_for_stdout(cell, sanitize::escape_line)));
     }
     for (position, i) in columns.iter().enumerate() {
         if schema.columns[*i].is_right_aligned()

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::exit::Failure;
-use crate::visible;
+use crate::sanitize;
 
 /// The prefix of suggested commands: the program name and the user's connection flags.
 static COMMAND_PREFIX: OnceLock<String> = OnceLock::new();
@@ -67,7 +67,7 @@ fn prepare_for_stderr(text: &str) -> String {
 }
 
 fn sanitize(text: String) -> String {
-    if io::stderr().is_terminal() { visible::escape_text(&text).into_owned() } else { text }
+    if io::stderr().is_terminal() { sanitize::escape_text(&text).into_owned() } else { text }
 }
 
 /// Returns true if standard error is a terminal and `NO_COLOR` is not set (<https://no-color.org>).

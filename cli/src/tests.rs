@@ -1,6 +1,6 @@
 //! Checks that every `altair-cli …` command in the source code and the documentation parses.
 
-mod found;
+mod command_scanner;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
@@ -13,7 +13,7 @@ fn every_suggested_command_parses() {
     let is_command = |word: &String| tree.find_subcommand(word).is_some();
     let (mut invalid, mut checked) = (Vec::new(), 0);
     for program in ["altair-cli", "altair cli"] {
-        for (path, words) in found::scan_repository(program) {
+        for (path, words) in command_scanner::scan_repository(program) {
             // Skip prose that only mentions the program.
             if !words.iter().find(|word| !word.starts_with('-')).is_some_and(is_command) {
                 continue;
@@ -50,7 +50,10 @@ fn is_name_only(words: &[String], error_kind: ErrorKind) -> bool {
 #[test]
 fn commands_are_extracted_from_prose_and_code() {
     let extract = |text| {
-        found::scan_text(text, "altair-cli").into_iter().map(|words| words.join(" ")).collect::<Vec<_>>()
+        command_scanner::scan_text(text, "altair-cli")
+            .into_iter()
+            .map(|words| words.join(" "))
+            .collect::<Vec<_>>()
     };
     assert_eq!(
         extract("run `altair-cli topic list`, or altair-cli topic create a --rf 3."),

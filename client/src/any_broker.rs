@@ -11,7 +11,7 @@ use wire::pb;
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::race::{self, HedgeTiming};
+use crate::hedge::{self, HedgeTiming};
 use crate::retry::{RetryPolicy, retry};
 use crate::time::ms;
 
@@ -143,7 +143,7 @@ impl ClientCore {
             addresses.insert(0, coordinator_address.clone());
         }
         let timing = HedgeTiming { hedge_delay: HEDGE_DELAY, attempt_timeout };
-        let result = race::first_response(&self.connections, addresses, timing, call).await;
+        let result = hedge::first_response(&self.connections, addresses, timing, call).await;
         if let Some((id, coordinator_address)) = coordinator {
             let coordinator_responded = match &result {
                 Ok((address, _)) => *address == coordinator_address,

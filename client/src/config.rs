@@ -13,9 +13,9 @@ use futures::future::BoxFuture;
 use wire::limits;
 use wire::record::Compression;
 
+use crate::auth::Login;
 use crate::connect::{ByteStream, Connect, TcpConnect};
 use crate::error::{ConfigProblem, ConfigProblems};
-use crate::login::Login;
 use crate::producer::partitioner::{KeyHashOrSticky, Partitioner};
 use crate::tls::{Tls, TlsConnect};
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::login::Login;
+use crate::auth::Login;
 
 /// A bidirectional byte stream to a broker.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

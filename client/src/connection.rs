@@ -23,9 +23,9 @@ use wire::pb::queues_client::QueuesClient;
 use wire::pb::security_client::SecurityClient;
 use wire::pb::transactions_client::TransactionsClient;
 
+use crate::auth::{AuthInterceptor, Session, SessionCache};
 use crate::config::ClientConfig;
 use crate::error::CallFailure;
-use crate::login::{AuthInterceptor, Session, SessionCache};
 use crate::metrics::{ConnectionMetrics, SharedMetrics};
 use crate::sync::Mutex;
 use crate::time::ms;

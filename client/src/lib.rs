@@ -29,6 +29,7 @@
 
 pub mod admin;
 mod any_broker;
+mod auth;
 mod config;
 mod connect;
 mod connection;
@@ -38,13 +39,12 @@ mod core;
 mod error;
 mod group;
 mod health;
-mod login;
+mod hedge;
 mod metadata;
 mod metrics;
 mod pinned;
 mod producer;
 mod queue;
-mod race;
 mod random;
 mod retry;
 mod settings;
@@ -65,6 +65,7 @@ use crate::time::ms;
 pub use crate::admin::{
     Admin, GroupAdmin, NewQueue, NewTopic, QueueAdmin, SecurityAdmin, TopicChange, TransactionAdmin,
 };
+pub use crate::auth::Login;
 pub use crate::config::{
     Acks, ClientConfig, Clock, ConsumerConfig, OffsetReset, ProducerConfig, RetryConfig,
 };
@@ -75,7 +76,6 @@ pub use crate::group::config::{Assignor, GroupConfig, Guarantee};
 pub use crate::group::handler::{AfterError, HandlerError, Problem};
 pub use crate::group::{Committer, GroupConsumer, OffsetCommit, OwnedPartition, PendingCommit, Rebalance};
 pub use crate::health::{BrokerHealth, Health};
-pub use crate::login::Login;
 pub use crate::metadata::Broker;
 pub use crate::metrics::{ConnectionMetrics, ConsumerMetrics, Latency, ProducerMetrics};
 pub use crate::pinned::PinnedBroker;

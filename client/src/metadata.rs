@@ -27,7 +27,7 @@ use wire::pb;
 use crate::config::ClientConfig;
 use crate::connection::{Connection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
-use crate::race::{self, HedgeTiming};
+use crate::hedge::{self, HedgeTiming};
 use crate::random::Random;
 use crate::sync::Mutex;
 use crate::time::ms;
@@ -388,7 +388,7 @@ impl MetadataCache {
             let request = request.clone();
             async move { require_joined(connection.broker().get_metadata(request).await?) }
         };
-        race::first_response(&self.connections, self.addresses(), timing, call).await
+        hedge::first_response(&self.connections, self.addresses(), timing, call).await
     }
 }
 

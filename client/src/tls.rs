@@ -12,8 +12,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use crate::auth::Login;
 use crate::connect::{ByteStream, Connect};
-use crate::login::Login;
 
 /// TLS configuration: the certificate authorities (CAs) to trust, and an optional client certificate for
 /// mTLS.

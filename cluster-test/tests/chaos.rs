@@ -3,9 +3,9 @@
 
 #[path = "chaos/bad_input.rs"]
 mod bad_input;
-#[path = "chaos/killed.rs"]
-mod killed;
+#[path = "chaos/cleanup.rs"]
+mod cleanup;
 #[path = "chaos/rounds.rs"]
 mod rounds;
-#[path = "chaos/run.rs"]
-mod run;
+#[path = "chaos/runner.rs"]
+mod runner;

@@ -5,8 +5,8 @@
 mod bad_input;
 #[path = "cluster/bench.rs"]
 mod bench;
-#[path = "cluster/bundle.rs"]
-mod bundle;
+#[path = "cluster/debug_bundle.rs"]
+mod debug_bundle;
 #[path = "cluster/disks.rs"]
 mod disks;
 #[path = "cluster/group_commands.rs"]
@@ -19,19 +19,19 @@ mod health;
 mod json_fields;
 #[path = "cluster/lost_disk.rs"]
 mod lost_disk;
-#[path = "cluster/moves.rs"]
-mod moves;
-#[path = "cluster/packages.rs"]
-mod packages;
+#[path = "cluster/package_index.rs"]
+mod package_index;
 #[path = "cluster/python.rs"]
 mod python;
+#[path = "cluster/reassignment.rs"]
+mod reassignment;
 #[path = "cluster/recovery.rs"]
 mod recovery;
-#[path = "cluster/secured.rs"]
-mod secured;
+#[path = "cluster/rollback.rs"]
+mod rollback;
+#[path = "cluster/security.rs"]
+mod security;
+#[path = "cluster/upgrade.rs"]
+mod upgrade;
 #[path = "cluster/verify.rs"]
 mod verify_command;
-#[path = "cluster/versions.rs"]
-mod versions;
-#[path = "cluster/way_back.rs"]
-mod way_back;

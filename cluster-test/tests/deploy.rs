@@ -17,5 +17,5 @@ mod monitoring;
 mod probes;
 #[path = "deploy/prometheus.rs"]
 mod prometheus;
-#[path = "deploy/unit.rs"]
-mod unit;
+#[path = "deploy/systemd.rs"]
+mod systemd;

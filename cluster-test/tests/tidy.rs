@@ -6,8 +6,8 @@
 
 #[path = "tidy/api.rs"]
 mod api;
-#[path = "tidy/circles.rs"]
-mod circles;
+#[path = "tidy/cycles.rs"]
+mod cycles;
 #[path = "tidy/tree.rs"]
 mod tree;
 

@@ -23,12 +23,12 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::{BatchHeader, filler, keys, thinned};
 
+use crate::append_times::AppendTimes;
+use crate::compaction_keys::{KeyCollector, RecordBitmap, SupersededSearch};
 use crate::leader_epochs::LeaderEpochs;
 use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
-use crate::superseded::{KeyCollector, RecordBitmap, SupersededSearch};
-use crate::taken::AppendTimes;
 use crate::{LogError, PartitionLog};
 
 /// Number of log bytes that one step reads.

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use disk::locked;
 
 use crate::LogError;
-use crate::floor::raise_floor;
+use crate::append_times::SegmentTimes;
+use crate::log_start_floor::raise_floor;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::state::RecoveryPoint;
-use crate::taken::SegmentTimes;
 
 /// The work of one flush, created by [`crate::PartitionLog::flush_plan`].
 #[derive(Debug)]

@@ -34,12 +34,12 @@
 //!   and leader epoch. This costs about 0.1 s of CPU time per GiB read. The tail cache holds only batches
 //!   written by this process and is not validated.
 
-mod arrivals;
-mod batches;
+mod append_time_index;
+mod append_times;
 mod compaction;
+mod compaction_keys;
 mod config;
 mod error;
-mod floor;
 mod flush;
 mod footer;
 mod index;
@@ -47,8 +47,10 @@ mod install;
 mod leader_epochs;
 mod log;
 mod log_file;
+mod log_start_floor;
 mod paths;
 mod producer_state;
+mod read_batches;
 mod reader;
 mod recovery;
 mod retention;
@@ -56,15 +58,13 @@ mod scan;
 mod segment;
 mod segment_cache;
 mod shared;
-mod stamped;
+mod stamped_batch;
 mod state;
-mod superseded;
 mod tail_cache;
-mod taken;
 mod wal_usage;
-mod written_back;
+mod writeback_ranges;
 
-pub use batches::ReadBatches;
+pub use append_times::{AppendTimes, SegmentTimes, decode_times, encode_times};
 pub use compaction::{Compaction, CompactionBounds, CompactionStep};
 pub use config::LogConfig;
 pub use error::LogError;
@@ -76,11 +76,11 @@ pub use log_file::{WalBatchLocation, open_segment};
 pub use producer_state::{
     BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState, RecentBatches, SequenceCheck,
 };
+pub use read_batches::ReadBatches;
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
 pub use recovery::OpenReport;
 pub use segment_cache::SegmentCache;
 pub use state::{RecoveryPoint, SegmentInfo, StateDecodeError, StateSnapshot};
 pub use tail_cache::TailCacheBudget;
-pub use taken::{AppendTimes, SegmentTimes, decode_times, encode_times};
 pub use wal_usage::WalUsage;
-pub use written_back::WritebackRange;
+pub use writeback_ranges::WritebackRange;

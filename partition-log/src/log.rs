@@ -10,7 +10,8 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
 
-use crate::arrivals::AppendTimeIndex;
+use crate::append_time_index::AppendTimeIndex;
+use crate::append_times::{self, AppendTimes, SegmentTimes};
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
 use crate::log_file::WalBatchLocation;
@@ -19,10 +20,9 @@ use crate::reader::LogReader;
 use crate::retention;
 use crate::segment::{Segment, SegmentAppend};
 use crate::shared::SharedLog;
-use crate::stamped::StampedBatch;
+use crate::stamped_batch::StampedBatch;
 use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
-use crate::taken::{self, AppendTimes, SegmentTimes};
-use crate::written_back::WritebackRange;
+use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
 
 /// Maximum segment size, because index positions have 32 bits.
@@ -341,7 +341,7 @@ impl PartitionLog {
         self.unsealed.retain(|segment| !segment.is_sealed());
         self.busy = self.unflushed_bytes >= self.config.segment_bytes / BUSY_SEGMENT_DIVISOR;
         self.unflushed_bytes = 0;
-        let times = taken::times_to_persist(
+        let times = append_times::times_to_persist(
             &self.shared.persisted_times(),
             &self.segment_times(),
             self.config.retention_ms,

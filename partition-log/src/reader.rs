@@ -11,14 +11,14 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
 use crate::LogError;
-use crate::batches::ReadBatches;
 use crate::leader_epochs::LeaderEpochs;
+use crate::read_batches::ReadBatches;
 use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment::Segment;
 use crate::shared::{LogView, SharedLog};
-use crate::stamped::concat_batches;
+use crate::stamped_batch::concat_batches;
 use crate::state::{SegmentInfo, StateSnapshot};
-use crate::written_back::WritebackRange;
+use crate::writeback_ranges::WritebackRange;
 
 /// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
 /// write and does not delay the WAL's own writes.

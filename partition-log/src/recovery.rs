@@ -8,16 +8,16 @@ use std::sync::Arc;
 use disk::{Disk, DiskError, DiskFile};
 use wire::ids::Offset;
 
-use crate::arrivals::AppendTimeIndex;
-use crate::floor::read_floor;
+use crate::append_time_index::AppendTimeIndex;
+use crate::append_times;
 use crate::log::PartitionLog;
 use crate::log_file::LogFile;
+use crate::log_start_floor::read_floor;
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDir, Segment, load_index, rebuild_index};
 use crate::shared::{LogView, SharedLog};
 use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
 use crate::tail_cache::TailCache;
-use crate::taken;
 use crate::{LogConfig, LogError, footer};
 
 /// Statistics about the recovery performed when a log was opened.
@@ -73,7 +73,8 @@ pub(crate) fn open(
         return Err(LogError::Unrestorable { segment: recovery_point.segment_base, reason });
     }
     let floor = if fresh { remove_floor(&*disk, dir)? } else { read_floor(&*disk, dir)? };
-    let persisted_times = if fresh { taken::remove(&*disk, dir)? } else { taken::read(&*disk, dir)? };
+    let persisted_times =
+        if fresh { append_times::remove(&*disk, dir)? } else { append_times::read(&*disk, dir)? };
     for segment in &mut state.segments {
         // Append times in the state come from the peer that had the segment first, so they take precedence.
         segment.append_times = segment.append_times.or_else(|| persisted_times.get(&segment.base.0).copied());

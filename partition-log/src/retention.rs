@@ -5,8 +5,8 @@
 use wire::ids::Offset;
 
 use crate::LogConfig;
+use crate::append_times::AppendTimes;
 use crate::state::SegmentInfo;
-use crate::taken::AppendTimes;
 
 /// An append time further than this in the future must have come from a wrong clock. This must exceed the
 /// margin that is added to persisted append times.

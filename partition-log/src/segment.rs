@@ -10,16 +10,16 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
+use crate::append_times::AppendTimes;
 use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
 use crate::log_file::{LogFile, WalBatchLocation};
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
 use crate::scan::{BatchScan, Blocking, ScanResult};
 use crate::segment_cache::{OpenSegment, SegmentCache};
-use crate::stamped::StampedBatch;
+use crate::stamped_batch::StampedBatch;
 use crate::state::SegmentInfo;
-use crate::taken::AppendTimes;
 use crate::wal_usage::{SegmentWalUsage, WalUsage};
-use crate::written_back::WritebackRange;
+use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, footer};
 
 /// A log's directory, together with the disk and shared caches used to access its files.

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use disk::locked;
 
 use crate::LogError;
+use crate::append_times::{self, SegmentTimes};
 use crate::leader_epochs::LeaderEpochs;
 use crate::segment::{LogDir, Segment};
 use crate::tail_cache::TailCache;
-use crate::taken::{self, SegmentTimes};
 
 /// State that the writer shares with its readers.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl SharedLog {
 
     /// Durably stores the append times of the segments.
     pub(crate) fn persist_times(&self, times: &SegmentTimes) -> Result<(), LogError> {
-        taken::write(&*self.log_dir.disk, &self.log_dir.dir, times)?;
+        append_times::write(&*self.log_dir.disk, &self.log_dir.dir, times)?;
         self.persisted_times().clone_from(times);
         Ok(())
     }

@@ -2,9 +2,9 @@
 
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
+use crate::append_times::AppendTimes;
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::producer_state::{BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState};
-use crate::taken::AppendTimes;
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;

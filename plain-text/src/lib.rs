@@ -5,10 +5,10 @@
 //! replaced or skipped.
 
 mod decoder;
-mod place;
+mod position;
 
 pub use decoder::{TextDecodeError, TextDecoder};
-pub use place::TextPosition;
+pub use position::TextPosition;
 
 /// An error from decoding a file, with the position of the invalid input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -41,7 +41,7 @@ use uuid::Uuid;
 
 use crate::entry;
 use crate::layout;
-use crate::observe::{CheckpointedReplica, GroupReplica, WalEvent};
+use crate::observer::{CheckpointedReplica, GroupReplica, WalEvent};
 use crate::types::{LogPosition, Vote};
 
 /// Magic bytes of a checkpoint file.

@@ -18,10 +18,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
 use crate::entry;
-use crate::observe::{GroupReplica, WalEvent};
+use crate::observer::{GroupReplica, WalEvent};
 use crate::types::{DurableToken, Entry, LogId, LogPosition, Payload, StoreConfig, Vote};
-use crate::wal::group::{EntrySlot, WalGroup, encode_body};
-use crate::wal::queue::{Callback, Completion, WalOp, WalRequest};
+use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
+use crate::wal::request_queue::{Callback, Completion, WalOp, WalRequest};
 use crate::wal::{WalError, WalShared};
 
 /// Approximate maximum number of bytes that one read for replication or apply returns.

@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::last_minute::RollingMinute;
+use crate::rolling_window::RollingMinute;
 
 /// A gauge that counts bytes or files.
 type U64Gauge = Gauge<u64, AtomicU64>;

@@ -27,9 +27,9 @@ use std::path::Path;
 use disk::{Disk, DiskError, OpenOptions};
 use uuid::Uuid;
 
-use crate::era::RecoveryEpoch;
 use crate::layout;
-use crate::starts::StartHistory;
+use crate::recovery_epoch::RecoveryEpoch;
+use crate::start_history::StartHistory;
 
 /// The data directory format version that this build writes. From format 2 on, segments may keep batches in
 /// WAL files. An older build would overwrite those files, so it must refuse to open the directory.

@@ -20,13 +20,13 @@
 //! `history/event.rs` and support in `history/parse.rs`. Increment `VERSION` if older code must not ignore
 //! the new event.
 
+mod context;
 mod delays;
-mod evidence;
 mod findings;
-mod frontier;
 mod groups;
 mod loss;
 mod metadata;
+mod monotonic;
 mod offsets;
 mod order;
 mod polls;
@@ -35,7 +35,7 @@ mod realtime;
 mod replicas;
 mod values;
 
-use self::evidence::CheckContext;
+use self::context::CheckContext;
 use crate::history::History;
 
 pub use self::findings::{Anomaly, CheckResult, Finding};

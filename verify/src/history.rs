@@ -42,8 +42,8 @@
 mod event;
 mod files;
 mod group;
-mod line;
 mod merge;
+mod parse;
 mod queue;
 mod recorder;
 

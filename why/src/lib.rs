@@ -6,15 +6,15 @@
 //!
 //! `rules` has one file for each kind of subject, and `diagnosis` ranks their findings.
 
-mod answer;
 mod cause;
+mod diagnosis;
 mod facts;
+pub mod format;
 mod rules;
 mod subject;
-pub mod words;
 
-pub use answer::{Diagnosis, SubjectState, SubjectSummary};
 pub use cause::{Cause, Certainty, Code, Impact};
+pub use diagnosis::{Diagnosis, SubjectState, SubjectSummary};
 pub use facts::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
     KeyShare, MembershipChange, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
@@ -25,7 +25,7 @@ pub use subject::{Subject, SubjectKind};
 /// Diagnoses a subject: what is wrong with it, why, and what to do next.
 #[must_use]
 pub fn explain(facts: &Facts, subject: &Subject) -> Diagnosis {
-    answer::build_diagnosis(facts, subject, rules::evaluate(facts, subject))
+    diagnosis::build_diagnosis(facts, subject, rules::evaluate(facts, subject))
 }
 
 /// Returns the state and top cause of every subject of the given kind.

@@ -39,7 +39,7 @@
 //! | value length, value | varint, bytes | −1 = null |
 //! | header count | varint | then per header: key length, key (UTF-8), value length (−1 = null), value |
 
-mod admit;
+mod admission;
 mod builder;
 mod checksum;
 mod codec;
@@ -47,15 +47,15 @@ mod compression;
 mod decode;
 mod error;
 mod header;
-mod leftovers;
 mod marker;
 mod null;
-mod thin;
+mod retain;
+mod stray_producer_fields;
 mod validate;
 mod varint;
 mod walk;
 
-pub use admit::{admit_batch, admit_batch_within, admit_split};
+pub use admission::{admit_batch, admit_batch_within, admit_split};
 pub use builder::RecordBatchBuilder;
 pub use checksum::append_checksum;
 pub use codec::inflate_limit;
@@ -66,10 +66,10 @@ pub use header::{
     BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
     set_producer, set_transaction, settled, split_batches, stamp,
 };
-pub use leftovers::without_leftovers;
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
-pub use thin::{KeyOf, dense, filler, keys, passed_over, thinned};
+pub use retain::{KeyOf, dense, filler, keys, passed_over, thinned};
+pub use stray_producer_fields::without_leftovers;
 pub use validate::validate_batch;
 
 /// Length in bytes of the batch header, which precedes the records.

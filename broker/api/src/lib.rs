@@ -23,40 +23,34 @@
 //! which its request handlers depend on.
 
 mod access;
-mod classic;
 mod cluster;
-mod doors;
+mod frontend;
 mod groups;
+mod kafka;
 mod metrics;
 mod queues;
 mod records;
-mod routes;
+mod routing;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-pub use access::connection::ConnectionAuth;
-pub use access::connections::{ConnectionLimiter, ConnectionPermit, InFlightLimiter, RequestGuard};
+pub use access::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
+pub use access::authenticate::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
+pub use access::connection_auth::ConnectionAuth;
+pub use access::connection_limits::{ConnectionLimiter, ConnectionPermit, InFlightLimiter, RequestGuard};
 pub use access::context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, Principal, RequestContext, RoutingScope, TraceParent,
 };
-pub use access::keys::{ApiKeyDescription, CreateApiKeyRequest};
-pub use access::login::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
 pub use access::operations::Operation;
+pub use access::quota_usage::ThrottleDelay;
 pub use access::spans::{
     ActiveSpan, Span, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE, header_text,
     trace_from_headers,
 };
 pub use access::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
-pub use access::usage::ThrottleDelay;
 pub use access::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::{Access, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
-pub use classic::{
-    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
-    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
-    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
-    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
-};
 pub use cluster::{
     Api, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
     Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription, JobEstimate, JobState,
@@ -65,7 +59,7 @@ pub use cluster::{
     StartJobRequest, StartedJob, TimeSeries, TimelineEvent, TopicTraffic, Traffic, TrafficSample,
     TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout, replica_to_proto,
 };
-pub use doors::{
+pub use frontend::{
     AcceptedClient, BoundFrontend, ConnectionHandler, Frontend, FrontendError, RunningFrontend, TlsInfo,
 };
 pub use groups::{
@@ -76,6 +70,12 @@ pub use groups::{
     LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionChunk, PartitionCommit, PartitionReset,
     PauseGroupRequest, ReadPartitionRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
     ResetScope, ResetTarget, TransactionDescription, TransactionSnapshot,
+};
+pub use kafka::{
+    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
+    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
+    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
+    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
 };
 pub use metrics::ApiMetrics;
 pub use queues::{
@@ -89,21 +89,21 @@ pub use queues::{
 };
 pub use records::Records;
 pub use records::backup::{RestoreRecordsRequest, SetStartOffsetRequest};
-pub use records::cluster_map::ClusterMetadata;
+pub use records::cluster_metadata::ClusterMetadata;
 pub use records::fetch::{FetchItem, FetchRequest, FetchedItem};
-pub use records::filtered::parse_filter;
-pub use records::history::EpochQuery;
-pub use records::item::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
-pub use records::messages::receipt_to_proto;
-pub use records::offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
+pub use records::fetch_filter::parse_filter;
+pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
+pub use records::log_queries::EpochQuery;
+pub use records::produce_types::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
 pub use records::producer_access::is_producer_denial;
+pub use records::rpc::receipt_to_proto;
 pub use records::topics::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DeletedTopicDescription,
     DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher, UndeleteTopicRequest,
     UpdateTopicRequest,
 };
-pub use routes::Routing;
-pub use routes::brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
+pub use routing::Routing;
+pub use routing::brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, Rebalance};
 pub use engine::metadata::image::BrokerState;

@@ -7,9 +7,9 @@ use wire::ids::{BrokerId, PartitionIndex};
 use wire::pb;
 use wire::pb::admin_server::Admin;
 
-use super::calls::calls;
 use super::context::request_context;
 use super::convert::{brokers, invalid, jobs, non_empty, partitions, stale_ms, topic_partition, topics};
+use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, RecoverClusterRequest,
     RecoverPartitionRequest, Subject, TransferLeaderRequest, UndeleteTopicRequest, leader_transfer_timeout,

@@ -7,8 +7,8 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
 use wire::pb::backup_server::Backup;
 
-use super::calls::calls;
 use super::convert::{invalid, queues, topic_partition};
+use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, GroupSnapshot, PartitionChunk, PartitionProgress, ReadPartitionRequest,
     RestoreRecordsRequest, SetProgressRequest, SetStartOffsetRequest, TransactionSnapshot,

@@ -15,9 +15,9 @@ use wire::pb;
 use wire::pb::broker_server::Broker;
 use wire::record::{BatchHeader, split_batches};
 
-use super::calls::calls;
 use super::context::{idempotency_key, request_context};
 use super::convert::fetch::ResponseBudget;
+use super::service::calls;
 use super::{convert, produce_stream};
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, FetchItem, FetchRequest, FetchedItem, Isolation, ProduceRequest,

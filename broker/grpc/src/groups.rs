@@ -6,10 +6,10 @@ use tonic::{Request, Response, Status};
 use wire::pb;
 use wire::pb::groups_server::Groups;
 
-use super::calls::calls;
 use super::context::request_context;
 use super::convert::{groups, members, partitions_from_proto, stale_ms};
 use super::limits::ConnectionBusy;
+use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest,
     FetchOffsetsRequest, LeaveGroupRequest, PauseGroupRequest, RequestContext,

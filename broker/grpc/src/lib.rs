@@ -4,19 +4,19 @@
 mod admin;
 mod backup;
 mod broker;
-mod calls;
 mod config;
 mod context;
 mod convert;
 mod deadline;
+mod flow_control;
 mod groups;
 mod limits;
 mod produce_stream;
 mod queues;
 mod security;
 mod server;
+mod service;
 mod transactions;
-mod with_workers;
 
 pub use config::GrpcConfig;
 pub use server::frontend;

@@ -12,11 +12,11 @@ use wire::ids::Offset;
 use wire::pb;
 use wire::pb::queues_server::Queues;
 
-use super::calls::calls;
 use super::context::request_context;
 use super::convert::{queues, topic_partition};
+use super::flow_control::UnsettledDeliveries;
 use super::limits::ConnectionBusy;
-use super::with_workers::UnsettledDeliveries;
+use super::service::calls;
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, PauseQueueRequest, QueuePartition,
     ReceiveRequest, RequestContext, RotateSecretRequest, ScheduledQuery, SettleRequest, Settlement,

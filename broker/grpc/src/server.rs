@@ -25,10 +25,10 @@ use wire::pb::queues_server::QueuesServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
-use super::calls::GrpcService;
 use super::config::GrpcConfig;
+use super::flow_control::DeliveryTracker;
 use super::limits::{Caller, LimitedService};
-use super::with_workers::DeliveryTracker;
+use super::service::GrpcService;
 use api::{AcceptedClient, Api, ConnectionHandler, Frontend, FrontendError};
 use engine::config::LimitsConfig;
 use engine::runtime::{HttpExecutor, Tasks};

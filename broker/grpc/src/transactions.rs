@@ -8,8 +8,8 @@ use api::{
 use wire::pb;
 use wire::pb::transactions_server::Transactions;
 
-use super::calls::calls;
 use super::context::request_context;
+use super::service::calls;
 use super::{convert, produce_stream};
 
 calls! {

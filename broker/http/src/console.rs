@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use super::answer::{HttpResponse, full_response};
 use super::problem::http_error_response;
+use super::response::{HttpResponse, full_response};
 use super::router::Route;
 
 /// Route timeout. The handlers never block.

@@ -10,9 +10,9 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::answer::{HttpResponse, full_response};
 use super::problem::error_response;
 use super::request::HttpRequest;
+use super::response::{HttpResponse, full_response};
 use super::router::Route;
 
 /// Route timeout. The health check accesses the disk, but no handler contacts another broker.

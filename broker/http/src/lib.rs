@@ -5,23 +5,23 @@
 //! [`Route`]s and their handlers, which take an [`HttpRequest`] and return an [`HttpResponse`]. Bodies can be
 //! streamed in both directions, and a handler can upgrade the connection to another protocol.
 
-mod answer;
+mod allowed_hosts;
 mod config;
+mod connection_io;
 mod console;
-mod document;
 mod health;
-mod host;
-mod line;
 mod metrics;
-mod patience;
 mod problem;
 mod request;
+mod response;
+mod response_macro;
 mod rest;
 mod router;
 mod server;
+mod timeouts;
 
-pub use answer::{BodyStreamError, HttpResponse, ResponseBody, full_response, streaming_response};
 pub use config::HttpConfig;
 pub use request::{BodyError, HttpRequest, RequestBody};
+pub use response::{BodyStreamError, HttpResponse, ResponseBody, full_response, streaming_response};
 pub use router::Route;
 pub use server::{HttpServer, frontend};

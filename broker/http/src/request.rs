@@ -23,10 +23,10 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::answer::{HttpResponse, ResponseBody, with_connection_close};
-use super::line::SharedStream;
-use super::patience::ConnectionTimeouts;
+use super::connection_io::SharedStream;
 use super::problem::http_error_response;
+use super::response::{HttpResponse, ResponseBody, with_connection_close};
+use super::timeouts::ConnectionTimeouts;
 
 /// The header in which a proxy reports the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::answer::{HttpResponse, ResponseBody, with_connection_close};
-use super::host::AllowedHosts;
+use super::allowed_hosts::AllowedHosts;
 use super::problem::{Problem, error_response, http_error_response};
 use super::request::{BodyError, HttpConnection, HttpRequest, RequestBody};
+use super::response::{HttpResponse, ResponseBody, with_connection_close};
 
 /// If a route accepts no body, a body up to this size is read and discarded so that the connection stays
 /// usable. It must arrive within `DISCARD_BODY_TIMEOUT`.

@@ -18,13 +18,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::answer::{ResponseBody, with_connection_close};
+use super::allowed_hosts::AllowedHosts;
 use super::config::HttpConfig;
-use super::host::AllowedHosts;
-use super::line::SharedStream;
-use super::patience::{ConnectionTimeouts, TimeoutReason};
+use super::connection_io::SharedStream;
 use super::request::HttpConnection;
+use super::response::{ResponseBody, with_connection_close};
 use super::router::{Route, Router};
+use super::timeouts::{ConnectionTimeouts, TimeoutReason};
 use super::{console, health, problem, rest};
 
 /// Size limit for a request head, and for the response data that is buffered for one client.

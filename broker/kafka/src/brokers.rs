@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::ids::BrokerId;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::epochs;
 
 // Wire representations of a broker endpoint and of a partition's current leader.

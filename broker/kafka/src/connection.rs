@@ -17,8 +17,8 @@ use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::api_call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, ListenerSettings};
 use crate::apis::{self, ResponseAction, ResponseFuture};
-use crate::call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, ListenerSettings};
 use crate::codec::{ChunkedBuf, total_len};
 use crate::frames::{Frame, FrameReader, MIN_REQUEST_BYTES};
 use crate::header::{RequestError, RequestHeader};

@@ -12,26 +12,26 @@
 mod codec;
 
 mod acls;
+mod api_call;
 mod apis;
+mod broker_configs;
 mod brokers;
-mod call;
-mod changes;
-mod complaints;
 mod config;
-mod configs;
+mod config_changes;
 mod connection;
-mod entities;
 mod epochs;
 mod error;
 mod frames;
 mod header;
+mod log_limiter;
 mod messages;
-mod of_brokers;
-mod order;
+mod produce_retry;
+mod quota_entities;
+mod response_order;
 mod server;
 mod session;
+mod topic_configs;
 mod transactional;
-mod writing;
 
 pub use config::KafkaConfig;
 pub use server::frontend;

@@ -8,9 +8,9 @@ use engine::config::LimitsConfig;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::call::ListenerSettings;
-use crate::complaints::LogLimiter;
+use crate::api_call::ListenerSettings;
 use crate::config::KafkaConfig;
+use crate::log_limiter::LogLimiter;
 use crate::{apis, connection};
 
 /// Creates a Kafka frontend from a listener name, a bind address and an advertised address.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use api::{Api, ConnectionAuth, Credentials, Principal, TlsInfo};
 use wire::api_error::ApiError;
 
-use crate::order::RequestOrder;
+use crate::response_order::RequestOrder;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use settings::kind::{Number, TextList};
 use settings::{AllowedRange, section};
 
-use super::allow::AllowEntry;
+use super::allow_list::AllowEntry;
 
 section! {
     /// Webhook delivery to HTTP endpoints.

@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
-use super::endpoint::{CompletedRequest, EndpointTracker};
-use super::gate::Egress;
+use super::destination::Destination;
+use super::egress::Egress;
+use super::endpoint_tracker::{CompletedRequest, EndpointTracker};
 use super::metrics::PushMetrics;
-use super::rate::RateLimiter;
-use super::verdict::DeliveryResult;
-use super::way::Destination;
+use super::rate_limiter::RateLimiter;
+use super::response_policy::DeliveryResult;
 
 /// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;

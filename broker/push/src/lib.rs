@@ -15,31 +15,31 @@
 //! **Invariant:** only the `egress` module opens connections, and only to addresses that passed the allow
 //! list check or to the configured proxy.
 
-mod allow;
-mod circuit;
+mod allow_list;
+mod batch_body;
+mod broker_quota;
+mod cidr;
+mod circuit_breaker;
 mod config;
-mod connections;
+mod congestion_window;
+mod connection_pool;
 mod delivery;
-mod document;
-mod endpoint;
-mod endpoints;
-mod envelope;
+mod destination;
+mod early_response;
+mod egress;
+mod endpoint_tracker;
 mod fault_code;
-mod gate;
-mod hearing;
 mod metrics;
-mod network;
 mod proxy;
-mod rate;
+mod rate_limiter;
+mod registry;
+mod request_builder;
+mod response_policy;
 mod retry_after;
 mod sender;
-mod share;
 mod sign;
 mod tls;
 mod url;
-mod verdict;
-mod way;
-mod window;
 mod worker;
 
 use std::sync::{Arc, Mutex};
@@ -58,11 +58,11 @@ pub use metrics::PushMetrics;
 pub use proxy::{Proxy, percent_decode};
 pub use retry_after::parse_retry_after;
 
-use allow::AllowList;
+use allow_list::AllowList;
 use delivery::{InFlightBytes, PushContext};
-use endpoints::{EndpointRegistry, supervise};
-use gate::Egress;
-use rate::RateLimiter;
+use egress::Egress;
+use rate_limiter::RateLimiter;
+use registry::{EndpointRegistry, supervise};
 use tls::TlsClient;
 
 /// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.

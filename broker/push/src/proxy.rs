@@ -19,7 +19,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::allow::AllowList;
+use super::allow_list::AllowList;
 use super::url::{EndpointUrl, Host};
 
 /// Timeout for connecting to the proxy.

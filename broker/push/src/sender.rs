@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::OwnedRecord;
 
-use super::connections::ConnectionPool;
-use super::envelope::{RequestBuilder, ascii_header_value};
+use super::connection_pool::ConnectionPool;
+use super::egress::Egress;
 use super::fault_code::status_fault_code;
-use super::gate::Egress;
+use super::request_builder::{RequestBuilder, ascii_header_value};
+use super::response_policy::DeliveryResult;
 use super::url::{EndpointUrl, InvalidUrl};
-use super::verdict::DeliveryResult;
 
 /// Sends records of one queue to its endpoint.
 pub(crate) struct WebhookSender {

@@ -24,10 +24,10 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
+use super::broker_quota::BrokerQuota;
 use super::delivery::{Delivery, PushContext, estimated_size};
-use super::endpoint::{EndpointTracker, SendDecision};
-use super::share::BrokerQuota;
-use super::way::Destination;
+use super::destination::Destination;
+use super::endpoint_tracker::{EndpointTracker, SendDecision};
 
 /// Long-poll time of a receive request. An idle worker does nothing but wait for it.
 const RECEIVE_WAIT: Duration = Duration::from_secs(50);

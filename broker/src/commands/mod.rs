@@ -2,9 +2,9 @@
 
 mod certs;
 mod check_config;
-mod coded;
 mod config_args;
 mod doctor;
+mod error_report;
 mod health;
 mod serve;
 
@@ -73,7 +73,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Command::Cli { args } => return cli::run_as_subcommand(health::local_broker_address(), args),
     };
     outcome.unwrap_or_else(|error| {
-        coded::print_error(&error);
+        error_report::print_error(&error);
         if error.is::<ConfigError>() && !is_health { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     })
 }

@@ -19,8 +19,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_sign
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
-use super::coded::print_error;
 use super::config_args::ConfigArgs;
+use super::error_report::print_error;
 
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -83,7 +83,7 @@ pub fn load(args: &LoadArgs) -> Result<LoadedConfig, ConfigError> {
     }
     warnings.extend(validate::warnings(&config));
     let setting = |KeyInfo { path, value, .. }| {
-        let value = if value.contains("://") { crate::web::redact(&value) } else { value };
+        let value = if value.contains("://") { crate::http_client::redact(&value) } else { value };
         Setting { path, value, origin: origin(path) }
     };
     let settings = config.keys().into_iter().map(setting).collect();

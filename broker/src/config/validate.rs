@@ -169,7 +169,7 @@ fn check_strings(config: &BrokerConfig, violations: &mut Violations) {
     violations.add_if(
         !collector.is_empty() && !traces::is_valid_endpoint(collector),
         "telemetry.otlp_endpoint",
-        format!("{:?} is not a valid HTTP or HTTPS URL", crate::web::redact(collector)),
+        format!("{:?} is not a valid HTTP or HTTPS URL", crate::http_client::redact(collector)),
         "telemetry.otlp_endpoint: http://127.0.0.1:4318",
     );
     let directory = config.storage.data_dir.as_os_str().as_encoded_bytes();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use api::{Span, SpanAttributes, SpanOperation};
 use prost::{Enumeration, Message, Oneof};
 
-use super::names;
+use super::semantic_conventions;
 
 /// `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest`
 #[derive(Clone, PartialEq, Message)]
@@ -143,9 +143,9 @@ pub(super) fn build_export_request(
 ) -> ExportRequest {
     let broker = broker.to_string();
     let mut attributes = BTreeMap::from([
-        (names::SERVICE, "altair"),
-        (names::SERVICE_VERSION, VERSION),
-        (names::SERVICE_INSTANCE, broker.as_str()),
+        (semantic_conventions::SERVICE, "altair"),
+        (semantic_conventions::SERVICE_VERSION, VERSION),
+        (semantic_conventions::SERVICE_INSTANCE, broker.as_str()),
     ]);
     attributes.extend(resource.iter().map(|(key, value)| (key.as_str(), value.as_str())));
     let attributes = attributes.into_iter().map(|(key, value)| string_attribute(key, value)).collect();
@@ -167,9 +167,9 @@ fn to_span_message(span: &Span) -> SpanMessage {
     let status =
         (!facts.error_type.is_empty()).then(|| Status { message: facts.error_type.clone(), code: 2 });
     let mut attributes = vec![
-        string_attribute(names::SYSTEM, "altair"),
-        string_attribute(names::OPERATION, operation_name),
-        string_attribute(names::OPERATION_TYPE, operation_type),
+        string_attribute(semantic_conventions::SYSTEM, "altair"),
+        string_attribute(semantic_conventions::OPERATION, operation_name),
+        string_attribute(semantic_conventions::OPERATION_TYPE, operation_type),
     ];
     attributes.extend(span_attributes(facts));
     SpanMessage {
@@ -189,20 +189,24 @@ fn to_span_message(span: &Span) -> SpanMessage {
 fn span_attributes(facts: &SpanAttributes) -> Vec<KeyValue> {
     let SpanAttributes { topic, position: place, records, queue, status, error_type: fault, operation: _ } =
         facts;
-    let mut attributes = vec![int_attribute(names::MESSAGE_COUNT, *records)];
-    for (name, value) in [(names::TOPIC, topic), (names::GROUP, queue), (names::ERROR_TYPE, fault)] {
+    let mut attributes = vec![int_attribute(semantic_conventions::MESSAGE_COUNT, *records)];
+    for (name, value) in [
+        (semantic_conventions::TOPIC, topic),
+        (semantic_conventions::GROUP, queue),
+        (semantic_conventions::ERROR_TYPE, fault),
+    ] {
         if !value.is_empty() {
             attributes.push(string_attribute(name, value));
         }
     }
     if let Some((partition, offset)) = place {
-        attributes.push(string_attribute(names::PARTITION, partition.to_string()));
-        attributes.extend(
-            offset.map(|offset| string_attribute(names::MESSAGE_ID, format!("{topic}/{partition}@{offset}"))),
-        );
+        attributes.push(string_attribute(semantic_conventions::PARTITION, partition.to_string()));
+        attributes.extend(offset.map(|offset| {
+            string_attribute(semantic_conventions::MESSAGE_ID, format!("{topic}/{partition}@{offset}"))
+        }));
     }
     if *status > 0 {
-        attributes.push(int_attribute(names::HTTP_STATUS_CODE, *status));
+        attributes.push(int_attribute(semantic_conventions::HTTP_STATUS_CODE, *status));
     }
     attributes
 }

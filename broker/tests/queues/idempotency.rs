@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::ids::PartitionIndex;
 
-use crate::commands::run_ok;
+use crate::cli::run_ok;
 use crate::rest::compact;
 use crate::support::rest::{call, get, http};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};

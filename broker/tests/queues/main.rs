@@ -12,7 +12,7 @@
 mod support;
 
 mod backups;
-mod commands;
+mod cli;
 mod engine;
 mod grpc;
 mod idempotency;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use super::commands::{run, run_ok};
+use super::cli::{run, run_ok};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
 /// Partition count of both the source and the target topic.

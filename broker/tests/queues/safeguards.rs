@@ -10,7 +10,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::commands::{run, run_ok};
+use super::cli::{run, run_ok};
 use crate::support::kafka::{Client, text};
 use crate::support::rest::{cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};

@@ -14,7 +14,7 @@ use wire::pb::security_client::SecurityClient;
 use wire::record::Compression;
 use wire::scram;
 
-use super::ask::{TOPIC, generous_quota};
+use super::sample_requests::{TOPIC, generous_quota};
 use super::support::kafka::{
     Client, METADATA, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, produce_body, request, text,
 };

@@ -11,17 +11,17 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-mod ask;
-mod doors;
+mod audit_log;
+mod authentication;
 mod groups;
 mod kafka;
-mod matrix;
+mod oidc;
 mod operations;
 mod quotas;
+mod sample_requests;
 mod tls;
-mod tokens;
-mod trail;
 mod transactions;
+mod unauthenticated;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,7 +9,7 @@ use api::{
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 
-use super::ask::{GROUP, TOPIC, call_operation};
+use super::sample_requests::{GROUP, TOPIC, call_operation};
 use super::support::TEST_TIMEOUT;
 use super::support::transaction::open_transaction;
 use super::{allow_acl, broker_context, cert_principal, context_for, start};

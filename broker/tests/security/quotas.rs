@@ -7,7 +7,7 @@ use client::{Acks, Client, ClientConfig, Login, ProducerConfig, ProducerRecord};
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
-use super::ask::generous_quota;
+use super::sample_requests::generous_quota;
 use super::support::rest::{call, http};
 use super::support::{TEST_TIMEOUT, TestBroker};
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use api::Frontend;
 use broker::config::{BrokerConfig, StorageMode};
-use broker::doors::frontends;
+use broker::frontends::frontends;
 use broker::node::{Node, StartError};
 use engine::runtime::{Clock, Env, Fatal, Random, Tasks, TcpNet, disk_io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -5,7 +5,7 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::job;
-use super::shown::{broker_state, format_partitions, partitions_json, warn_if_stale};
+use super::view::{broker_state, format_partitions, partitions_json, warn_if_stale};
 use crate::args::BrokerCommand;
 use crate::context::Context;
 use crate::exit::Failure;

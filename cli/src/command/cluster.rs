@@ -1,6 +1,6 @@
 //! The `cluster` command: status, health, rebalance, upgrade and recover.
 
-mod ask;
+mod fetch_status;
 mod recovery;
 
 use std::fmt::Write;
@@ -13,15 +13,15 @@ use wire::pb::start_job_request::Order;
 
 use super::broker::{BROKERS, row as broker_row};
 use super::job;
-use super::shown::{format_partitions, or_dash, partitions_json, warn_if_stale};
+use super::view::{format_partitions, or_dash, partitions_json, warn_if_stale};
 use crate::args::ClusterCommand;
 use crate::context::Context;
 use crate::convert::pluralize;
 use crate::exit::{Failure, UNHEALTHY};
 use crate::output::{Row, View, kind};
 use crate::terminal;
-use ask::HEALTH_POLL_INTERVAL;
-pub(super) use ask::fetch_cluster_status;
+use fetch_status::HEALTH_POLL_INTERVAL;
+pub(super) use fetch_status::fetch_cluster_status;
 
 kind! {
     pub(super) CLUSTER = "clusters" [cluster_id "CLUSTER"] row(status: &pb::ClusterStatusResponse)

@@ -17,7 +17,7 @@ use wire::place::{Place, Range};
 use self::plan::{OffsetRange, POLL_TIMEOUT, ReadPlan};
 use self::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
-use crate::brokers_time;
+use crate::cluster_time;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::interrupt::Interrupts;
@@ -117,7 +117,7 @@ impl TopicReader<'_> {
             Place::Latest => with_same_position(partitions, Position::Latest),
             Place::Time(ms) => with_same_position(partitions, Position::Timestamp(ms)),
             Place::Ago(ms) => {
-                with_same_position(partitions, Position::Timestamp(brokers_time::ago(client, ms).await?))
+                with_same_position(partitions, Position::Timestamp(cluster_time::ago(client, ms).await?))
             }
             // Only the partition leaders can resolve these positions.
             Place::Offset(_) | Place::Before(_) => self.resolve_start_positions(client).await?,

@@ -18,7 +18,7 @@ use wire::ids::Offset;
 use wire::record::BatchHeader;
 
 use self::segment::{SegmentScanner, segment_base};
-use super::shown;
+use super::view;
 use crate::args::LogCommand;
 use crate::context::Context;
 use crate::convert::time_text;
@@ -196,7 +196,7 @@ impl DirectoryDump<'_> {
             if let Some(sequence) = found {
                 json["sequence"] = json!(sequence);
             }
-            let cell_overrides = [("FROM", shown::or_dash(found)), ("NOTE", note.to_owned())];
+            let cell_overrides = [("FROM", view::or_dash(found)), ("NOTE", note.to_owned())];
             self.push(kind, &dir.join(&entry.name), json, cell_overrides);
         }
         Ok(())

@@ -9,7 +9,7 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::job;
-use super::shown::{check_item_error, format_brokers, or_dash};
+use super::view::{check_item_error, format_brokers, or_dash};
 use crate::args::PartitionCommand;
 use crate::context::Context;
 use crate::convert::{format_duration_ms, parse_partition_name, pluralize};

@@ -3,11 +3,11 @@
 pub(crate) mod args;
 mod atomic;
 mod format;
-mod recipe;
+mod record_template;
 mod report;
 mod size;
+mod stall_notice;
 mod stream;
-mod waits;
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,7 +19,7 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::pb;
 
 use self::args::TimeArgs;
-use self::recipe::{RecordTemplate, key_rule};
+use self::record_template::{RecordTemplate, key_rule};
 use self::report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
 use crate::args::ProduceArgs;
 use crate::context::{Context, millis};
@@ -138,7 +138,8 @@ async fn produce_single(
         let schedule_id = delivery.schedule_id().await.map_err(delivery_failure)?;
         Ok::<_, Failure>((delivery.await.map_err(delivery_failure)?, schedule_id))
     };
-    let (written, schedule_id) = waits::with_stall_notices(producer.clone(), terminal::note, sent).await?;
+    let (written, schedule_id) =
+        stall_notice::with_stall_notices(producer.clone(), terminal::note, sent).await?;
     if let Some(id) = schedule_id {
         let text = format!("topic {topic}\nscheduled for delayed delivery with ID {id}");
         let next =

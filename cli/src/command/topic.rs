@@ -18,12 +18,12 @@ use wire::topic_label::Selector;
 
 use super::job;
 use super::job::args::JobFlags;
-use super::shown::{check_item_error, topic_status, warn_if_stale};
-use crate::advice::shell_quote;
+use super::view::{check_item_error, topic_status, warn_if_stale};
 use crate::args::{TopicCommand, TopicCreateArgs, TopicSettings, TopicUpdateArgs};
 use crate::context::Context;
 use crate::convert;
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View, kind};
 use crate::terminal;
 use row::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};

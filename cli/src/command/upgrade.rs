@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::shown::warn_if_stale;
+use super::view::warn_if_stale;
 use crate::args::UpgradeCommand;
 use crate::context::Context;
 use crate::exit::Failure;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use clap::Args;
 
-use super::piece::RecordFields;
+use super::input_record::RecordFields;
 
 /// Flags that select the CSV columns for the key, value and headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]

@@ -14,7 +14,7 @@ use wire::limits::BATCH_BYTES_MAX;
 
 use super::StopReason;
 use super::columns::{ColumnArgs, ColumnLayout};
-use super::piece::{InputError, RecordContent};
+use super::input_record::{InputError, RecordContent};
 use super::text::TextReader;
 
 /// The separators that are detected automatically.
@@ -249,7 +249,7 @@ mod tests {
     use plain_text::TextDecoder;
     use proptest::prelude::*;
 
-    use super::super::piece::InputRecord;
+    use super::super::input_record::InputRecord;
     use super::super::tests::{into_result, parse_bytes};
     use super::*;
 

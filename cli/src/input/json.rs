@@ -13,7 +13,7 @@ use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
 use super::StopReason;
-use super::piece::{InputError, RecordContent, RecordFields};
+use super::input_record::{InputError, RecordContent, RecordFields};
 use super::text::TextReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
@@ -308,7 +308,7 @@ mod tests {
     use proptest::prelude::*;
     use wire::record::is_null;
 
-    use super::super::piece::InputRecord;
+    use super::super::input_record::InputRecord;
     use super::super::tests::{self, into_result};
     use super::*;
 

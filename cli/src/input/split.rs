@@ -3,7 +3,7 @@
 use bytes::{Buf as _, BytesMut};
 use wire::limits::BATCH_BYTES_MAX;
 
-use super::piece::{InputError, RecordContent};
+use super::input_record::{InputError, RecordContent};
 use super::{InputSource, StopReason};
 use crate::terminal;
 

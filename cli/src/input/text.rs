@@ -4,7 +4,7 @@ use bytes::Bytes;
 use plain_text::{TextDecodeError, TextDecoder, TextPosition};
 use wire::limits::BATCH_BYTES_MAX;
 
-use super::piece::{InputError, RecordContent};
+use super::input_record::{InputError, RecordContent};
 use super::split::DelimiterSplitter;
 use super::{InputSource, StopReason};
 use crate::terminal;
@@ -164,7 +164,7 @@ pub(crate) fn parse_default_format(
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::piece::InputRecord;
+    use super::super::input_record::InputRecord;
     use super::super::tests::{into_result, parse_bytes, raw_bytes};
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use wire::pb;
 
-use super::described::{described, text};
+use super::response_macro::{described, text};
 
 described! {
     /// A description of a broker in the cluster.

@@ -7,8 +7,8 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use super::calls::calls;
-use super::described::{convert_all, described, text};
 use super::request::missing_field_error;
+use super::response_macro::{convert_all, described, text};
 use crate::consumer::{Position, topic_partition};
 use crate::error::ClientError;
 

@@ -27,10 +27,10 @@
 mod broker;
 mod calls;
 mod cluster;
-mod described;
 mod groups;
 mod queues;
 mod request;
+mod response_macro;
 mod security;
 mod topic;
 mod transactions;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wire::pb;
 
-use super::described::{convert_all, described};
+use super::response_macro::{convert_all, described};
 use crate::time::to_ms;
 
 /// A builder for a new topic. See [`Admin::create_topic`](super::Admin::create_topic).

@@ -17,11 +17,11 @@ use wire::ids::{Offset, TopicPartition};
 use wire::pb;
 
 use super::chunk::split_fetched_batches;
-use super::flights::InFlightFetches;
+use super::in_flight::InFlightFetches;
 use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
+use super::partition_state::{InFlightCall, NextAction, PartitionFetchState, ResetCause, TopicMatch};
 use super::record::{Position, topic_partition};
 use super::shared::{Chunk, ConsumerState, SharedConsumerState};
-use super::slot::{InFlightCall, NextAction, PartitionFetchState, ResetCause, TopicMatch};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};

@@ -14,13 +14,13 @@
 
 mod chunk;
 mod fetcher;
-mod flights;
+mod in_flight;
 mod notice;
 mod offsets;
+mod partition_state;
 mod record;
 mod shared;
-mod slot;
-mod topics;
+mod topic_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

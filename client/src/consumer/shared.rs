@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use wire::ids::TopicPartition;
 
 use super::notice::Notice;
+use super::partition_state::{AssignmentSource, NextAction, PartitionFetchState, ResetCause};
 use super::record::{Position, topic_partition};
-use super::slot::{AssignmentSource, NextAction, PartitionFetchState, ResetCause};
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
 use crate::sync::Mutex;

@@ -20,8 +20,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::ledger::{CommitFence, FencedOffsets, OffsetCommit, OffsetTracker, PendingRelease};
 use super::membership::Membership;
+use super::offset_tracker::{CommitFence, FencedOffsets, OffsetCommit, OffsetTracker, PendingRelease};
 use crate::any_broker::{CallTimeouts, PreferredBroker};
 use crate::connection::Connection;
 use crate::consumer::SharedConsumerState;

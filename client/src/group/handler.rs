@@ -6,8 +6,8 @@ use std::time::Duration;
 use wire::ids::TopicPartition;
 
 use super::config::Guarantee;
-use super::ledger::OffsetTracker;
-use super::part::is_from_partition;
+use super::offset_tracker::OffsetTracker;
+use super::owned_partition::is_from_partition;
 use super::{GroupConsumer, POLL_TIMEOUT};
 use crate::consumer::{ConsumedRecord, topic_partition};
 use crate::error::ClientError;

@@ -17,10 +17,10 @@
 mod commits;
 pub(crate) mod config;
 pub(crate) mod handler;
-mod ledger;
 mod membership;
-mod part;
-mod pausing;
+mod offset_tracker;
+mod owned_partition;
+mod pause_seek;
 mod rebalance;
 mod session;
 
@@ -40,9 +40,9 @@ use wire::topic_pattern::TopicPattern;
 
 use self::commits::{CommitTask, partition_commit};
 use self::config::{GroupConfig, Guarantee};
-use self::ledger::{FencedOffsets, OffsetTracker};
 use self::membership::{Membership, Subscription};
-use self::part::{OwnedPartitionState, RebalanceListener, is_from_partition};
+use self::offset_tracker::{FencedOffsets, OffsetTracker};
+use self::owned_partition::{OwnedPartitionState, RebalanceListener, is_from_partition};
 use self::session::GroupSession;
 use crate::consumer::{ConsumedRecord, Consumer, Notice, topic_partition};
 use crate::core::ClientCore;
@@ -52,8 +52,8 @@ use crate::tasks::Tasks;
 use crate::time::{deadline_after, ms, sleep_until};
 
 pub use self::commits::{Committer, PendingCommit};
-pub use self::ledger::OffsetCommit;
-pub use self::part::Rebalance;
+pub use self::offset_tracker::OffsetCommit;
+pub use self::owned_partition::Rebalance;
 
 /// Timeout of each internal poll of a stream or handler loop. It only affects how often an idle consumer
 /// wakes up.

@@ -11,9 +11,9 @@ use wire::pb;
 
 use super::GroupConsumer;
 use super::config::Guarantee;
-use super::ledger::CommitFence;
 use super::membership::MembershipEvent;
-use super::part::{OwnedPartitionState, Rebalance, is_from_partition};
+use super::offset_tracker::CommitFence;
+use super::owned_partition::{OwnedPartitionState, Rebalance, is_from_partition};
 use crate::config::OffsetReset;
 use crate::consumer::{Position, topic_partition};
 use crate::error::ClientError;

@@ -20,7 +20,7 @@ use super::config::GroupConfig;
 use super::membership::{Member, Membership, SessionAction, Subscription, poll_interval_exceeded_error};
 use crate::connection::Connection;
 use crate::core::ClientCore;
-use crate::race::no_address_error;
+use crate::hedge::no_address_error;
 use crate::retry::Backoff;
 use crate::time::{ms, to_ms};
 

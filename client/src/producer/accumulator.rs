@@ -13,12 +13,12 @@ use wire::error_code::ErrorCode;
 use wire::record::{RecordBatchBuilder, RecordError};
 
 use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordLocation};
-use super::losses::FailureTracker;
-use super::queues::{
+use super::failures::FailureTracker;
+use super::flush_tracker::FlushTracker;
+use super::partition_queue::{
     BatchHandle, OpenBatch, PartitionQueue, QueueState, SealedBatch, TopicLimits, TopicQueues,
 };
 use super::record::ProducerRecord;
-use super::tickets::FlushTracker;
 use crate::config::ProducerConfig;
 use crate::error::{DeliveryError, SendError};
 use crate::metadata::TopicView;

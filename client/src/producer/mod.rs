@@ -11,24 +11,24 @@
 //! ```
 
 mod accumulator;
-mod changes;
+mod delayed;
+mod delayed_queue;
 pub(crate) mod delivery;
-mod identity;
-mod lane;
-mod line;
-mod link;
-mod losses;
-mod pace;
+mod failures;
+mod flush_tracker;
+mod partition_queue;
 pub(crate) mod partitioner;
-mod queues;
+mod pipeline;
+mod producer_id;
+mod rate_limiter;
+mod rebatch;
 mod record;
-mod recut;
 mod request;
+mod send_order;
 mod sender;
-mod tickets;
-mod timed;
+mod stream;
+mod topic_changes;
 pub(crate) mod transaction;
-mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,13 +39,13 @@ use wire::error_code::ErrorCode;
 use wire::record::{BATCH_HEADER_LEN, Compression};
 
 use self::accumulator::{Accumulator, AppendError, max_encoded_bytes};
+use self::delayed_queue::DelayedQueue;
 use self::delivery::Delivery;
-use self::lane::PipelineContext;
-use self::line::DelayedQueue;
-use self::pace::RateLimiter;
+use self::pipeline::PipelineContext;
+use self::rate_limiter::RateLimiter;
 use self::record::RecordTiming;
+use self::send_order::SendOrder;
 use self::sender::Sender;
-use self::turns::SendOrder;
 use crate::config::ProducerConfig;
 use crate::core::ClientCore;
 use crate::error::{ClientError, SendError};

@@ -8,8 +8,8 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::delivery::{BatchReceipt, RecordMetadata};
-use super::lane::{OutgoingBatch, PartitionPipeline, PipelineContext};
-use super::link::{ProduceStream, RequestItem};
+use super::pipeline::{OutgoingBatch, PartitionPipeline, PipelineContext};
+use super::stream::{ProduceStream, RequestItem};
 use crate::config::{Acks, ProducerConfig};
 use crate::time::to_ms;
 

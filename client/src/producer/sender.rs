@@ -13,13 +13,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::identity::{ProducerIdentity, init_producer};
-use super::lane::{PartitionPipeline, PipelineContext, SendInfo};
-use super::link::{self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, StreamEvent, StreamEventKind};
+use super::pipeline::{PartitionPipeline, PipelineContext, SendInfo};
+use super::producer_id::{ProducerIdentity, init_producer};
 use super::request::{
     StagedBatch, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
     write_timeout_ms,
 };
+use super::stream::{self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, StreamEvent, StreamEventKind};
 use crate::core::ClientCore;
 use crate::error::CallFailure;
 use crate::metadata::{MetadataChanges, Route};
@@ -321,7 +321,8 @@ impl Sender {
             let stream_id = *next_id;
             *next_id += 1;
             let connections = Arc::clone(&core.connections);
-            let task = link::run(connections, address.clone(), outgoing, events.clone(), (broker, stream_id));
+            let task =
+                stream::run(connections, address.clone(), outgoing, events.clone(), (broker, stream_id));
             ProduceStream::new(stream_id, address, requests, tasks.spawn(task))
         })
     }

@@ -8,22 +8,22 @@
 //!            └── renews leases ─────────────────┘     settlements queued since the last one
 //! ```
 
-mod crew;
 mod lease;
-mod link;
 mod outcome;
 mod record;
+mod rpc;
 mod settler;
+mod worker_pool;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 
-use self::crew::{RecordHandler, WorkerPool};
-use self::link::BATCH_MAX;
 use self::record::receive;
+use self::rpc::BATCH_MAX;
 use self::settler::Settler;
+use self::worker_pool::{RecordHandler, WorkerPool};
 use crate::error::ClientError;
 
 pub use self::outcome::{IntoOutcome, Outcome};

@@ -16,7 +16,7 @@ use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
-use super::link::QueueRpcClient;
+use super::rpc::QueueRpcClient;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::retry::Backoff;

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
 use crate::consume::{consumer, fill, offsets, read};
-use crate::fake::Cluster;
+use crate::fake_cluster::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

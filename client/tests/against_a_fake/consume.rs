@@ -14,7 +14,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::record::RecordBatchBuilder;
 
-use crate::fake::Cluster;
+use crate::fake_cluster::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use wire::pb;
 
-use crate::fake::SharedState;
+use crate::fake_cluster::SharedState;
 
 /// The highest feature level that the fake brokers support.
 const MAX_FEATURE_LEVEL: u32 = 2;

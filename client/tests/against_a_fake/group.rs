@@ -12,7 +12,7 @@ use wire::ids::PartitionIndex;
 use wire::pb;
 
 use crate::consume::fill;
-use crate::fake::Cluster;
+use crate::fake_cluster::Cluster;
 use crate::fake_groups::{GroupCall, GroupState};
 
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,14 +3,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-mod buffer;
-mod calls;
+mod admin_calls;
 mod changing_topics;
 mod consume;
-mod fake;
 mod fake_admin;
+mod fake_cluster;
 mod fake_groups;
 mod group;
 mod produce;
-mod storm;
-mod topics;
+mod producer_buffer;
+mod producer_topics;
+mod random_faults;

@@ -9,7 +9,7 @@ use altair_client::{
 use tokio::time::{Instant, timeout};
 use wire::error_code::ErrorCode;
 
-use crate::fake::{Cluster, Fault};
+use crate::fake_cluster::{Cluster, Fault};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -13,7 +13,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{tool, workdir};
+use super::{system_command, workdir};
 
 /// Environment variable that tells the child process whether it runs in its own namespaces.
 const SANDBOXED_ENV_VAR: &str = "ALTAIR_CHAOS_WALLS";
@@ -34,8 +34,9 @@ const REQUIRED_TOOLS: &[(&str, &str)] = &[
 /// Fails if it does not. The error says what is missing and how to proceed.
 pub fn check_netns_support() -> Result<()> {
     // Some machines allow namespaces but no firewall rules.
-    let probe = || tool::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
-    tool::check_installed(REQUIRED_TOOLS)
+    let probe =
+        || system_command::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
+    system_command::check_installed(REQUIRED_TOOLS)
         .map_err(anyhow::Error::msg)
         .and_then(|()| probe())
         .map(drop)
@@ -48,7 +49,7 @@ pub fn check_netns_support() -> Result<()> {
 /// Returns whether this machine allows namespaces at all, which is sufficient for fabrics that need no
 /// firewall rules.
 pub fn is_supported() -> bool {
-    tool::run("unshare", &[&unshare_args()[..], &["ip", "link"]].concat(), "").is_ok()
+    system_command::run("unshare", &[&unshare_args()[..], &["ip", "link"]].concat(), "").is_ok()
 }
 
 /// Re-executes this binary with `args` and waits for it to exit. If `sandboxed` is set, the child runs in its
@@ -104,8 +105,8 @@ pub fn enter(work_dir: &Path) -> Result<()> {
         .context("failed to start the thread that monitors the parent process")?;
     if is_sandboxed() {
         // `ip netns` and `iptables` also keep their names and locks in this directory.
-        tool::run("mount", &["-t", "tmpfs", "altair-chaos", TMPFS_DIR], "")?;
-        tool::run("ip", &["link", "set", "lo", "up"], "")?;
+        system_command::run("mount", &["-t", "tmpfs", "altair-chaos", TMPFS_DIR], "")?;
+        system_command::run("ip", &["link", "set", "lo", "up"], "")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")
             .context("failed to enable IP forwarding in the namespace")?;
     }

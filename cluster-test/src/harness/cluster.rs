@@ -12,8 +12,8 @@ use local_cluster::supervise::{BrokerSpec, ClusterSpec, LocalCluster, PortChoice
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::pb;
 
-use super::tools::{altair, eventually};
 use super::usage::ResourceUsage;
+use super::util::{altair, eventually};
 
 /// Maximum time for brokers to become ready. It is far longer than they need, so that only a hang exceeds it.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition};
 
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl AppliesOnlyCommitted {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     fn applied(position: (u64, u64)) -> ProbeEvent {

@@ -5,7 +5,7 @@ use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
 use super::ObservedEvent;
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 
 pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
     match observed.event {
@@ -59,7 +59,7 @@ fn check_truncation(logs: &ClusterLogs, replica: GroupReplica, from: u64) -> Res
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, WalEvent};
 
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl Invariant for ElectionSafety {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Scenario, vote};
+    use super::super::scenario::{Scenario, vote};
     use super::*;
 
     #[test]

@@ -4,7 +4,7 @@ use engine::runtime::ProbeEvent;
 use raft_store::{LogPosition, WalEvent};
 
 use super::ObservedEvent;
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 
 pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
     let ProbeEvent::Wal(WalEvent::Vote { owner: replica, vote }) = observed.event else { return Ok(()) };
@@ -31,7 +31,7 @@ pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Scenario, vote};
+    use super::super::scenario::{Scenario, vote};
     use super::*;
 
     fn elected(replica: u64, term: u64) -> ProbeEvent {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use engine::runtime::ProbeEvent;
 use wire::ids::MemberId;
 
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl Invariant for LeasesHonored {
 mod tests {
     use uuid::Uuid;
 
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     #[test]

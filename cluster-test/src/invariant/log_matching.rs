@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::{LogPosition, WalEvent};
 
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Invariant for LogMatching {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     #[test]

@@ -12,28 +12,28 @@
 
 mod applied;
 mod committed;
+mod durability;
 mod election_safety;
-mod identical;
-mod identity;
-mod in_sync;
-mod kept;
+mod isr_lag;
 mod leader_completeness;
 mod leases;
 mod log_matching;
-mod logs;
+mod log_model;
 mod quorum;
+mod replica_identity;
+mod replicas_identical;
 #[cfg(test)]
-#[path = "tests/story.rs"]
-mod story;
-mod wal_cover;
+#[path = "tests/scenario.rs"]
+mod scenario;
+mod wal_retention;
 mod watermark;
 
 use std::time::Duration;
 
 use engine::runtime::ProbeEvent;
 
-pub use in_sync::MAX_REPLICA_LAG;
-use logs::ClusterLogs;
+pub use isr_lag::MAX_REPLICA_LAG;
+use log_model::ClusterLogs;
 
 /// A probe event together with the broker and time at which it occurred.
 #[derive(Debug, Clone, Copy)]
@@ -80,11 +80,11 @@ impl Default for InvariantChecker {
             ("committed-by-quorum", Box::new(quorum::check)),
             ("applied-committed", Box::new(applied::AppliesOnlyCommitted::default())),
             ("watermark-monotonic", Box::new(watermark::WatermarkMonotonic::default())),
-            ("replicas-identical", Box::new(identical::ReplicasIdentical::default())),
-            ("durable-kept", Box::new(kept::Durability::default())),
-            ("wal-covered", Box::new(wal_cover::check)),
-            ("replica-identity", Box::new(identity::check)),
-            ("in-sync-near", Box::new(in_sync::IsrLagBounded::default())),
+            ("replicas-identical", Box::new(replicas_identical::ReplicasIdentical::default())),
+            ("durable-kept", Box::new(durability::Durability::default())),
+            ("wal-covered", Box::new(wal_retention::check)),
+            ("replica-identity", Box::new(replica_identity::check)),
+            ("in-sync-near", Box::new(isr_lag::IsrLagBounded::default())),
             ("leases-kept", Box::new(leases::LeasesHonored::default())),
         ];
         Self { logs: ClusterLogs::default(), invariants }

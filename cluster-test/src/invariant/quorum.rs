@@ -4,7 +4,7 @@ use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
 
 use super::ObservedEvent;
-use super::logs::{ClusterLogs, GroupLog, ReplicaLog, Voters};
+use super::log_model::{ClusterLogs, GroupLog, ReplicaLog, Voters};
 
 pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
     let ProbeEvent::Wal(WalEvent::Committed { owner: replica, upto: up_to }) = observed.event else {
@@ -63,7 +63,7 @@ fn durable_replicas(logs: &ClusterLogs, group: u64, up_to: LogPosition) -> impl 
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use engine::runtime::ProbeEvent;
 use raft_store::GroupReplica;
 
-use super::logs::ClusterLogs;
+use super::log_model::ClusterLogs;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl Invariant for WatermarkMonotonic {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::Scenario;
+    use super::super::scenario::Scenario;
     use super::*;
 
     fn watermark(high_watermark: u64) -> ProbeEvent {

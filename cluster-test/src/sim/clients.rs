@@ -13,17 +13,17 @@ use verify::workload::{
 };
 use wire::pb;
 
-use super::beginning::{InitialState, rotate_leaders, start_mid_batch};
 use super::fault::FaultKind;
+use super::initial_offsets::{InitialState, rotate_leaders, start_mid_batch};
 use super::kafka::KafkaConsumer;
-use super::load::{GROUP, TOPIC};
 use super::machine::{grpc_address, wall_ms};
 use super::net::SimConnector;
 use super::operator::Operator;
-use super::orders::stabilize_cluster;
 use super::plan::SimPlan;
-use super::stage::RunSignals;
+use super::reassignments::stabilize_cluster;
+use super::signals::RunSignals;
 use super::trace::{SimClock, Trace};
+use super::workload::{GROUP, TOPIC};
 
 /// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
 const CREATOR_WORKER: u32 = 0;

@@ -16,8 +16,8 @@ use verify::workload::value_in;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
 
-use super::load::TOPIC;
 use super::machine::broker_host_name;
+use super::workload::TOPIC;
 
 const KAFKA_PORT: u16 = 9092;
 /// API key and version of each request.

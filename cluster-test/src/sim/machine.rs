@@ -11,11 +11,11 @@ use disk::faulty::FaultyDisk;
 use engine::runtime::{Clock, Env, Fatal, Random, Tasks, WalDriver};
 use tokio_util::sync::CancellationToken;
 
-use super::device;
+use super::disk_latency;
+use super::monitor::ClusterMonitor;
 use super::net::SimNet;
 use super::plan::SimPlan;
 use super::trace::{SimClock, Trace};
-use super::watch::ClusterMonitor;
 
 /// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
 /// year after the origin of the leader epochs shown to Kafka clients, because those are distinguished from
@@ -254,7 +254,7 @@ impl Machine {
         let latency = Random::from_seed(seed ^ 0x10);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
-            io: device::create_io(
+            io: disk_latency::create_io(
                 device_tasks,
                 self.disk.clone(),
                 latency,

@@ -25,28 +25,28 @@
 //! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
 //! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
 
-mod beginning;
+mod broker_logs;
 mod clients;
-mod device;
+mod compacted;
+mod disk_latency;
 mod fault;
+mod initial_offsets;
 mod kafka;
-mod keyed;
-mod later;
-mod load;
-mod logs;
+mod late_topics;
+mod log_ends;
 mod machine;
-mod moment;
+mod monitor;
 mod nemesis;
 mod net;
 mod operator;
 mod options;
-mod orders;
 mod plan;
+mod reassignments;
 mod run;
-mod stage;
-mod tails;
+mod signals;
 mod trace;
-mod watch;
+mod trigger;
+mod workload;
 mod world;
 
 pub use fault::FaultKind;

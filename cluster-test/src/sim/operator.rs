@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 use verify::history::{FaultOutcome, Recorder};
 use wire::pb;
 
+use super::compacted::CompactedWorkload;
 use super::fault::FaultKind;
-use super::keyed::CompactedWorkload;
-use super::later::LateTopicsWorkload;
-use super::load::TOPIC;
-use super::orders::AdminAction;
+use super::late_topics::LateTopicsWorkload;
+use super::reassignments::AdminAction;
 use super::trace::Trace;
-use crate::transfers::ExactlyOnceWorkload;
+use super::workload::TOPIC;
+use crate::exactly_once::ExactlyOnceWorkload;
 
 /// Interval at which the operator polls for new tasks, in simulated time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

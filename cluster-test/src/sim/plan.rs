@@ -10,10 +10,10 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
-use super::beginning::InitialState;
 use super::fault::FaultKind;
-use super::load::WorkloadPlan;
+use super::initial_offsets::InitialState;
 use super::options::SimConfig;
+use super::workload::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;
 
 /// All choices derived from one seed.

@@ -10,17 +10,17 @@ use verify::history::{Event, EventKind, History, Recorder};
 use verify::workload::FinalReadSummary;
 use wire::error_code::ErrorCode;
 
-use super::beginning::InitialState;
+use super::broker_logs;
 use super::clients::{ClientContext, REPLICATION_FACTOR};
-use super::load::CLIENT_MACHINES;
-use super::logs;
+use super::initial_offsets::InitialState;
 use super::machine::{BrokerPhase, Machine};
 use super::nemesis::Nemesis;
 use super::operator::Operator;
 use super::options::{SeedReport, SimConfig};
 use super::plan::SimPlan;
-use super::stage::RunSignals;
+use super::signals::RunSignals;
 use super::trace::Trace;
+use super::workload::CLIENT_MACHINES;
 use super::world::World;
 use crate::harness::cpu_seconds;
 
@@ -74,7 +74,7 @@ impl SimRun {
     fn new(seed: u64, config: &SimConfig) -> Result<Self> {
         let mut world = World::new(SimPlan::generate(seed, config), config.keep_trace);
         if let Some(level) = &config.log_filter {
-            logs::install(level, &world.trace)?;
+            broker_logs::install(level, &world.trace)?;
         }
         let clock = world.clock.clone();
         let recorder = Recorder::memory(Arc::new(move || clock.now_ns()));

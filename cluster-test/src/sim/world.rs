@@ -7,9 +7,9 @@ use anyhow::{Result, anyhow};
 use engine::runtime::set_raft_seed;
 
 use super::machine::{BrokerPhase, ClusterRole, Machine, MachineContext};
+use super::monitor::ClusterMonitor;
 use super::plan::SimPlan;
 use super::trace::{SimClock, Trace};
-use super::watch::ClusterMonitor;
 
 /// Latency range of a healthy link, in simulated time. The minimum is one millisecond: machines run
 /// sequentially within a tick, so a lower latency could deliver a packet before it was sent.

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
 
-use super::run::{ChaosRunner, format_output};
+use super::runner::{ChaosRunner, format_output};
 
 fn assert_usage_error(output: &Output, fragments: &[&str]) -> Result<()> {
     let printed = format_output(output);

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::run::{ChaosRunner, format_output, is_fabric_unavailable, json_summary};
+use super::runner::{ChaosRunner, format_output, is_fabric_unavailable, json_summary};
 
 /// Runs one round with a kill, a pause and a network partition, and checks that it passes.
 fn assert_round_passes(fabric: &str) -> Result<()> {

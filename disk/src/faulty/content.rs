@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::seed::SplitMix64;
+use super::rng::SplitMix64;
 
 /// Page size of the simulated page cache, in bytes.
 pub(super) const PAGE_SIZE: usize = 4096;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::content::{FileContent, PAGE_SIZE};
-use super::plan::{OpKind, io_error};
-use super::world::SharedDisk;
+use super::fault_plan::{OpKind, io_error};
+use super::state::SharedDisk;
 use crate::{DIRECT_ALIGN, DiskError, DiskFile, DiskLock, Result, locked};
 
 /// Chunk size for writing zeros, in bytes.

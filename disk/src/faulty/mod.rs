@@ -12,11 +12,11 @@
 //!   process cannot write after its successor has started.
 
 mod content;
+mod fault_plan;
 mod file;
-mod names;
-mod plan;
-mod seed;
-mod world;
+mod namespace;
+mod rng;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -24,12 +24,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use content::PAGE_SIZE;
+pub use fault_plan::{DiskOp, DiskStats, FaultAction, OpKind};
+use fault_plan::{FaultPlan, io_error};
 use file::{FaultyFile, FaultyLock};
-use names::{Namespace, Node, is_root};
-pub use plan::{DiskOp, DiskStats, FaultAction, OpKind};
-use plan::{FaultPlan, io_error};
-use seed::SplitMix64;
-use world::{DiskState, SharedDisk};
+use namespace::{Namespace, Node, is_root};
+use rng::SplitMix64;
+use state::{DiskState, SharedDisk};
 
 use crate::{DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions, Result, locked};
 

@@ -4,7 +4,7 @@ use disk::FreeSpaceReserve;
 
 use super::error::WalError;
 use super::frame;
-use crate::observe::Observer;
+use crate::observer::Observer;
 
 /// Minimum size of a WAL file in bytes. A file must hold at least a few blocks.
 const FILE_BYTES_MIN: u64 = 64 << 10;

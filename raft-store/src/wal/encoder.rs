@@ -8,12 +8,12 @@ use disk::memory_len;
 use disk::mutant::{self, Mutant};
 
 use super::frame::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStart};
-use super::group::WalGroup;
-use super::queue::{WalOp, WalRequest};
+use super::group_state::WalGroup;
+use super::request_queue::{WalOp, WalRequest};
 use super::shared::WalShared;
 use super::write_buffer::{LARGE_BODY_BYTES, WriteBuffer};
 use crate::entry;
-use crate::observe::WalEvent;
+use crate::observer::WalEvent;
 use crate::types::LogPosition;
 
 /// Limits on the group list in a `WriteStart` frame: the maximum number of groups, and the divisor that caps

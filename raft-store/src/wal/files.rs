@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::config::{DirectIoMode, WalConfig};
 use crate::layout;
-use crate::observe::{Observer, WalEvent};
+use crate::observer::{Observer, WalEvent};
 
 /// Number of spare files that are preallocated. Released files are also recycled as spares, up to the
 /// configured pool size. Zeroing the entire pool on the first start would delay it by seconds.

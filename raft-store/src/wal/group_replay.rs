@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use disk::mutant::{self, Mutant};
 
 use super::frame::{FrameHeader, FrameKind};
-use super::group::{EntrySlot, WalGroup, WalGroupState};
+use super::group_state::{EntrySlot, WalGroup, WalGroupState};
 use crate::checkpoint::CheckpointGroup;
 use crate::types::{LogPosition, Vote};
 

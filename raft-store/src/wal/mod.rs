@@ -15,25 +15,25 @@
 //!   observable effect, so it is retried while all other requests wait.
 //! - A file is released only when the older of the two retained checkpoints no longer needs it.
 
-mod active;
+mod active_file;
 mod budget;
 mod config;
-mod drive;
+mod driver;
 mod encoder;
 mod error;
 mod files;
 pub(crate) mod frame;
-mod gather_policy;
-pub(crate) mod group;
+mod group_commit;
 mod group_replay;
-mod kept_checkpoints;
-pub(crate) mod queue;
+pub(crate) mod group_state;
 mod read;
-mod recovered;
 mod recovery;
+mod recovery_result;
 mod release;
 mod relocate;
 mod replay;
+pub(crate) mod request_queue;
+mod retained_checkpoints;
 pub(crate) mod scan;
 mod shared;
 mod write_buffer;
@@ -55,16 +55,16 @@ use crate::types::StoreConfig;
 
 pub use budget::{BudgetPermit, ByteBudget};
 pub use config::{DirectIoMode, WalConfig};
-pub use drive::{WalThread, drive_in_task, drive_in_thread};
+pub use driver::{WalThread, drive_in_task, drive_in_thread};
 pub use error::WalError;
-pub use recovered::{RecoveredGroup, Recovery, RecoveryReport};
+pub use recovery_result::{RecoveredGroup, Recovery, RecoveryReport};
 pub use release::CheckpointReport;
 pub(crate) use shared::WalShared;
 pub use writer::{StepOutcome, WaitMode, WalWriter};
 
 use files::WalFiles;
-use group::{WalGroup, WalGroupState};
-use queue::{RequestQueue, WalOp};
+use group_state::{WalGroup, WalGroupState};
+use request_queue::{RequestQueue, WalOp};
 
 /// Maximum number of groups listed in [`WalPressure`].
 const OLDEST_GROUPS_MAX: usize = 16;

@@ -9,7 +9,7 @@ use disk::memory_len;
 use super::error::WalError;
 use super::files::WalFiles;
 use super::frame::FRAME_HEADER_LEN;
-use super::group::{EntryLookup, EntrySlot, FrameLocation, WalGroup};
+use super::group_state::{EntryLookup, EntrySlot, FrameLocation, WalGroup};
 use super::shared::WalShared;
 use crate::entry;
 use crate::types::{Entry, LogPosition, Payload};

@@ -25,10 +25,10 @@ use super::config::WalConfig;
 use super::error::WalError;
 use super::files::LiveFile;
 use super::frame::{BLOCK_SIZE, FileHeader};
-use super::group::WalGroup;
-use super::kept_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
-use super::recovered::RecoveryReport;
+use super::group_state::WalGroup;
+use super::recovery_result::RecoveryReport;
 use super::replay::WalReplay;
+use super::retained_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
 use super::scan::FileScanner;
 use crate::layout;
 

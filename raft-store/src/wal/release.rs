@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 
 use super::Wal;
 use super::error::WalError;
-use super::kept_checkpoints::RetainedCheckpoints;
-use super::queue::{Completion, WalOp, WalRequest};
+use super::request_queue::{Completion, WalOp, WalRequest};
+use super::retained_checkpoints::RetainedCheckpoints;
 use super::shared::WalShared;
 use crate::checkpoint::{Checkpoint, FlushMark};
 use crate::layout;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::error::WalError;
-use super::group::{self, WalGroup};
-use super::queue::{Completion, WalOp, WalRequest};
+use super::group_state::{self, WalGroup};
+use super::request_queue::{Completion, WalOp, WalRequest};
 use super::shared::WalShared;
 use crate::types::LogPosition;
 
@@ -69,7 +69,7 @@ impl WalShared {
         let mut requests = Vec::new();
         for entry in self.read(group, start, end, u64::MAX).await? {
             let position = LogPosition::from_log_id(&entry.log_id);
-            let (kind, body) = group::encode_body(&entry.payload);
+            let (kind, body) = group_state::encode_body(&entry.payload);
             let state = group.lock();
             let Some(slot) = state.slot(position.index).filter(|slot| slot.term == position.term) else {
                 continue;

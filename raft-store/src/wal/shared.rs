@@ -13,11 +13,11 @@ use super::budget::ByteBudget;
 use super::config::WalConfig;
 use super::error::WalError;
 use super::files::{self, WalFiles};
-use super::group::WalGroup;
-use super::kept_checkpoints::RetainedCheckpoints;
-use super::queue::{Completion, RequestQueue, WalOp, WalRequest};
+use super::group_state::WalGroup;
+use super::request_queue::{Completion, RequestQueue, WalOp, WalRequest};
+use super::retained_checkpoints::RetainedCheckpoints;
 use crate::metrics::WalMetrics;
-use crate::observe::WalEvent;
+use crate::observer::WalEvent;
 
 /// Receives the result of a request once it is durable or has failed.
 pub(super) type CompletionReceiver = oneshot::Receiver<Result<(), WalError>>;

@@ -13,15 +13,15 @@ use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile};
 use tokio::time::Instant;
 
-use super::active::{ActiveFile, start_file};
+use super::active_file::{ActiveFile, start_file};
 use super::config::DirectIoMode;
 use super::encoder::{EncodedEntry, FrameEncoder, PendingWrite};
 use super::error::WalError;
 use super::frame::BLOCK_SIZE;
-use super::gather_policy::GroupCommitPolicy;
-use super::group::FrameLocation;
-use super::queue::{Completion, WaitOutcome, WalOp, WalRequest};
+use super::group_commit::GroupCommitPolicy;
+use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
+use super::request_queue::{Completion, WaitOutcome, WalOp, WalRequest};
 use super::shared::WalShared;
 use crate::checkpoint::{Checkpoint, CheckpointGroup};
 

@@ -1,7 +1,7 @@
 //! Checks that delayed records are delivered to their topic, and not before they are due. The general record
 //! checks already ensure that each appears only once and that rejected ones never appear.
 
-use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{Delay, EventTime, Op, Outcome};
 
@@ -45,7 +45,7 @@ fn check_not_early(
         let first =
             partition.observations.partition_point(|seen| (seen.offset, seen.value) < (offset, *value));
         let seen = partition.observations.iter().skip(first).take_while(|seen| seen.offset == offset);
-        let is_early = |seen: &&super::evidence::Observation| {
+        let is_early = |seen: &&super::context::Observation| {
             seen.value == *value && context.call(seen.call).completed.is_some_and(|at| at.t < due)
         };
         if let Some(early) = { seen }.find(is_early) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, ObservationSource, TopicPartitionRef};
+use super::context::{CheckContext, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
 use crate::history::{Answer, Assign, Commit, EventTime, Op, Outcome, PolledPartition};
 

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::evidence::{
+use super::context::{
     CheckContext, Observation, ObservationSource, PartitionHistory, ReplicaRead, TopicPartitionRef,
     format_value,
 };

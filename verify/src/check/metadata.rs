@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, TopicPartitionRef};
+use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, TopicView};
 

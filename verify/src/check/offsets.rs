@@ -1,6 +1,6 @@
 //! Checks that each offset has only one value and that each value has only one offset.
 
-use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{AckLevel, Answer, Outcome};
 
@@ -59,7 +59,7 @@ fn check_duplicates(
                      {first} ({}) and at offset {second} ({})",
                 format_value(value),
                 send.producer,
-                super::evidence::describe_call(context.history, call),
+                super::context::describe_call(context.history, call),
                 describe_offset(first),
                 describe_offset(second)
             )

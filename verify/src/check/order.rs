@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use super::frontier::{ObservedOffset, OffsetEvent, find_regressions};
+use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
 use crate::history::{Answer, Op, Outcome, Send};
 
 pub(super) fn check(context: &CheckContext<'_>) {

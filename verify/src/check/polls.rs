@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, PolledPartition, SeekTo};
 

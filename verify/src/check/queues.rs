@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
+use super::context::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{
     Answer, DeadLetter, EventTime, Op, OpenQueue, Outcome, ReceiveResponse, Settle, SettleAction,
@@ -215,7 +215,7 @@ impl<'h> QueueHistory<'h> {
                 }
                 let start = if context.expectations.retention { partition.log_start } else { 0 };
                 for group in partition.observations.chunk_by(|a, b| a.offset == b.offset) {
-                    let is_before = |seen: &&super::evidence::Observation| {
+                    let is_before = |seen: &&super::context::Observation| {
                         seen.source != ObservationSource::FinalRead
                             && context.call(seen.call).completed.is_some_and(|at| at.happens_before(invoked))
                     };

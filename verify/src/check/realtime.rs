@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{CheckContext, TopicPartitionRef};
+use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
-use super::frontier::{ObservedOffset, OffsetEvent, find_regressions};
+use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
 use crate::history::{Answer, Call, EventTime, OffsetKind, Op, Outcome};
 
 type OffsetEvents = Vec<(EventTime, OffsetEvent)>;

@@ -1,6 +1,6 @@
 //! Checks that all replicas of a partition are identical and that no log has offset gaps.
 
-use super::evidence::{CheckContext, ReplicaRead, TopicPartitionRef, format_value};
+use super::context::{CheckContext, ReplicaRead, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::FinalRecord;
 

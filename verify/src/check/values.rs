@@ -1,6 +1,6 @@
 //! Checks that every value that was read had been sent, and that its send did not definitely fail.
 
-use super::evidence::{CheckContext, ObservationSource, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{CheckContext, ObservationSource, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::Outcome;
 
@@ -28,7 +28,7 @@ fn check_partition(
             });
             continue;
         };
-        let describe_send = || super::evidence::describe_call(context.history, call);
+        let describe_send = || super::context::describe_call(context.history, call);
         if *send.topic != *partition_id.topic || send.part != partition_id.part {
             context.report(Anomaly::Phantom, &partition_id, || {
                 format!(
@@ -46,7 +46,7 @@ fn check_partition(
                 format!("{}, but {} definitely failed ({error})", describe_read(), describe_send())
             });
         }
-        let too_early = |seen: &&super::evidence::Observation| {
+        let too_early = |seen: &&super::context::Observation| {
             seen.source != ObservationSource::Ack
                 && context.call(seen.call).completed.is_some_and(|at| at.happens_before(call.invoked))
         };

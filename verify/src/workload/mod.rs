@@ -25,16 +25,16 @@
 //! # }
 //! ```
 
-mod bare;
-mod choices;
 mod final_read;
 mod member;
 mod observer;
 mod progress;
-mod queue_end;
+mod queue_lifecycle;
 mod queue_worker;
+mod raw_writer;
 mod reader;
 mod replica;
+mod rng;
 mod spec;
 mod value;
 mod worker;
@@ -45,12 +45,12 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::bare::RawWriter;
-use self::choices::WorkerRng;
 use self::member::GroupMember;
 use self::observer::Observer;
 use self::queue_worker::QueueWorker;
+use self::raw_writer::RawWriter;
 use self::reader::Reader;
+use self::rng::WorkerRng;
 use self::worker::{Worker, WorkloadPartition};
 use self::writer::Writer;
 use crate::history::Recorder;
@@ -58,7 +58,7 @@ use crate::history::Recorder;
 pub use self::final_read::{FinalReadSpec, FinalReadSummary, ReplicaProblem, final_read};
 pub use self::member::{DrainError, drain_group};
 pub use self::progress::{PartitionProgress, Progress, ProgressHandle, WorkerProgress, WorkerRole};
-pub use self::queue_end::{create_queue, drain_queue};
+pub use self::queue_lifecycle::{create_queue, drain_queue};
 pub use self::spec::{
     ClientConfigFactory, GroupDrainSpec, MemberSpec, ObserverSpec, Partitioning, QueueDrainSpec, QueueSpec,
     QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, TopicTarget, WorkloadSpec, WriterSpec,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use client::{ClientConfig, ClientError, TopicPartition};
 
-use super::choices::WorkerRng;
 use super::progress::{ProgressHandle, WorkerProgress};
+use super::rng::WorkerRng;
 use super::spec::TopicTarget;
 use crate::history::{Answer, CallId, Op, Recorder};
 

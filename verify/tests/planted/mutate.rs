@@ -1,17 +1,17 @@
 //! Mutators, each of which injects one anomaly into a valid history to test that the checker detects it.
 
 mod groups;
-mod plant;
 mod queues;
+mod target;
 
 use std::collections::BTreeMap;
 
 use verify::check::Anomaly;
 use verify::history::*;
 
-use self::plant::TopicPartition;
+use self::target::TopicPartition;
 
-pub(super) use self::plant::MutationTarget;
+pub(super) use self::target::MutationTarget;
 
 /// Injects an anomaly into the history. Returns false if the history is not suitable.
 type Mutator = fn(&mut MutationTarget<'_>) -> bool;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::found::RuleFindings;
+use super::findings::RuleFindings;
 use super::{outage, writes};
 use crate::facts::{Broker, BrokerLiveness, Disk, Facts, FsyncStats};
-use crate::words::{
+use crate::format::{
     format_duration_ms, format_size, format_time_of_day, percent, pluralize, shell_quote, time_text as time,
 };
 use crate::{Cause, Certainty, Code, Impact};

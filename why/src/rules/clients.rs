@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::facts::{ClientRejection, Facts};
-use crate::words::{format_time_of_day, pluralize, shell_quote};
+use crate::format::{format_time_of_day, pluralize, shell_quote};
 use crate::{Cause, Code};
 
 /// Minimum number of rejections to report. A single one may be a mistake that has since been fixed.

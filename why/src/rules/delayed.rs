@@ -1,7 +1,7 @@
 //! Delayed records that are overdue because their topic rejects them.
 
 use crate::facts::{Facts, RejectedRecords};
-use crate::words::{pluralize, shell_quote};
+use crate::format::{pluralize, shell_quote};
 use crate::{Cause, Code};
 
 /// Returns the cause for a topic that rejects overdue delayed records, if there are any.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::found::RuleFindings;
+use super::findings::RuleFindings;
 use super::lag::{LagCause, LaggingPartition, last_minute_rate, share_percent};
 use super::{clients, outage, transactions};
 use crate::facts::{ConsumerProgress, Facts, Group, MembershipChange, topic_of};
-use crate::words::{format_count, format_duration_ms, format_rate, pluralize, shell_quote};
+use crate::format::{format_count, format_duration_ms, format_rate, pluralize, shell_quote};
 use crate::{Cause, Certainty, Code, Impact};
 
 /// Only membership changes within this window are considered, in milliseconds.

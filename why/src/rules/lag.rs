@@ -2,7 +2,7 @@
 
 use super::writes::HOT_KEY_PERCENT;
 use crate::facts::{ConsumerProgress, Facts, Partition, Reader};
-use crate::words::{format_count, format_rate, percent};
+use crate::format::{format_count, format_rate, percent};
 use crate::{Certainty, Code};
 
 /// Commits count as stalled if the latest one is older than this, in milliseconds.

@@ -4,7 +4,7 @@
 mod brokers;
 mod clients;
 mod delayed;
-mod found;
+mod findings;
 mod groups;
 mod lag;
 mod outage;
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use crate::facts::{Facts, topic_of};
 use crate::{Cause, Code, Impact, Subject, SubjectKind};
 
-pub(crate) use found::RuleFindings;
+pub(crate) use findings::RuleFindings;
 
 /// When a specific subject is diagnosed, it counts as lagging once its oldest unconsumed record is this old,
 /// in milliseconds.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::found::RuleFindings;
+use super::findings::RuleFindings;
 use crate::facts::{BrokerLiveness, Facts, Partition, ReplicationStatus};
-use crate::words::{brokers_are, format_list, format_time_of_day, pluralize};
+use crate::format::{brokers_are, format_list, format_time_of_day, pluralize};
 use crate::{Cause, Certainty, Code, Impact};
 
 /// Diagnoses an outage across the whole cluster.

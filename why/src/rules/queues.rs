@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::found::RuleFindings;
+use super::findings::RuleFindings;
 use super::{clients, outage, transactions};
 use crate::facts::{Endpoint, Facts, Queue};
-use crate::words::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
+use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
 use crate::{Cause, Certainty, Code, Impact};
 
 /// An endpoint counts as failing once this percentage of its requests has failed.
@@ -109,7 +109,10 @@ fn backlog_summary(queue: &Queue, is_blocked: bool) -> String {
     match (&queue.error, queue.open) {
         (Some(_), 0) => return "The backlog is unknown.".to_owned(),
         (Some(_), open) => {
-            return format!("The exact backlog is unknown, but it is at least {}.", pluralize(open, "record"));
+            return format!(
+                "The exact backlog is unknown, but it is at least {}.",
+                pluralize(open, "record")
+            );
         }
         (None, 0) if is_blocked => return "All readable records have been processed.".to_owned(),
         (None, 0) => return "All records have been processed.".to_owned(),

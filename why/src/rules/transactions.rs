@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::facts::{ConsumerProgress, Facts, Transaction};
-use crate::words::{format_duration_ms, format_list, pluralize, shell_quote};
+use crate::format::{format_duration_ms, format_list, pluralize, shell_quote};
 use crate::{Cause, Code, Impact};
 
 /// How much older than its transaction a record may appear: the producer sets its timestamp before the transaction opens.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::found::RuleFindings;
+use super::findings::RuleFindings;
 use crate::facts::{Facts, Partition, WriteStats, topic_of};
-use crate::words::{format_count, format_rate, percent, shell_quote, time_text as time};
+use crate::format::{format_count, format_rate, percent, shell_quote, time_text as time};
 use crate::{Cause, Certainty, Code};
 
 /// Small batches are reported only if a topic receives at least this many batches per minute.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use engine::metadata::topic_config::override_key;
+use engine::metadata::config::override_key;
 use engine::security::ResourceKind;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::ids::GroupId;
 
 use crate::access::Access;
-use crate::access::trail::{AuditActor, AuditEntry, AuditOutcome, AuditTicket, AuditedChange};
+use crate::access::buffer::{AuditActor, AuditEntry, AuditOutcome, AuditTicket, AuditedChange};
 use crate::{Operation, Principal, RequestContext};
 
 /// Maximum time that a response waits for its audit entry to be written.

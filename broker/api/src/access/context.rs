@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::access::usage::ThrottleDelay;
+use crate::access::quota_usage::ThrottleDelay;
 
 /// Information about a request that the frontend supplies in addition to its payload. Cheap to clone.
 #[derive(Debug, Clone)]

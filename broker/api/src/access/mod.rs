@@ -1,29 +1,29 @@
 //! The access layer: authentication, authorization, quotas and auditing, which apply to every request.
 
+pub(crate) mod acl_validation;
 pub(crate) mod admit;
+pub(crate) mod api_keys;
 pub(crate) mod audit;
-pub(crate) mod connection;
-pub(crate) mod connections;
+pub(crate) mod authenticate;
+pub(crate) mod authorize;
+pub(crate) mod buffer;
+pub(crate) mod connection_auth;
+pub(crate) mod connection_limits;
 pub(crate) mod context;
-pub(crate) mod doubt;
-pub(crate) mod first_user;
-pub(crate) mod guard;
-pub(crate) mod guesses;
-pub(crate) mod issuer;
-pub(crate) mod issuer_tokens;
-pub(crate) mod keys;
-pub(crate) mod login;
-pub(crate) mod logins;
+pub(crate) mod credential_cache;
+pub(crate) mod initial_admin;
+pub(crate) mod login_throttle;
+pub(crate) mod oidc_keys;
+pub(crate) mod oidc_tokens;
 pub(crate) mod operations;
-pub(crate) mod passwords;
+pub(crate) mod quota_usage;
 pub(crate) mod quotas;
-pub(crate) mod rights;
-pub(crate) mod rule_check;
+pub(crate) mod recent_denials;
+pub(crate) mod scram_credentials;
+pub(crate) mod security_cache;
 pub(crate) mod spans;
-pub(crate) mod trail;
-pub(crate) mod troubles;
+pub(crate) mod stale_metadata;
 pub(crate) mod upgrade;
-pub(crate) mod usage;
 pub(crate) mod users;
 
 use std::ops::Deref;
@@ -44,13 +44,13 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::connections::ConnectionLimiter;
-use crate::access::guard::SecurityCache;
-use crate::access::logins::AuthenticationState;
+use crate::access::buffer::AuditBuffer;
+use crate::access::connection_limits::ConnectionLimiter;
+use crate::access::credential_cache::AuthenticationState;
+use crate::access::quota_usage::QuotaUsage;
+use crate::access::recent_denials::RecentDenials;
+use crate::access::security_cache::SecurityCache;
 use crate::access::spans::SpanRecorder;
-use crate::access::trail::AuditBuffer;
-use crate::access::troubles::RecentDenials;
-use crate::access::usage::QuotaUsage;
 use crate::metrics::ApiMetrics;
 
 /// Timeout for a metadata change if the caller did not specify one.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use engine::metadata::command::{Command, WritePrecondition};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::security::{PER_USER_KEYS_PATH, SecurityEntry};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
@@ -14,7 +14,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
 use crate::access::Access;
-use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::authorize::CLUSTER_RESOURCE;
 use crate::access::users::put_entry;
 use crate::{Operation, RequestContext};
 
@@ -102,7 +102,7 @@ impl Access {
             version: image.broker(id).map(|entry| entry.version.clone()).unwrap_or_default(),
             feature_level: levels.get(&id).copied(),
         };
-        let brokers = level::all_brokers(&image).into_iter().map(describe).collect();
+        let brokers = feature_level::all_brokers(&image).into_iter().map(describe).collect();
         let stale = self.stale_for();
         Ok(UpgradeStatus { stale, ..UpgradeStatus::new(image.feature_level, brokers) })
     }
@@ -121,8 +121,8 @@ impl Access {
             let before = self.deps().metadata.image().feature_level;
             let after = self.level_to_finalize()?;
             if after > before && !dry_run {
-                if (level::SECURITY..level::PER_USER_IDEMPOTENCY).contains(&before)
-                    && after >= level::PER_USER_IDEMPOTENCY
+                if (feature_level::SECURITY..feature_level::PER_USER_IDEMPOTENCY).contains(&before)
+                    && after >= feature_level::PER_USER_IDEMPOTENCY
                 {
                     let since = put_entry(
                         PER_USER_KEYS_PATH.to_owned(),
@@ -157,7 +157,7 @@ impl Access {
         {
             return Ok(());
         }
-        if level::is_unused(&metadata.image()) {
+        if feature_level::is_unused(&metadata.image()) {
             // An empty cluster raises its level automatically, so wait for that.
             let (until, mut images) = (deadline.min(Instant::now() + LEVEL_RAISE_TIMEOUT), metadata.watch());
             if matches!(timeout_at(until, images.wait_for(|image| has_level(image))).await, Ok(Ok(_))) {
@@ -179,10 +179,10 @@ impl Access {
         let (image, levels) = (metadata.image(), metadata.supported_levels());
         let current = image.feature_level;
         let level_of = |broker| levels.get(&broker).copied();
-        let common = level::common_level(&image, level_of).map_err(|down| {
+        let common = feature_level::common_level(&image, level_of).map_err(|down| {
             finalize_blocked("these brokers are down and may restart with an older version", &down)
         })?;
-        let outdated = level::outdated_brokers(&image, level_of);
+        let outdated = feature_level::outdated_brokers(&image, level_of);
         if common <= current && !outdated.is_empty() {
             return Err(finalize_blocked("these brokers run an older version", &outdated));
         }
@@ -208,8 +208,8 @@ impl UpgradeStatus {
             feature_level,
             feature_level_next: next,
             brokers,
-            new_features: level::features_between(feature_level, next).collect(),
-            oldest_downgrade: level::oldest_compatible_release(feature_level),
+            new_features: feature_level::features_between(feature_level, next).collect(),
+            oldest_downgrade: feature_level::oldest_compatible_release(feature_level),
             stale: None,
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use engine::metadata::command::{Command, SecurityEntryWrite, WritePrecondition};
-use engine::metadata::level;
+use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
     AclOperation, AclRule, AuthorizationDecision, ROLE_PREFIX, ResourceKind, SIGNING_KEY_PATH, SecurityEntry,
@@ -16,8 +16,8 @@ use wire::error_code::ErrorCode;
 use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 
 use crate::access::Access;
-use crate::access::rights::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
-use crate::access::rule_check::{validate_acl, validate_principal_name, validate_resource_name};
+use crate::access::acl_validation::{validate_acl, validate_principal_name, validate_resource_name};
+use crate::access::authorize::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
 use crate::invalid;
 use crate::{AuthMethod, AuthenticatedUser, Operation, Principal, RequestContext};
 
@@ -282,7 +282,8 @@ impl Access {
                 rules.iter().try_for_each(validate_acl)?;
                 if rules.iter().any(|rule| AclOperation::KAFKA_SPECIFIC.contains(&rule.permission)) {
                     let message = "the cluster does not support Kafka-specific permissions yet";
-                    self.require_feature_level(level::KAFKA_ACL_OPERATIONS, message, deadline).await?;
+                    self.require_feature_level(feature_level::KAFKA_ACL_OPERATIONS, message, deadline)
+                        .await?;
                 }
                 let is_for_settings = |rule: &&AclRule| {
                     matches!(rule.permission, AclOperation::DescribeConfigs | AclOperation::AlterConfigs)
@@ -290,7 +291,7 @@ impl Access {
                 if rules.iter().filter(is_for_settings).any(|rule| rule.kind != ResourceKind::Topic) {
                     let message =
                         "the cluster does not support ACLs for the settings of brokers and groups yet";
-                    self.require_feature_level(level::CONFIG_ACLS, message, deadline).await?;
+                    self.require_feature_level(feature_level::CONFIG_ACLS, message, deadline).await?;
                 }
             }
             let security = self.security();
@@ -471,7 +472,12 @@ impl Access {
     }
 
     pub(crate) async fn require_security_support(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.require_feature_level(level::SECURITY, "the cluster does not support users yet", deadline).await
+        self.require_feature_level(
+            feature_level::SECURITY,
+            "the cluster does not support users yet",
+            deadline,
+        )
+        .await
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::metadata::config::kafka::max_compaction_lag_ms;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
-use engine::metadata::topic_config::kafka::max_compaction_lag_ms;
 use engine::partition::{CompactionBounds, Replica};
 use engine::runtime::Tasks;
 use futures::future::{BoxFuture, join_all};
@@ -15,7 +15,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, RaftGroupId};
 
-use crate::routes::route;
+use crate::routing::lookup;
 use crate::{Api, DescribePartitionsRequest, Operation, RequestContext, count};
 
 /// How often a leader checks whether its partitions need a compaction round.
@@ -119,7 +119,7 @@ impl Api {
                 .hint("set the topic's cleanup_policy to compact first"));
             }
             let mut by_leader: BTreeMap<BrokerId, Vec<PartitionIndex>> = BTreeMap::new();
-            partitions.iter().try_for_each(|index| route::partition(topic, *index).map(drop))?;
+            partitions.iter().try_for_each(|index| lookup::partition(topic, *index).map(drop))?;
             let is_selected = |index| partitions.is_empty() || partitions.contains(&index);
             for partition in topic.partitions.iter().filter(|partition| is_selected(partition.index)) {
                 let leader = self.leader_of(partition).ok_or_else(|| no_leader(&name, partition.index))?;

@@ -2,21 +2,21 @@
 
 mod broker_status;
 mod compaction;
+mod debug_bundle;
 mod explain;
 mod health;
-mod hour;
-mod inspect;
+mod init;
 mod jobs;
-mod look_at_hour;
-mod look_at_traffic;
-mod messages;
 mod partitions;
 mod process;
 mod recovery;
-mod start;
+mod rpc;
 mod status;
+mod timeseries;
+mod timeseries_sampler;
 mod topic_metrics;
 mod traffic;
+mod traffic_sampler;
 
 use std::fmt;
 use std::ops::Deref;
@@ -24,26 +24,26 @@ use std::sync::{Arc, OnceLock};
 
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::health::{CounterHistory, HealthHistory};
-use crate::cluster::hour::TimeSeriesStore;
+use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::traffic::TrafficRecorder;
 use crate::queues::Queues;
 
+pub use debug_bundle::BrokerInspection;
 pub use explain::Explanation;
 pub use health::{ComponentHealth, Health, HealthChange, HealthReport, check_certificate_expiry};
-pub use hour::{SeriesScope, TimeSeries, TimelineEvent};
-pub use inspect::BrokerInspection;
 pub use jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
-pub use look_at_hour::LastHour;
-pub use messages::replica_to_proto;
 pub use partitions::{
     DescribePartitionsRequest, PartitionLeader, RaftPosition, ReplicaDescription, ReplicaRole,
     TransferLeaderRequest, leader_transfer_timeout,
 };
 pub use process::{BrokerSetting, ProcessInfo};
 pub use recovery::{PartitionRecovery, RecoverClusterRequest, RecoverPartitionRequest};
+pub use rpc::replica_to_proto;
 pub use status::ClusterStatus;
+pub use timeseries::{SeriesScope, TimeSeries, TimelineEvent};
+pub use timeseries_sampler::LastHour;
 pub use traffic::{TopicTraffic, Traffic, TrafficSample};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.

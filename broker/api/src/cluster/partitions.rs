@@ -12,8 +12,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ReplicaId, TopicPartition};
 
-use crate::access::rights::CLUSTER_RESOURCE;
-use crate::routes::{brokers, route};
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::routing::{brokers, lookup};
 use crate::{Api, Operation, RequestContext, count};
 
 /// Timeout of a leadership transfer if the caller specifies none.
@@ -277,7 +277,7 @@ impl Api {
                     self.transfer_leader_local(&request, deadline).await
                 }
                 Some(leader) => self.request_leader_transfer(leader, &request, deadline).await,
-                None => Err(route::redirect_to_leader(&image, topic, partition)),
+                None => Err(lookup::redirect_to_leader(&image, topic, partition)),
             }
         })
     }
@@ -332,12 +332,12 @@ fn select_partitions<'a>(
             .flat_map(|topic| topic.partitions.iter().map(move |entry| (&**topic, &**entry)));
         return Ok(all.collect());
     };
-    let topic = route::topic(image, name)?;
+    let topic = lookup::topic(image, name)?;
     if request.partitions.is_empty() {
         return Ok(topic.partitions.iter().map(|entry| (&**topic, &**entry)).collect());
     }
     let requested = request.partitions.iter().map(|index| {
-        let partition = route::partition(topic, *index)?;
+        let partition = lookup::partition(topic, *index)?;
         Ok((&**topic, &**partition))
     });
     requested.collect()
@@ -403,8 +403,8 @@ fn resolve_transfer_target<'a>(
     image: &'a MetadataImage,
     request: &TransferLeaderRequest,
 ) -> Result<TransferTarget<'a>, ApiError> {
-    let topic = route::topic(image, &request.topic_partition.topic)?;
-    let partition = route::partition(topic, request.topic_partition.partition)?;
+    let topic = lookup::topic(image, &request.topic_partition.topic)?;
+    let partition = lookup::partition(topic, request.topic_partition.partition)?;
     let to = match request.to {
         Some(broker) => {
             image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;

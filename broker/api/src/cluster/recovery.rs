@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 use engine::config::ReplicaConfig;
 use engine::metadata::command::Command;
 use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition};
-use engine::metadata::{ClusterRecovery, RecoveryLoss, level};
+use engine::metadata::{ClusterRecovery, RecoveryLoss, feature_level};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, ReplicaId, TopicPartition};
 
-use crate::access::rights::CLUSTER_RESOURCE;
-use crate::routes::route;
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::routing::lookup;
 use crate::{Api, DescribePartitionsRequest, Operation, ReplicaDescription, RequestContext};
 
 /// Retry delay suggested to the client while a replica is still starting, in milliseconds.
@@ -82,7 +82,7 @@ impl Api {
             let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed } = request;
             let image = self.deps().metadata.image();
             let topic = self.topic(&image, &topic_partition.topic)?;
-            let partition = route::partition(topic, topic_partition.partition)?;
+            let partition = lookup::partition(topic, topic_partition.partition)?;
             let describe_request = DescribePartitionsRequest {
                 topic: Some(topic_partition.topic.clone()),
                 partitions: vec![topic_partition.partition],
@@ -262,11 +262,11 @@ fn plan_partition_recovery(
 /// that level.
 fn check_feature_level(image: &MetadataImage) -> Result<(), ApiError> {
     let supports_recovery =
-        |max_level: Option<u32>| max_level.is_some_and(|max_level| max_level >= level::REPLICA_MOVES);
+        |max_level: Option<u32>| max_level.is_some_and(|max_level| max_level >= feature_level::REPLICA_MOVES);
     let outdated =
         image.brokers.values().filter(|broker| !supports_recovery(broker.tagged_fields.get(LEVEL_TAG)));
     let outdated: Vec<BrokerId> = outdated.map(|broker| broker.id).collect();
-    if image.feature_level >= level::REPLICA_MOVES || outdated.is_empty() {
+    if image.feature_level >= feature_level::REPLICA_MOVES || outdated.is_empty() {
         return Ok(());
     }
     let message = "recovery is not supported by an older broker version that may still be in use";
@@ -310,7 +310,7 @@ mod tests {
     /// Creates a three-broker cluster with one partition whose replicas have the ids 1, 2 and 3.
     fn cluster() -> MetadataFixture {
         let mut cluster = MetadataFixture::with_brokers(3);
-        cluster.apply_ok(Command::RaiseLevel { level: level::REPLICA_MOVES });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::REPLICA_MOVES });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
         cluster
     }
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn survivor_is_chosen_by_term_then_log_length() {
         let mut cluster = MetadataFixture::with_brokers(5);
-        cluster.apply_ok(Command::RaiseLevel { level: level::REPLICA_MOVES });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::REPLICA_MOVES });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 5)));
         let survivor = |first: (u64, u64), second: (u64, u64)| {
             let mut replicas: Vec<_> = [3, 4, 5].map(|id| unreachable_replica(&cluster, id)).into();

@@ -16,11 +16,11 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, TopicPartition};
 use wire::topic_name;
 
-use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
 use crate::cluster::health::not_joined_message;
 use crate::groups::stuck_transaction_findings;
-use crate::routes::brokers;
+use crate::routing::brokers;
 use crate::{Api, BrokerDescription, Health, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn recovered_partition_with_one_of_three_replicas_is_degraded() {
         let mut cluster = MetadataFixture::with_brokers(3);
-        cluster.apply_ok(Command::RaiseLevel { level: engine::metadata::level::REPLICA_MOVES });
+        cluster.apply_ok(Command::RaiseLevel { level: engine::metadata::feature_level::REPLICA_MOVES });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
         let (_, partition) = cluster.state.image().group(RaftGroupId(1)).unwrap();
         let known: Vec<_> = partition.replicas.iter().map(|replica| replica.id).collect();

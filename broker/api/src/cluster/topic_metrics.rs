@@ -7,7 +7,7 @@ use engine::partition::CompactionStatus;
 
 use crate::Api;
 use crate::metrics::{TopicCompactionStats, TopicMetrics};
-use crate::routes::brokers;
+use crate::routing::brokers;
 
 impl Api {
     /// Updates the partition gauges from this broker's metadata, and the per-topic gauges from its local

@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::groups::{ConsumerGroups, check};
+use crate::groups::{ConsumerGroups, validate};
 use crate::{Operation, RequestContext, count};
 
 /// A request to delete a consumer group.
@@ -38,10 +38,11 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.run_admitted(self.admit(context, Operation::DeleteGroup, &[&request.group]), async move {
-            let group = check::parse_group_id(&request.group)?;
+            let group = validate::parse_group_id(&request.group)?;
             if request.dry_run {
                 let image = self.deps().metadata.image();
-                let entry = image.consumer_groups.get(&group).ok_or_else(|| check::unknown_group(&group))?;
+                let entry =
+                    image.consumer_groups.get(&group).ok_or_else(|| validate::unknown_group(&group))?;
                 let members = count(entry.member_count());
                 if members > 0 {
                     return Err(GroupError::NotEmpty { members }.into());
@@ -64,7 +65,7 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.run_admitted(self.admit(context, Operation::PauseGroup, &[&request.group]), async move {
-            let group = check::parse_group_id(&request.group)?;
+            let group = validate::parse_group_id(&request.group)?;
             let command = GroupCommand::SetPaused { paused: request.paused };
             match self.change_group(&group, command, deadline).await {
                 Err(error) if error.code == ErrorCode::OtherGroupProtocol => {

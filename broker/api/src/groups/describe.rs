@@ -13,7 +13,7 @@ use wire::ids::{BrokerId, Generation, GroupId, MemberId, TopicId, TopicIdPartiti
 
 use crate::groups::classic_members::ClassicMembers;
 use crate::groups::description::{GroupDescription, GroupMember, GroupPartition, GroupSummary};
-use crate::groups::{ConsumerGroups, assignment, check, classic_members};
+use crate::groups::{ConsumerGroups, assignment, classic_members, validate};
 use crate::{Operation, RequestContext, count};
 
 /// Maximum number of groups in one describe request.
@@ -93,7 +93,7 @@ impl ConsumerGroups {
                 let ids = request
                     .groups
                     .iter()
-                    .map(|id| check::parse_group_id(id))
+                    .map(|id| validate::parse_group_id(id))
                     .collect::<Result<Vec<_>, _>>()?;
                 let image = self.deps().metadata.image();
                 let describe_one = |id: GroupId| {
@@ -160,7 +160,7 @@ fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupEntry) -> G
 }
 
 fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, ApiError> {
-    let entry = image.consumer_groups.get(id).ok_or_else(|| check::unknown_group(id))?;
+    let entry = image.consumer_groups.get(id).ok_or_else(|| validate::unknown_group(id))?;
     let group = &entry.group;
     let mut partition_counts: BTreeMap<MemberId, u32> = BTreeMap::new();
     for owner in group.assignment.slots().values().filter_map(|slot| slot.owner) {

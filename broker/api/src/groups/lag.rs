@@ -5,8 +5,8 @@ use tokio::time::Instant;
 use wire::ids::Offset;
 
 use crate::groups::ConsumerGroups;
-use crate::groups::bounds::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::description::{GroupDescription, GroupPartition, GroupPosition, Lag};
+use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
 
 impl ConsumerGroups {
     /// Queries the leaders of all partitions of these groups and fills in the lag per partition and per

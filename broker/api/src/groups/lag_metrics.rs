@@ -9,9 +9,9 @@ use engine::partition::Isolation;
 use wire::ids::{Offset, TopicIdPartition};
 
 use crate::groups::ConsumerGroups;
-use crate::groups::bounds::oldest_unread_age_ms;
 use crate::groups::describe::group_partitions;
 use crate::groups::description::Lag;
+use crate::groups::partition_offsets::oldest_unread_age_ms;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
 /// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.

@@ -11,7 +11,7 @@ use wire::ids::{BrokerId, Generation, MemberEpoch, MemberId, TopicPartition};
 
 use crate::groups::assignment::MemberAssignment;
 use crate::groups::subscription::RequestedSubscription;
-use crate::groups::{ConsumerGroups, assignment, check, find_member, saturating_millis};
+use crate::groups::{ConsumerGroups, assignment, find_member, saturating_millis, validate};
 use crate::{Operation, RequestContext};
 
 /// A heartbeat long-polls for at most the session timeout divided by this, so that the next heartbeat still
@@ -137,21 +137,22 @@ impl ConsumerGroups {
         let authorized = self.authorize_subscription(context, &request.subscription);
         let context = context.clone();
         self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
-            let group = check::parse_group_id(&request.group)?;
+            let group = validate::parse_group_id(&request.group)?;
             let config = &self.deps().config.groups;
             let default_ms = u32::try_from(config.session_timeout_ms).unwrap_or(u32::MAX);
-            let session_timeout_ms = check::resolve_session_timeout(request.session_timeout_ms, default_ms)?;
+            let session_timeout_ms =
+                validate::resolve_session_timeout(request.session_timeout_ms, default_ms)?;
             let member = match &request.member {
                 None => self.new_member_id(),
-                Some(text) => check::parse_member_id(text)?,
+                Some(text) => validate::parse_member_id(text)?,
             };
             let join = JoinCommand {
                 member,
-                instance: check::validate_optional_name("instance_id", request.instance)?,
-                client_id: check::validate_name("client_id", client_id)?,
+                instance: validate::validate_optional_name("instance_id", request.instance)?,
+                client_id: validate::validate_name("client_id", client_id)?,
                 host,
                 subscription: self.resolve_subscription(&context, request.subscription)?,
-                assignor: check::parse_assignor(request.assignor.as_deref())?,
+                assignor: validate::parse_assignor(request.assignor.as_deref())?,
                 session_timeout_ms,
                 take_over: false,
                 time_ms: self.now_ms(),
@@ -197,8 +198,9 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<HeartbeatReply, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.run_admitted(self.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
-            let group = check::parse_group_id(&request.group)?;
-            let (member, known_epoch) = (check::parse_member_id(&request.member.id)?, request.member.epoch);
+            let group = validate::parse_group_id(&request.group)?;
+            let (member, known_epoch) =
+                (validate::parse_member_id(&request.member.id)?, request.member.epoch);
             // Do this first, so that it cannot overwrite a later subscription. If adding topics fails, the
             // member still keeps its session.
             if let Err(error) = self
@@ -214,7 +216,7 @@ impl ConsumerGroups {
             }
             if !request.released.is_empty() {
                 let image = self.deps().metadata.image();
-                let partitions = check::resolve_existing_partitions(&image, &request.released)?;
+                let partitions = validate::resolve_existing_partitions(&image, &request.released)?;
                 let release = GroupCommand::Release { member, epoch: known_epoch, partitions };
                 self.change_group(&group, release, deadline).await?;
             }
@@ -272,8 +274,8 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.run_admitted(self.admit(context, Operation::LeaveGroup, &[&request.group]), async move {
-            let group = check::parse_group_id(&request.group)?;
-            let member = check::parse_member_id(&request.member)?;
+            let group = validate::parse_group_id(&request.group)?;
+            let member = validate::parse_member_id(&request.member)?;
             let time_ms = self.now_ms();
             let leave = GroupCommand::Leave { member, keep_assignment: request.keep_assignment, time_ms };
             self.change_group(&group, leave, deadline).await?;

@@ -6,22 +6,22 @@
 
 mod admin;
 mod assignment;
-pub(crate) mod bounds;
-mod check;
+mod change_events;
 mod classic_members;
 mod describe;
 mod description;
 mod lag;
 mod lag_metrics;
-mod look;
 mod members;
-pub(crate) mod messages;
 mod offsets;
 mod open_transactions;
+pub(crate) mod partition_offsets;
 mod reset;
+pub(crate) mod rpc;
 mod snapshot;
 mod subscription;
 mod transactions;
+mod validate;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -35,19 +35,14 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
-use crate::classic::expressions::RegexSubscriptions;
+use crate::kafka::regex_subscriptions::RegexSubscriptions;
 use crate::records::Records;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
-pub(crate) use bounds::{OffsetRangeQuery, oldest_unread_age_ms};
-pub(crate) use check::{
-    MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition as partition_of,
-    validate_name, validate_optional_name,
-};
+pub(crate) use change_events::{commit_progress, member_changes};
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
 pub use description::{GroupDescription, GroupMember, GroupPartition, GroupPosition, GroupSummary, Lag};
-pub(crate) use look::{commit_progress, member_changes};
 pub use members::{
     HeartbeatReply, HeartbeatRequest, JoinGroupRequest, JoinedGroup, LeaveGroupRequest, MemberIdentity,
 };
@@ -58,12 +53,17 @@ pub use offsets::{
 pub(crate) use offsets::{CommitOrigin, native_committer, resolve_commit as offset_of};
 pub use open_transactions::TransactionDescription;
 pub(crate) use open_transactions::stuck_transaction_findings;
+pub(crate) use partition_offsets::{OffsetRangeQuery, oldest_unread_age_ms};
 pub(crate) use reset::compute_reset;
 pub use reset::{PartitionReset, ResetOffsetsRequest, ResetScope, ResetTarget};
 pub use snapshot::{GroupSnapshot, PartitionChunk, ReadPartitionRequest, TransactionSnapshot};
 pub use subscription::RequestedSubscription;
 pub use transactions::InitTransactionalProducerRequest;
 pub(crate) use transactions::unexpected_reply;
+pub(crate) use validate::{
+    MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition as partition_of,
+    validate_name, validate_optional_name,
+};
 
 /// The API layer for consumer groups and transactions. Cheap to clone.
 #[derive(Clone)]

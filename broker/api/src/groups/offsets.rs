@@ -16,8 +16,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition, TopicPartition};
 
-use crate::groups::bounds::{OffsetRangeQuery, PartitionOffsetRange};
-use crate::groups::{ConsumerGroups, MemberIdentity, assignment, check};
+use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
+use crate::groups::{ConsumerGroups, MemberIdentity, assignment, validate};
 use crate::{Operation, RequestContext};
 
 /// Timeout for querying offset ranges from partition leaders, so that an unresponsive leader does not block a
@@ -189,7 +189,7 @@ impl ConsumerGroups {
             request.offsets.iter().map(|commit| &commit.topic_partition),
         );
         self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
-            check::check_partition_count(request.offsets.len())?;
+            validate::check_partition_count(request.offsets.len())?;
             let mut rejected = self.find_out_of_range_commits(&request.offsets, deadline).await;
             let out_of_range: BTreeSet<&TopicPartition> =
                 rejected.iter().map(|rejected| &rejected.topic_partition).collect();
@@ -206,10 +206,10 @@ impl ConsumerGroups {
         request: CommitOffsetsRequest,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
-        let group = check::parse_group_id(&request.group)?;
+        let group = validate::parse_group_id(&request.group)?;
         let committer = match request.member {
             None => None,
-            Some(member) => Some((check::parse_member_id(&member.id)?, member.epoch)),
+            Some(member) => Some((validate::parse_member_id(&member.id)?, member.epoch)),
         };
         self.commit(&group, CommitOrigin::Native(committer), request.offsets, deadline).await
     }
@@ -222,7 +222,7 @@ impl ConsumerGroups {
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
-        check::check_partition_count(offsets.len())?;
+        validate::check_partition_count(offsets.len())?;
         let image = self.deps().metadata.image();
         let mut rejected = Vec::new();
         let mut chunks = CommitChunks::default();
@@ -325,14 +325,14 @@ impl ConsumerGroups {
         let admitted = self.admit(&context, Operation::FetchOffsets, &[&request.group]);
         let authorized = self.authorize_describe_partitions(&context, &request.partitions);
         self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
-            let group = check::parse_group_id(&request.group)?;
+            let group = validate::parse_group_id(&request.group)?;
             if request.linearizable {
                 self.deps().metadata.refresh(deadline).await?;
             }
             let image = self.deps().metadata.image();
             let is_pending = |tp: &TopicPartition| {
                 request.require_stable
-                    && check::resolve_partition(&image, tp).is_ok_and(|partition_id| {
+                    && validate::resolve_partition(&image, tp).is_ok_and(|partition_id| {
                         image.transactions.has_pending_offset(&group, &partition_id)
                     })
             };
@@ -344,7 +344,7 @@ impl ConsumerGroups {
                 Some(entry) => Arc::clone(entry),
                 // The transaction creates the group when it commits.
                 None if request.partitions.iter().any(is_pending) => Arc::default(),
-                None => return Err(check::unknown_group(&group)),
+                None => return Err(validate::unknown_group(&group)),
             };
             if request.partitions.is_empty() {
                 let all = entry.offsets.iter().flat_map(|(topic, topic_offsets)| {
@@ -359,9 +359,9 @@ impl ConsumerGroups {
                 };
                 return Ok(all.filter(is_visible).map(reject_pending).collect());
             }
-            check::check_partition_count(request.partitions.len())?;
+            validate::check_partition_count(request.partitions.len())?;
             let offsets = request.partitions.into_iter().map(|tp| {
-                let result = check::resolve_partition(&image, &tp)
+                let result = validate::resolve_partition(&image, &tp)
                     .map(|partition_id| entry.committed(partition_id).cloned());
                 CommittedOffset { topic_partition: tp, result }
             });
@@ -384,7 +384,7 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let is_new_partition = |tp: &TopicPartition| {
-            check::resolve_partition(image, tp)
+            validate::resolve_partition(image, tp)
                 .is_ok_and(|partition_id| image.is_newer_than_group(group, partition_id))
         };
         let mut unset: Vec<&mut CommittedOffset> = offsets
@@ -422,10 +422,10 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.run_admitted(self.admit(context, Operation::DeleteOffsets, &[&request.group]), async move {
-            let group = check::parse_group_id(&request.group)?;
-            check::check_partition_count(request.partitions.len())?;
+            let group = validate::parse_group_id(&request.group)?;
+            validate::check_partition_count(request.partitions.len())?;
             let image = self.deps().metadata.image();
-            let resolve = |tp: &TopicPartition| check::resolve_partition(&image, tp);
+            let resolve = |tp: &TopicPartition| validate::resolve_partition(&image, tp);
             let partitions = request.partitions.iter().map(resolve).collect::<Result<_, _>>()?;
             self.change_group(&group, GroupCommand::DeleteOffsets { partitions }, deadline).await?;
             Ok(())
@@ -436,7 +436,7 @@ impl ConsumerGroups {
 /// Builds the `Committer` for a commit over Altair's native protocol.
 pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<Committer, ApiError> {
     let Some(member) = member else { return Ok(Committer::NonMember) };
-    Ok(Committer::Member { member: check::parse_member_id(&member.id)?, epoch: member.epoch })
+    Ok(Committer::Member { member: validate::parse_member_id(&member.id)?, epoch: member.epoch })
 }
 
 fn pending_offset_error(topic_partition: &TopicPartition) -> ApiError {
@@ -488,7 +488,7 @@ pub(crate) fn resolve_commit(
     image: &MetadataImage,
     commit: &PartitionCommit,
 ) -> Result<CommitOffset, ApiError> {
-    let partition_id = check::resolve_partition(image, &commit.topic_partition)?;
+    let partition_id = validate::resolve_partition(image, &commit.topic_partition)?;
     let bytes = commit.metadata.len();
     if bytes > COMMIT_METADATA_BYTES_MAX {
         let message = format!(

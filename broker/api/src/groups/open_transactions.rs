@@ -165,7 +165,7 @@ pub(super) fn to_topic_partition_including_deleted(
 #[cfg(test)]
 mod tests {
     use engine::metadata::command::{Command, CommandReply};
-    use engine::metadata::level;
+    use engine::metadata::feature_level;
     use engine::metadata::state::testing::{MetadataFixture, new_topic};
     use engine::transaction::{TransactionCommand, TransactionReply, TxnOutcome};
     use wire::ids::PartitionIndex;
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn stuck_transaction_is_reported_with_its_producer() {
         let mut cluster = MetadataFixture::with_brokers(1);
-        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 1, 1)));
         let partition_id = TopicIdPartition {
             topic: cluster.state.image().topic("orders").unwrap().id,

@@ -11,9 +11,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicIdPartition, TopicPartition};
 
-use crate::groups::bounds::{OffsetRangeQuery, PartitionOffsetRange};
-use crate::groups::{ConsumerGroups, assignment, check, describe};
-use crate::routes::route;
+use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
+use crate::groups::{ConsumerGroups, assignment, describe, validate};
+use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
 /// A request to reset a group's committed offsets.
@@ -89,7 +89,7 @@ impl ConsumerGroups {
         let authorized =
             self.check_permission(&context, (AclOperation::Describe, ResourceKind::Topic), &topics);
         self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
-            let group = check::parse_group_id(&request.group)?;
+            let group = validate::parse_group_id(&request.group)?;
             let image = self.deps().metadata.image();
             let mut partitions = resolve_scope(&image, &group, &request.scope)?;
             partitions.retain(|_, topic_partition| {
@@ -99,7 +99,7 @@ impl ConsumerGroups {
                 let message = format!("group {group} has no offsets to reset: specify a topic");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
-            check::check_partition_count(partitions.len())?;
+            validate::check_partition_count(partitions.len())?;
             let timestamp_ms =
                 if let ResetTarget::TimestampMs(ms) = request.target { Some(ms) } else { None };
             let query = |topic_partition: &TopicPartition| OffsetRangeQuery {
@@ -135,11 +135,11 @@ fn resolve_scope(
 ) -> Result<BTreeMap<TopicIdPartition, TopicPartition>, ApiError> {
     let mut partitions = BTreeSet::new();
     if scope.is_empty() {
-        let entry = image.consumer_groups.get(group).ok_or_else(|| check::unknown_group(group))?;
+        let entry = image.consumer_groups.get(group).ok_or_else(|| validate::unknown_group(group))?;
         partitions = describe::group_partitions(image, entry);
     }
     for selection in scope {
-        let topic = route::topic(image, &selection.topic)?;
+        let topic = lookup::topic(image, &selection.topic)?;
         if selection.partitions.is_empty() {
             let all = topic.partitions.iter();
             partitions.extend(
@@ -150,7 +150,7 @@ fn resolve_scope(
             );
         }
         for index in &selection.partitions {
-            let partition = route::partition(topic, *index)?.index;
+            let partition = lookup::partition(topic, *index)?.index;
             partitions.insert(TopicIdPartition { topic: topic.id, partition });
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use engine::group::{GroupEntry, OffsetAndMetadata};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::partition::{FetchResult, Isolation};
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
@@ -17,7 +17,7 @@ use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, filler};
 
 use crate::groups::ConsumerGroups;
-use crate::records::restoring::reject_if_restoring;
+use crate::records::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext};
 
 /// Maximum bytes per read. Leaves enough headroom for one more batch below the message size limit.
@@ -82,7 +82,7 @@ impl ConsumerGroups {
     /// transactions have their markers in `topics`.
     ///
     /// # Errors
-    /// `NotSupported` below [`level::COMMIT_STAMPS`]; `UnknownTopic`; `NotReady` if a marker is not written in time.
+    /// `NotSupported` below [`require_kafka_groups::COMMIT_STAMPS`]; `UnknownTopic`; `NotReady` if a marker is not written in time.
     pub fn snapshot_transactions(
         &self,
         context: &RequestContext,
@@ -93,7 +93,7 @@ impl ConsumerGroups {
         let (deadline, context) = (context.deadline, context.clone());
         self.run_admitted(admitted, async move {
             self.require_feature_level(
-                level::COMMIT_STAMPS,
+                feature_level::COMMIT_STAMPS,
                 "the cluster does not support transactionally consistent snapshots yet",
                 deadline,
             )
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn ending_transaction_keeps_its_decision_time_with_commit_stamps() {
-        for (level, changed_ms) in [(level::TRANSACTIONS, 9), (level::COMMIT_STAMPS, 5)] {
+        for (level, changed_ms) in [(feature_level::TRANSACTIONS, 9), (feature_level::COMMIT_STAMPS, 5)] {
             let mut cluster = MetadataFixture::with_brokers(1);
             cluster.apply_ok(Command::RaiseLevel { level });
             cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 1, 1)));

@@ -11,8 +11,8 @@ use wire::ids::{GroupId, MemberEpoch, MemberId};
 use wire::topic_pattern::TopicPattern;
 
 use crate::RequestContext;
-use crate::access::rights::READ_TOPIC;
-use crate::groups::{ConsumerGroups, check};
+use crate::access::authorize::READ_TOPIC;
+use crate::groups::{ConsumerGroups, validate};
 
 /// A subscription as the client sends it: topic names and patterns.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +43,7 @@ impl ConsumerGroups {
         context: &RequestContext,
         requested: RequestedSubscription,
     ) -> Result<Subscription, ApiError> {
-        let mut subscription = check::parse_subscription(requested.topics, &requested.patterns)?;
+        let mut subscription = validate::parse_subscription(requested.topics, &requested.patterns)?;
         let may_read_all = |pattern: &TopicPattern| self.may_read_pattern(context, pattern.as_str());
         let (unrestricted, restricted): (BTreeSet<_>, BTreeSet<_>) =
             std::mem::take(&mut subscription.patterns).into_iter().partition(may_read_all);
@@ -54,7 +54,7 @@ impl ConsumerGroups {
                 restricted.iter().any(|pattern| pattern.matches(name)) && self.may_read(context, name)
             };
             subscription.topics.extend(image.names.keys().filter(is_readable_match).cloned());
-            check::check_subscription_size(&subscription)?;
+            validate::check_subscription_size(&subscription)?;
         }
         Ok(subscription)
     }

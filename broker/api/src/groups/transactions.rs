@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use engine::group::{CommitOffset, Committer};
 use engine::metadata::command::{Command, CommandReply};
-use engine::metadata::level;
+use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use engine::transaction::{
     INTERNAL_ID_PREFIX, ProducerIdentity, TransactionCommand, TransactionError, TransactionReply,
@@ -17,10 +17,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 
 use super::open_transactions::to_topic_partition_including_deleted;
-use crate::classic::KafkaCommitRequest;
 use crate::groups::{
     ConsumerGroups, PartitionCommit, RejectedCommit, offset_of, parse_group_id, partition_of,
 };
+use crate::kafka::KafkaCommitRequest;
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
 
@@ -80,7 +80,7 @@ impl ConsumerGroups {
         request: Option<u32>,
     ) -> TransactionCommand {
         let (image, time_ms) = (self.deps().metadata.image(), self.now_ms());
-        if image.feature_level < level::PRODUCER_OWNERS {
+        if image.feature_level < feature_level::PRODUCER_OWNERS {
             return TransactionCommand::InitProducer {
                 previous: current_producer,
                 timeout_ms,
@@ -341,7 +341,7 @@ impl ConsumerGroups {
     /// Returns the cluster's feature level if that level supports transactions.
     #[must_use]
     pub fn level_with_transactions(&self) -> Option<u32> {
-        Some(self.deps().metadata.image().feature_level).filter(|level| *level >= level::TRANSACTIONS)
+        Some(self.deps().metadata.image().feature_level).filter(|level| *level >= feature_level::TRANSACTIONS)
     }
 
     /// Returns true if the producer's transaction is already open in the local replica of the partition.
@@ -364,7 +364,7 @@ impl ConsumerGroups {
     ) -> Result<TransactionReply, ApiError> {
         // Older brokers would halt on this command.
         self.require_feature_level(
-            level::TRANSACTIONS,
+            feature_level::TRANSACTIONS,
             "the cluster does not support transactions yet",
             deadline,
         )

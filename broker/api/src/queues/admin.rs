@@ -6,8 +6,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use engine::metadata::command::{Command, StoredQueue};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::queue::{PauseInfo, Queue, QueueId, QueueSettings, Secret, SigningSecret};
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
@@ -17,11 +17,11 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::access::trail::AuditTicket;
+use crate::access::buffer::AuditTicket;
 use crate::queues::requests::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
-use crate::queues::{Queues, WebhookAttempt, check, route};
+use crate::queues::{Queues, WebhookAttempt, topic_sink_check, validate};
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
@@ -74,7 +74,7 @@ impl Queues {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.run_admitted(admitted, async move {
-            let name = check::queue_name(&request.name)?;
+            let name = validate::queue_name(&request.name)?;
             if name.0.starts_with(INTERNAL_PREFIX) {
                 let message = format!("invalid group id {:?}", request.name);
                 let reason = "names that start with \"__\" are reserved for internal use";
@@ -86,7 +86,7 @@ impl Queues {
             let filter = request.update.filter.clone();
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
-            let mut settings = check::apply_update(&image, defaults, request.update, true)?;
+            let mut settings = validate::apply_update(&image, defaults, request.update, true)?;
             self.authorize_settings(&context, &image, (&request.name, &settings))?;
             self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
@@ -126,7 +126,8 @@ impl Queues {
         self.run_admitted(self.admit(&context, Operation::UpdateQueue, &[&request.name]), async move {
             let current = self.find_user_queue(&request.name, deadline).await?;
             let image = self.deps().metadata.image();
-            let mut settings = check::apply_update(&image, current.settings.clone(), request.update, false)?;
+            let mut settings =
+                validate::apply_update(&image, current.settings.clone(), request.update, false)?;
             self.authorize_settings(&context, &image, (&request.name, &settings))?;
             self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
@@ -272,7 +273,11 @@ impl Queues {
         deadline: Instant,
     ) -> Result<Arc<Queue>, ApiError> {
         let queue = self.resolve_queue(name, deadline).await?;
-        if queue.name.0.starts_with(INTERNAL_PREFIX) { Err(check::queue_not_found(name)) } else { Ok(queue) }
+        if queue.name.0.starts_with(INTERNAL_PREFIX) {
+            Err(validate::queue_not_found(name))
+        } else {
+            Ok(queue)
+        }
     }
 
     /// Stores a queue in the metadata. The local metadata image includes it when this returns.
@@ -302,15 +307,15 @@ impl Queues {
     ) -> Result<(), ApiError> {
         if settings.target_topic().is_none() {
             // A dead-letter topic can also create a cycle.
-            return route::check_targets(&self.deps().metadata.image(), name, settings);
+            return topic_sink_check::check_targets(&self.deps().metadata.image(), name, settings);
         }
         let unsupported = "some brokers do not support topic-to-topic routes yet";
-        self.require_feature_level(level::ROUTES, unsupported, deadline).await?;
+        self.require_feature_level(feature_level::ROUTES, unsupported, deadline).await?;
         // The target topic or another route may have just been created through another broker. A failed
         // refresh is ignored, because the change cannot be committed without a quorum anyway.
         let metadata = &self.deps().metadata;
         drop(metadata.refresh(deadline.min(Instant::now() + INIT_TIMEOUT)).await);
-        route::check_targets(&metadata.image(), name, settings)
+        topic_sink_check::check_targets(&metadata.image(), name, settings)
     }
 
     /// Generates a signing secret if the queue has a webhook endpoint without one. Returns true if it did.
@@ -333,7 +338,8 @@ impl Queues {
 
     /// Fails until all brokers support queues.
     pub(super) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.require_feature_level(level::QUEUES, "the cluster does not support queues yet", deadline).await
+        self.require_feature_level(feature_level::QUEUES, "the cluster does not support queues yet", deadline)
+            .await
     }
 
     /// Fails if the settings have non-default connection options that some brokers do not support yet and
@@ -348,7 +354,7 @@ impl Queues {
         }
         let unsupported = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
                  probe_every yet";
-        self.require_feature_level(level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
+        self.require_feature_level(feature_level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
     }
 
     /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs

@@ -17,10 +17,10 @@ use crate::access::spans::{ActiveSpan, SpanAttributes};
 use crate::groups::{PartitionCommit, native_committer, parse_group_id, partition_of, unexpected_reply};
 use crate::queues::keyed_transaction::KeyedTransaction;
 use crate::queues::produce::{add_trace_headers, produce_span_facts};
-use crate::queues::{Queues, schedule};
-use crate::records::item::WriteOptions;
-use crate::records::keyed::{IdempotencyKey, key_reused_error};
-use crate::records::produce::ValidatedBatches;
+use crate::queues::{Queues, delayed};
+use crate::records::append::ValidatedBatches;
+use crate::records::idempotency::{IdempotencyKey, key_reused_error};
+use crate::records::produce_types::WriteOptions;
 use crate::records::topics::reject_internal_topic;
 use crate::{
     Acks, CommitOffsetsRequest, Operation, Principal, ProduceItem, ProduceOutcome, ProducePayload,
@@ -71,7 +71,7 @@ impl Queues {
         });
         let (span, context) = (self.spans().begin(|| context.trace), context.clone());
         self.run_admitted(admitted, async move {
-            if schedule::has_delay_or_ttl(&request.items) {
+            if delayed::has_delay_or_ttl(&request.items) {
                 return Err(invalid(
                     "records with a delay, delivery time or TTL cannot be part of a transaction",
                     "send such records in a separate, non-atomic request",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::metadata::level;
+use engine::metadata::feature_level;
 use engine::partition::Replica;
 use engine::queue::{DispatchedRecord, IncomingRecord, OffsetRanges, QueueId};
 use futures::future::join_all;
@@ -52,8 +52,8 @@ impl PartitionDelivery {
         Self {
             partition_id: partition.id,
             queue,
-            checksum_topic: (level >= level::LEASE_TOPIC_IDS).then_some(partition.id.topic),
-            includes_offsets: level >= level::LEASE_OFFSETS,
+            checksum_topic: (level >= feature_level::LEASE_TOPIC_IDS).then_some(partition.id.topic),
+            includes_offsets: level >= feature_level::LEASE_OFFSETS,
             generation: partition.generation,
             epoch: partition.epoch,
             topic: partition.topic.clone(),

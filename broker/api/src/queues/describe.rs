@@ -16,10 +16,10 @@ use wire::ids::{BrokerId, Offset, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
 use crate::queues::Queues;
-use crate::queues::ask::QueueCommand;
-use crate::queues::endpoint::EndpointReport;
+use crate::queues::command::QueueCommand;
+use crate::queues::push_endpoint::EndpointReport;
 use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartition, QueuePartitionStatus};
-use crate::routes::route;
+use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
 /// Timeout for counting the dead letters of a queue.
@@ -94,7 +94,7 @@ impl Queues {
             for topic in image.covered_topics(&queue.settings.topics) {
                 for partition in &topic.partitions {
                     let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                    let no_report = || route::redirect_to_leader(&image, topic, partition);
+                    let no_report = || lookup::redirect_to_leader(&image, topic, partition);
                     let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
                     description.partitions.push(QueuePartition {
                         topic: tp.topic,

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnOutcome, TxnState};
 use wire::ids::TopicId;
 
@@ -34,7 +34,7 @@ impl KeyedTransaction {
         };
         let id = transactional_id(principal, key);
         let (txn, by_name) = (image.transactions.get(&id), request_checksum(items, commit, None));
-        if image.feature_level < level::KEY_CHECKSUMS
+        if image.feature_level < feature_level::KEY_CHECKSUMS
             || txn.is_some_and(|txn| txn.request_checksum == Some(by_name))
         {
             return with_id(id, by_name);
@@ -77,7 +77,7 @@ fn is_used(transaction: &TransactionMetadata) -> bool {
 
 /// A checksum of what a request writes and commits, without the timestamps of its records. It is stored, so it must never change.
 ///
-/// Without `topic_ids` it is the checksum used below [`level::KEY_CHECKSUMS`]. With them, it does not depend on how a frontend split the
+/// Without `topic_ids` it is the checksum used below [`feature_level::KEY_CHECKSUMS`]. With them, it does not depend on how a frontend split the
 /// records into items.
 fn request_checksum(
     items: &[ProduceItem],

@@ -9,56 +9,56 @@
 //! leads, and serves waiting workers in FIFO order. Webhook delivery and the release of delayed records act
 //! as ordinary workers.
 
+mod actor;
 mod admin;
-mod ask;
 mod atomic;
-mod check;
-mod copy;
+mod command;
+mod dead_letters;
+pub(crate) mod delayed;
+mod delayed_admin;
 mod deliver;
 mod describe;
-mod endpoint;
 mod event;
-mod hub;
+mod internal_txn_ids;
 mod keyed_transaction;
 mod lease;
-mod letters;
-pub(crate) mod messages;
 mod metrics;
-mod own_ids;
 mod partition;
+mod partition_io;
 mod produce;
 mod progress;
+mod push_endpoint;
+mod receive_settle;
+mod registry;
 mod requests;
-mod route;
-pub(crate) mod schedule;
-mod scheduled;
+pub(crate) mod rpc;
 mod seek;
-mod serve;
 mod settle;
 mod split_limit;
-mod steps;
-mod task;
+mod supervisor;
+mod topic_sink;
+mod topic_sink_check;
 mod trace;
-mod work;
+mod validate;
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::groups::ConsumerGroups;
-use crate::queues::hub::QueueRegistry;
-use crate::queues::own_ids::InternalTxnIds;
+use crate::queues::internal_txn_ids::InternalTxnIds;
+use crate::queues::registry::QueueRegistry;
 
-pub(crate) use ask::DelayedEntry;
+pub(crate) use command::DelayedEntry;
+pub use dead_letters::{DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, SettleDeadLettersRequest};
+pub use delayed_admin::{ScheduledQuery, ScheduledRecord, ScheduledRecords};
 pub(crate) use describe::{LeaderQueueReport, QueueReportQuery};
-pub use endpoint::{EndpointReport, PushStats, Pusher, WebhookAttempt};
-pub use letters::{DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, SettleDeadLettersRequest};
 pub use progress::{PartitionProgress, SetProgressRequest};
+pub use push_endpoint::{EndpointReport, PushStats, Pusher, WebhookAttempt};
 pub use requests::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushUpdate, PutQueueRequest,
     QueueDescription, QueuePartition, QueuePartitionStatus, QueueUpdate, ReceiveRequest, RotateSecretRequest,
     SettleOutcome, SettleRequest, Settlement,
 };
-pub use scheduled::{ScheduledQuery, ScheduledRecord, ScheduledRecords};
 pub(crate) use seek::AckUpdate;
 pub use seek::{PartitionSeekResult, SeekQueueRequest};
 pub use trace::{TraceStep, TracedRecord};

@@ -11,9 +11,11 @@ use wire::topic_name;
 
 use crate::access::spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
 use crate::queues::keyed_transaction::KeyedTransaction;
-use crate::queues::{Queues, schedule};
-use crate::records::item::{ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, WriteOptions};
-use crate::records::keyed::{IdempotencyKey, key_reused_error};
+use crate::queues::{Queues, delayed};
+use crate::records::idempotency::{IdempotencyKey, key_reused_error};
+use crate::records::produce_types::{
+    ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, WriteOptions,
+};
 use crate::records::topics::reject_internal_topic;
 use crate::{Acks, CreateTopicRequest, Operation, Principal, RequestContext, RoutingScope};
 
@@ -64,7 +66,7 @@ impl Queues {
                     return Err(error);
                 }
                 // No atomic request has delayed records, so this is a different one.
-                if schedule::has_delay_or_ttl(&request.items) {
+                if delayed::has_delay_or_ttl(&request.items) {
                     return Err(key_reused_error());
                 }
                 // Boxed, so that this rare case does not enlarge the future of every produce.
@@ -147,7 +149,7 @@ impl Queues {
         key: Option<&IdempotencyKey>,
         (options, now_ms): (WriteOptions, i64),
     ) -> Vec<ProduceOutcome> {
-        if items.iter().any(|(_, item)| schedule::has_delay_or_ttl(std::slice::from_ref(item))) {
+        if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
             self.append_with_delays(items, key, (options, now_ms)).await
         } else {
             self.append(items, key, options).await

@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
 use crate::queues::{AckUpdate, QueueReportQuery, Queues};
-use crate::routes::route;
+use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
 /// Maximum number of offsets that one request can acknowledge.
@@ -64,7 +64,7 @@ impl Queues {
                     let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
                     let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
                     let (status, acked) =
-                        initialized.ok_or_else(|| route::redirect_to_leader(&image, topic, partition))?;
+                        initialized.ok_or_else(|| lookup::redirect_to_leader(&image, topic, partition))?;
                     progress.push(PartitionProgress {
                         topic_partition: tp,
                         floor: status.floor,

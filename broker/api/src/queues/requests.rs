@@ -11,7 +11,7 @@ use wire::ids::PartitionIndex;
 use wire::record::OwnedRecord;
 
 use crate::access::spans::SpanAttributes;
-use crate::queues::endpoint::EndpointReport;
+use crate::queues::push_endpoint::EndpointReport;
 
 /// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a
 /// new queue.

@@ -12,9 +12,9 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
 use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::Queues;
-use crate::queues::ask::QueueCommand;
+use crate::queues::command::QueueCommand;
 use crate::queues::partition::not_leader_error;
-use crate::routes::route;
+use crate::routing::lookup;
 use crate::{Operation, PartitionReset, RequestContext, ResetTarget};
 
 /// A request to reset a queue to a position. Records from that position on are delivered, even if they were
@@ -133,9 +133,9 @@ impl Queues {
     ) -> Result<(), ApiError> {
         let image = self.deps().metadata.image();
         let topic = self.topic(&image, &tp.topic)?;
-        let partition = route::partition(topic, tp.partition)?;
+        let partition = lookup::partition(topic, tp.partition)?;
         let leader: BrokerId =
-            partition.leader_broker().ok_or_else(|| route::redirect_to_leader(&image, topic, partition))?;
+            partition.leader_broker().ok_or_else(|| lookup::redirect_to_leader(&image, topic, partition))?;
         if leader == self.broker_id {
             self.update_acks_local(queue, tp, update).await
         } else {

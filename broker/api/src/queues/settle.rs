@@ -4,10 +4,10 @@ use engine::queue::{Dispatcher, LeaseError, Queue};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::queues::check;
 use crate::queues::lease::Lease;
 use crate::queues::partition::{ServedPartition, not_leader_error};
 use crate::queues::requests::SettleOutcome;
+use crate::queues::validate;
 
 /// Maximum length of a stored failure reason, in characters.
 const MAX_REASON_CHARS: usize = 300;
@@ -57,7 +57,7 @@ pub(super) fn apply_settlement(
             partition.outbox.acked.add(lease.first, lease.last + 1);
         }
         SettleOutcome::Extend(duration) => {
-            if let Err(error) = check::lease_duration(duration) {
+            if let Err(error) = validate::lease_duration(duration) {
                 return SettleProgress::Finished(Err(error));
             }
             let until_ms = from_now(millis(duration));
@@ -87,8 +87,8 @@ pub(super) fn apply_settlement(
                 partition.outbox.retries.insert(offset, dispatcher.reject(offset, Some(reason.clone())));
             }
         }
-        SettleOutcome::Release(after) if after > check::MAX_BACKOFF => {
-            return SettleProgress::Finished(Err(check::backoff_too_long(after)));
+        SettleOutcome::Release(after) if after > validate::MAX_BACKOFF => {
+            return SettleProgress::Finished(Err(validate::backoff_too_long(after)));
         }
         SettleOutcome::Release(after) => {
             let due_ms = if after.is_zero() { now_ms } else { from_now(millis(after)) };

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::level;
+use engine::metadata::feature_level;
 use wire::ids::PartitionIndex;
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::murmur2::partition_for_key;
@@ -14,8 +14,8 @@ use wire::record::{Compression, RecordBatchBuilder};
 
 use crate::queues::Queues;
 use crate::queues::keyed_transaction::transactional_id;
-use crate::records::item::EXPIRES_AT_HEADER;
-use crate::records::keyed::IdempotencyKey;
+use crate::records::idempotency::IdempotencyKey;
+use crate::records::produce_types::EXPIRES_AT_HEADER;
 use crate::{PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest};
 
 /// Has the length of the shortest value of the [`EXPIRES_AT_HEADER`] header.
@@ -31,7 +31,7 @@ impl Queues {
         let limit = usize::try_from(topic.config.max_batch_bytes).ok()?;
         let Some(text) = &request.idempotency_key else { return Some(limit) };
         // Below that level, the checksum of an atomic request depends on its items. Such a request is cut into batches later anyway.
-        if image.feature_level < level::KEY_CHECKSUMS
+        if image.feature_level < feature_level::KEY_CHECKSUMS
             || image.transactions.get(&transactional_id(principal, text)).is_some()
             || limit >= BATCH_BYTES_DEFAULT
         {

@@ -12,10 +12,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
+use crate::queues::dead_letters::DeadLetterState;
 use crate::queues::describe::{LeaderQueueReport, QueueReportQuery};
-use crate::queues::letters::DeadLetterState;
-use crate::queues::{Queues, schedule};
-use crate::routes::route;
+use crate::queues::{Queues, delayed};
+use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
 /// The trace description of a record that a queue has acknowledged.
@@ -58,7 +58,7 @@ impl Queues {
         self.run_admitted(self.admit(&context, Operation::TraceRecord, &[&tp.topic]), async move {
             let image = self.deps().metadata.image();
             let topic = self.topic(&image, &tp.topic)?.clone();
-            route::partition(&topic, tp.partition)?;
+            lookup::partition(&topic, tp.partition)?;
             let (records, _) = self.read_unacked(&tp, (offset.0, &OffsetRanges::default()), deadline).await?;
             let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
                 ApiError::new(ErrorCode::OffsetOutOfRange, format!("{tp} has no record at offset {offset}"))
@@ -70,7 +70,7 @@ impl Queues {
             };
             let mut steps =
                 vec![step(record.timestamp_ms, "", format!("written to {tp} at offset {offset}"))];
-            if let Some(due_ms) = schedule::integer_header(&record, schedule::DELIVER_AT_HEADER) {
+            if let Some(due_ms) = delayed::integer_header(&record, delayed::DELIVER_AT_HEADER) {
                 steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
             }
             let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };

@@ -2,8 +2,8 @@
 //! batches.
 
 use bytes::Bytes;
+use engine::metadata::feature_level;
 use engine::metadata::image::Topic;
-use engine::metadata::level;
 use engine::partition::{Acks, ProduceBatches, Receipt};
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
@@ -13,10 +13,10 @@ use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
 use crate::records::Records;
-use crate::records::admission::validate_batches;
-use crate::records::restoring::check_restore_supported;
+use crate::records::restore_checks::check_restore_supported;
 use crate::records::topics::{COMPACTION_UNSUPPORTED, reject_internal_topic};
-use crate::routes::route;
+use crate::records::validate::validate_batches;
+use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
 /// The exclusive upper bound of record offsets.
@@ -115,11 +115,12 @@ impl Records {
             let image = self.deps().metadata.image();
             let topic = self.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
-            route::partition(topic, topic_partition.partition)?;
+            lookup::partition(topic, topic_partition.partition)?;
             let batches = validate_batches(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
                 // Older brokers cannot apply batches with offset gaps.
-                self.require_feature_level(level::COMPACTION, COMPACTION_UNSUPPORTED, deadline).await?;
+                self.require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
+                    .await?;
             }
             let produce = ProduceBatches { batches, acks: Acks::All, deadline };
             self.check_producer_ids_issued(&image, &produce).await?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::group::{CatalogTopic, TopicCatalog as _};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::partition::{FetchResult, FetchSample, Isolation, ReadBatches, Replica};
 use engine::queue::Filter;
 use engine::security::QuotaMetric;
@@ -21,8 +21,8 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 use wire::record::{BatchHeader, passed_over, records_in};
 
 use crate::records::Records;
-use crate::records::filtered::apply_filter;
-use crate::records::restoring::reject_if_restoring;
+use crate::records::fetch_filter::apply_filter;
+use crate::records::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext, RoutingScope};
 
 /// A request to fetch from any number of partitions.
@@ -181,7 +181,7 @@ impl Records {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
                         let message = "some brokers do not support fetch filters yet";
-                        self.require_feature_level(level::FILTERED_READS, message, deadline).await?;
+                        self.require_feature_level(feature_level::FILTERED_READS, message, deadline).await?;
                     }
                     let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
                     self.refresh_if_topics_unknown(topics, deadline).await;

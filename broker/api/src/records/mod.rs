@@ -1,36 +1,36 @@
 //! The records layer: topic management, produce, fetch, offset lookup, and support for backup and restore.
 
-pub(crate) mod admission;
-pub(crate) mod audit;
+pub(crate) mod append;
+mod atomic_batches;
+mod audit_spool;
+pub(crate) mod audit_writer;
 pub(crate) mod backup;
-pub(crate) mod cluster_map;
+pub(crate) mod cluster_metadata;
+mod coalesce;
+mod coalesce_queue;
 pub(crate) mod fetch;
-pub(crate) mod filtered;
-mod gathered;
-pub(crate) mod history;
-pub(crate) mod id_block;
-pub(crate) mod item;
-pub(crate) mod keyed;
-pub(crate) mod leaders;
-pub(crate) mod messages;
-pub(crate) mod offsets;
-pub(crate) mod produce;
+pub(crate) mod fetch_filter;
+pub(crate) mod forward;
+pub(crate) mod idempotency;
+pub(crate) mod list_offsets;
+pub(crate) mod log_queries;
+pub(crate) mod produce_types;
 pub(crate) mod producer_access;
+pub(crate) mod producer_id_block;
 pub(crate) mod producer_ids;
-pub(crate) mod restoring;
-mod together;
+pub(crate) mod restore_checks;
+pub(crate) mod rpc;
+mod sticky_partitioner;
 pub(crate) mod topics;
-mod turn;
-mod unwritten;
-mod whole;
+pub(crate) mod validate;
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::records::gathered::WriteCoalescer;
-use crate::records::id_block::ProducerIdBlock;
-use crate::records::turn::StickyPartitioner;
-use crate::routes::Routing;
+use crate::records::coalesce_queue::WriteCoalescer;
+use crate::records::producer_id_block::ProducerIdBlock;
+use crate::records::sticky_partitioner::StickyPartitioner;
+use crate::routing::Routing;
 
 /// The API layer that manages, writes and reads topics. Cheap to clone.
 #[derive(Clone)]

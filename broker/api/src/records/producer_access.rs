@@ -4,8 +4,8 @@
 //! therefore have that client's next batch acknowledged as a duplicate, whether or not its own batch is transactional.
 
 use bytes::Bytes;
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::transaction::{INTERNAL_ID_PREFIX, ProducerOwner};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -108,5 +108,6 @@ impl Records {
 
 /// The owner to tag a new producer id with. There is none below the feature level at which all brokers accept tagged ids.
 pub(crate) fn producer_owner(image: &MetadataImage, principal: &Principal) -> Option<ProducerOwner> {
-    ProducerOwner::from_user(principal.name()).filter(|_| image.feature_level >= level::PRODUCER_OWNERS)
+    ProducerOwner::from_user(principal.name())
+        .filter(|_| image.feature_level >= feature_level::PRODUCER_OWNERS)
 }

@@ -1,27 +1,27 @@
 //! Topic management: create, delete, update and describe.
 
+mod attributes;
 pub(crate) mod data_loss;
 mod deleted;
 mod describe;
 mod label_settings;
-mod marks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::cleanup::CleanupPolicy;
+use engine::metadata::attributes::{TopicAttributes, TopicAttributesChange};
+use engine::metadata::cleanup_policy::CleanupPolicy;
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::error::MetaError;
-use engine::metadata::image::{MetadataImage, Topic};
-use engine::metadata::marks::{TopicAttributes, TopicAttributesChange};
-use engine::metadata::replica_limit::ReplicaCounts;
-use engine::metadata::state::topics::{check_config, compute_topic_change};
-use engine::metadata::topic_config::{
+use engine::metadata::config::{
     RESTORING, SettingError, TIMESTAMP_TYPE, TopicConfig, TopicSetting, canonical_key, override_key,
     parse_setting,
 };
-use engine::metadata::{carriers, level};
+use engine::metadata::error::MetaError;
+use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::replica_limit::ReplicaCounts;
+use engine::metadata::state::topics::{check_config, compute_topic_change};
+use engine::metadata::{eligible_brokers, feature_level};
 use engine::queue::Queue;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -32,7 +32,7 @@ use wire::ids::{PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
 use crate::records::Records;
-use crate::records::restoring::check_restore_supported;
+use crate::records::restore_checks::check_restore_supported;
 use crate::{Operation, RequestContext};
 
 pub use deleted::{DeletedTopicDescription, UndeleteTopicRequest};
@@ -148,7 +148,7 @@ impl Records {
                 // get fewer replicas than the default.
                 let (metadata, default_rf) = (&self.deps().metadata, self.deps().config.topics.default_rf);
                 let has_enough_brokers = |image: &MetadataImage| {
-                    carriers::max_replication_factor(image, default_rf) == default_rf
+                    eligible_brokers::max_replication_factor(image, default_rf) == default_rf
                         || metadata.joining_brokers().is_empty()
                 };
                 let until = deadline.min(started + BOOTSTRAP_WAIT_TIMEOUT);
@@ -164,10 +164,15 @@ impl Records {
                 create.overridden.retain(|entry| !entry.contains('='));
             }
             self.check_topic_name_supported(&request.name, deadline).await?;
-            let attrs = marks::for_new_topic(&request.name, (request.labels.clone(), request.protected))?;
+            let attrs =
+                attributes::for_new_topic(&request.name, (request.labels.clone(), request.protected))?;
             if !attrs.is_empty() {
-                self.require_feature_level(level::REPLICA_MOVES, marks::UNSUPPORTED_MESSAGE, deadline)
-                    .await?;
+                self.require_feature_level(
+                    feature_level::REPLICA_MOVES,
+                    attributes::UNSUPPORTED_MESSAGE,
+                    deadline,
+                )
+                .await?;
             }
             let id = create.id;
             if request.dry_run {
@@ -176,7 +181,7 @@ impl Records {
             let (partitions, rf, min_isr) =
                 (create.partitions, create.replication_factor, create.config.min_insync_replicas);
             let offline_warning = offline_brokers_warning(&image, rf);
-            let command = marks::create_command(create, &attrs)?;
+            let command = attributes::create_command(create, &attrs)?;
             self.propose_metadata(command, deadline).await?;
             warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
             warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
@@ -219,7 +224,7 @@ impl Records {
         if !settings.iter().any(|entry| entry.contains('=')) {
             return Ok(true);
         }
-        match self.require_feature_level(level::COMPACTION, COMPACTION_UNSUPPORTED, deadline).await {
+        match self.require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline).await {
             Err(_) if !is_compacted => Ok(false),
             result => result.map(|()| true),
         }
@@ -265,7 +270,7 @@ impl Records {
             return Ok(());
         }
         let message = "the cluster does not support topic names that begin with \"__\" yet";
-        self.require_feature_level(level::UNDERSCORE_TOPICS, message, deadline).await
+        self.require_feature_level(feature_level::UNDERSCORE_TOPICS, message, deadline).await
     }
 
     /// Creates an internal topic unless it already exists. `overridden` lists the settings in `config` that
@@ -286,7 +291,7 @@ impl Records {
             id: TopicId(self.deps().env.random.uuid()),
             name: name.to_owned(),
             partitions,
-            replication_factor: carriers::max_replication_factor(
+            replication_factor: eligible_brokers::max_replication_factor(
                 &image,
                 self.deps().config.topics.default_rf,
             ),
@@ -337,10 +342,10 @@ impl Records {
             ));
         }
         let rf = match request.replication_factor {
-            0 => carriers::max_replication_factor(image, defaults.default_rf),
+            0 => eligible_brokers::max_replication_factor(image, defaults.default_rf),
             requested => requested,
         };
-        if request.dry_run && carriers::max_replication_factor(image, rf) < rf {
+        if request.dry_run && eligible_brokers::max_replication_factor(image, rf) < rf {
             return Err(MetaError::not_enough_brokers(&request.name, rf, image).into());
         }
         if request.dry_run {
@@ -352,7 +357,7 @@ impl Records {
         if overridden.contains(RESTORING) {
             check_restore_supported(image)?;
         }
-        if overridden.contains(TIMESTAMP_TYPE) && image.feature_level < level::APPEND_TIME {
+        if overridden.contains(TIMESTAMP_TYPE) && image.feature_level < feature_level::APPEND_TIME {
             // Brokers that do not support the setting would leave the timestamps unchanged.
             return Err(ApiError::new(ErrorCode::NotSupported, APPEND_TIME_UNSUPPORTED)
                 .hint("finalize the cluster upgrade"));
@@ -464,7 +469,8 @@ impl Records {
             let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
             warnings.extend(self.check_growth(&before, request.partitions, request.dry_run)?);
             if set.iter().chain(&reset).any(|setting| setting.key() == TIMESTAMP_TYPE) {
-                self.require_feature_level(level::APPEND_TIME, APPEND_TIME_UNSUPPORTED, deadline).await?;
+                self.require_feature_level(feature_level::APPEND_TIME, APPEND_TIME_UNSUPPORTED, deadline)
+                    .await?;
             }
             if self.drop_unsupported_settings(&mut set, deadline).await? {
                 warnings.push(COMPACTION_IGNORED_WARNING.to_owned());
@@ -475,18 +481,22 @@ impl Records {
                 reset,
                 attributes: TopicAttributesChange { labels: request.labels, protected: request.protected },
             };
-            marks::validate_change(&change)?;
+            attributes::validate_change(&change)?;
             label_settings::check_changed_compaction_lags(&before, &change)?;
             reject_dlq_compaction(&self.deps().metadata.image(), &before, &change)?;
             if !change.attributes.is_empty() {
-                self.require_feature_level(level::REPLICA_MOVES, marks::UNSUPPORTED_MESSAGE, deadline)
-                    .await?;
+                self.require_feature_level(
+                    feature_level::REPLICA_MOVES,
+                    attributes::UNSUPPORTED_MESSAGE,
+                    deadline,
+                )
+                .await?;
             }
             let (config, overridden, _) = compute_topic_change(&before, &change)?;
             let after = Topic { config, overridden, ..Topic::clone(&before) };
             warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
             if !request.dry_run {
-                if let Some(command) = marks::update_command(change) {
+                if let Some(command) = attributes::update_command(change) {
                     self.propose_metadata(command, deadline).await?;
                 }
                 if request.partitions > count {
@@ -547,7 +557,8 @@ impl Records {
 
 /// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
 fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetaError> {
-    let eligible: Vec<_> = carriers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
+    let eligible: Vec<_> =
+        eligible_brokers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
     ReplicaCounts::new(image).check_total(&eligible, added, rf)
 }
 
@@ -587,7 +598,8 @@ fn dry_run_result(
 
 /// Returns a warning that lists the unavailable brokers that will be assigned replicas, if there are any.
 fn offline_brokers_warning(image: &MetadataImage, rf: u32) -> Option<String> {
-    let offline = carriers::candidate_brokers(image, rf).into_iter().filter(|broker| !broker.is_eligible());
+    let offline =
+        eligible_brokers::candidate_brokers(image, rf).into_iter().filter(|broker| !broker.is_eligible());
     let offline: Vec<String> = offline.map(|broker| broker.id.to_string()).collect();
     let message = "these brokers are unavailable and will create their replicas when they return";
     (!offline.is_empty()).then(|| format!("{message}: {}", offline.join(", ")))

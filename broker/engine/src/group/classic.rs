@@ -11,17 +11,17 @@
 //! next coordinator resumes. [`member_topics`] decodes consumer metadata so that a group can be described to
 //! operators.
 
-mod consumer;
-mod live;
-mod state;
+mod consumer_protocol;
+mod messages;
+mod state_machine;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use consumer::{assigned_partitions, member_topics};
-pub use live::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
-pub use state::{
+pub use consumer_protocol::{assigned_partitions, member_topics};
+pub use messages::{
     ClassicOutput, ClassicPhase, ClassicResponse, ClassicWrite, JoinResult, JoinedMember, RequestTicket,
     StoredChange,
 };
+pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
 pub use stored::{ClassicGroup, ClassicMember, ClassicProtocol};

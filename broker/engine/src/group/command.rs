@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition};
 
 use super::assignor::Assignor;
-use super::cause::RebalanceReason;
 use super::classic::ClassicGroup;
 use super::error::GroupError;
 use super::member::Subscription;
+use super::rebalance_reason::RebalanceReason;
 
 /// Adds a member to a group, or changes its subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

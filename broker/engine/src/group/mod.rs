@@ -18,14 +18,14 @@
 mod assignment;
 mod assignor;
 mod catalog;
-mod cause;
 pub mod classic;
 mod command;
+mod consumer_group;
 mod error;
 mod loss;
 mod member;
 mod offsets;
-mod one;
+mod rebalance_reason;
 mod registry;
 mod size;
 #[cfg(test)]
@@ -34,16 +34,16 @@ mod tests;
 pub use assignment::{Assignment, PartitionOwner, PartitionSlot};
 pub use assignor::Assignor;
 pub use catalog::{CatalogTopic, TopicCatalog};
-pub use cause::RebalanceReason;
 pub use command::{
     CommitCommand, CommitOffset, Committer, GroupCommand, GroupReply, JoinCommand, KafkaCommit,
     PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
 };
+pub use consumer_group::{Group, GroupPhase, Rebalance};
 pub use error::GroupError;
 pub use loss::{PartitionLoss, PartitionLosses};
 pub use member::{Member, Subscription};
 pub use offsets::{OffsetAndMetadata, TopicOffsets};
-pub use one::{Group, GroupPhase, Rebalance};
+pub use rebalance_reason::RebalanceReason;
 pub use registry::{ConsumerGroupRegistry, GroupEntry};
 
 /// Maximum number of groups in a cluster. Every broker keeps all of them in memory.

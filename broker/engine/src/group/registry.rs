@@ -9,15 +9,15 @@ use std::sync::Arc;
 use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
 use super::catalog::TopicCatalog;
-use super::cause::RebalanceReason;
 use super::classic::ClassicGroup;
 use super::command::{
     CommitOffset, Committer, GroupCommand, GroupReply, PendingRebalance, RebalanceOutcome, RebalanceTiming,
     RejectedOffset,
 };
+use super::consumer_group::{Group, limit_error};
 use super::error::GroupError;
 use super::offsets::{OffsetAndMetadata, TopicOffsets};
-use super::one::{Group, limit_error};
+use super::rebalance_reason::RebalanceReason;
 use super::size::offset_bytes;
 use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
 

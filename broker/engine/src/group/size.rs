@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use wire::ids::TopicId;
 
+use super::consumer_group::Group;
 use super::member::{Member, Subscription};
 use super::offsets::{OffsetAndMetadata, TopicOffsets};
-use super::one::Group;
 
 /// Size of a member excluding its strings, in bytes.
 const MEMBER_BYTES: usize = 128;

@@ -6,22 +6,22 @@
 //! partition makes one move at a time, and makes no non-urgent move while one of its replicas is out of sync.
 //! A move therefore never costs a partition its quorum.
 
-mod even;
 mod planner;
+mod rebalance;
 mod weights;
 
 use wire::ids::BrokerId;
 
 use super::command::Command;
+use super::feature_level;
 use super::image::{MetadataImage, Partition};
 use super::job::{JobEnd, JobOutcome, JobSpec};
-use super::level;
 pub(crate) use planner::PlannerInput;
 use planner::{MovePlanner, live_partitions, replica_brokers};
 
 /// Plans the next batch of moves. The returned commands are independent of each other.
 pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
-    if input.image.feature_level < level::SECOND_RELEASE {
+    if input.image.feature_level < feature_level::SECOND_RELEASE {
         return Vec::new();
     }
     let mut planner = MovePlanner::new(input);
@@ -37,13 +37,13 @@ pub(crate) fn plan_moves(input: &PlannerInput<'_>) -> Vec<Command> {
     let rebalance_requested = input.image.running_jobs().any(|job| job.start.spec == JobSpec::Rebalance);
     if planner.commands.is_empty() && (input.auto_rebalance || rebalance_requested) {
         let tolerance = if rebalance_requested {
-            even::ImbalanceTolerance::NONE
+            rebalance::ImbalanceTolerance::NONE
         } else {
-            even::ImbalanceTolerance::DEFAULT
+            rebalance::ImbalanceTolerance::DEFAULT
         };
-        even::balance_replicas(&mut planner, tolerance);
+        rebalance::balance_replicas(&mut planner, tolerance);
         if planner.commands.is_empty() {
-            even::balance_leaders(&mut planner, tolerance);
+            rebalance::balance_leaders(&mut planner, tolerance);
         }
     }
     if no_moves_in_flight && planner.commands.is_empty() && rebalance_requested {

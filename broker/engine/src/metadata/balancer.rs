@@ -6,10 +6,10 @@ use std::sync::Arc;
 use wire::ids::BrokerId;
 
 use super::balance::{self, PlannerInput};
+use super::broker_load::ClusterLoad;
 use super::command::Command;
-use super::core::MetadataCore;
 use super::image::MetadataImage;
-use super::loads::ClusterLoad;
+use super::shared::MetadataCore;
 
 /// The controller's balancing state, kept between planning rounds.
 #[derive(Default)]
@@ -95,17 +95,17 @@ mod tests {
     use wire::ids::{LeaderEpoch, RaftGroupId};
 
     use super::*;
+    use crate::metadata::broker_load::PartitionLoad;
     use crate::metadata::command::{IsrReport, LeaderReport};
+    use crate::metadata::feature_level;
     use crate::metadata::job::{JobSpec, StartJob};
-    use crate::metadata::level;
-    use crate::metadata::loads::PartitionLoad;
     use crate::metadata::state::tests::{MetadataFixture, new_topic};
 
     /// Creates a two-broker cluster in which broker 1, with two partitions, is draining. Also returns the
     /// destination broker.
     fn draining_cluster() -> (MetadataFixture, BrokerId) {
         let mut cluster = MetadataFixture::with_brokers(2);
-        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 4, 1)));
         let image = cluster.state.image().clone();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {

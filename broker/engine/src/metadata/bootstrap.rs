@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::command::Command;
-use super::core::{AddressSource, METADATA_SERVICE, MetadataCore};
-use super::founder;
-use super::greetings::{self, BootstrapPeers, DiscoveryReply, DiscoveryRound};
-use super::level;
-use super::message::{MetaRequest, MetaResponse, to_endpoints};
+use super::discovery::{self, BootstrapPeers, DiscoveryReply, DiscoveryRound};
+use super::feature_level;
+use super::paxos_driver;
 use super::pending::PendingCommand;
 use super::proposer::{ProposeOutcome, propose_local};
+use super::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
+use super::shared::{AddressSource, METADATA_SERVICE, MetadataCore};
 use crate::raft::{BrokerRemoved, UnsupportedFeatureLevel};
 
 /// Interval between two steps of the bootstrap loop.
@@ -150,7 +150,9 @@ impl BootstrapState {
         let core = &self.core;
         let (image, identity) = (core.image(), core.identity.borrow().clone());
         let entry = image.broker(core.broker_id()).filter(|entry| entry.incarnation == identity.directory_id);
-        let Some(entry) = entry.filter(|_| image.feature_level >= level::SECOND_RELEASE) else { return };
+        let Some(entry) = entry.filter(|_| image.feature_level >= feature_level::SECOND_RELEASE) else {
+            return;
+        };
         if core.registration_fields(image.feature_level).is_ok_and(|fields| fields == entry.tagged_fields) {
             return;
         }
@@ -286,10 +288,10 @@ impl BootstrapState {
         // The initial voters have just exchanged handshakes, so the still empty cluster starts at the highest
         // feature level that they all support.
         let levels = core.supported_levels();
-        let raise = level::raise_if_unused(&image, |broker| levels.get(&broker).copied());
+        let raise = feature_level::raise_if_unused(&image, |broker| levels.get(&broker).copied());
         let level = match raise {
             Some(Command::RaiseLevel { level }) => level,
-            _ => level::FIRST,
+            _ => feature_level::FIRST,
         };
         let register = core.register_command(level).map_err(|error| error.to_string())?;
         let mut commands = vec![Command::FormCluster { cluster_id, name }];
@@ -371,10 +373,10 @@ impl BootstrapState {
         if since.elapsed() < BOOTSTRAP_DELAY_PER_RANK * u32::try_from(rank).unwrap_or(u32::MAX) {
             return Ok(());
         }
-        match founder::try_bootstrap(&self.core, peers).await? {
-            founder::BootstrapOutcome::Initialized => {}
-            founder::BootstrapOutcome::NotInitialVoter => self.is_not_initial_voter = true,
-            founder::BootstrapOutcome::Failed(reason) => {
+        match paxos_driver::try_bootstrap(&self.core, peers).await? {
+            paxos_driver::BootstrapOutcome::Initialized => {}
+            paxos_driver::BootstrapOutcome::NotInitialVoter => self.is_not_initial_voter = true,
+            paxos_driver::BootstrapOutcome::Failed(reason) => {
                 tracing::info!(reason, "failed to bootstrap a cluster, will retry");
             }
         }
@@ -444,7 +446,7 @@ impl BootstrapState {
         if !self.address_checked && !core.config.seeds.is_empty() {
             extra_addresses.insert(own_address.clone());
         }
-        self.discovery = greetings::discover(&core, extra_addresses).await?;
+        self.discovery = discovery::discover(&core, extra_addresses).await?;
         for info in self.discovery.peer_infos() {
             core.record_addresses(AddressSource::Direct, [to_endpoints(&info.broker)]);
             core.record_addresses(AddressSource::Indirect, info.brokers.iter().cloned());

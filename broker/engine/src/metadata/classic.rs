@@ -17,10 +17,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
 use super::command::Command;
-use super::core::MetadataCore;
 use super::heartbeats::no_coordinator;
-use super::leases;
 use super::proposer::{ProposeOutcome, propose_local};
+use super::session_leases;
+use super::shared::MetadataCore;
 use crate::group::GroupCommand;
 use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredChange};
 
@@ -66,7 +66,7 @@ pub struct ClassicMemberKey {
 /// everything that earlier leaders committed. In both cases, pending requests from an earlier term fail.
 pub(super) fn lock_table(core: &MetadataCore) -> Result<MutexGuard<'_, ClassicGroupTable>, ApiError> {
     let is_leader = core.is_leader();
-    let quorum_age = leases::refresh_sessions(core);
+    let quorum_age = session_leases::refresh_sessions(core);
     let (term, now) = locked(&core.sessions).term_and_clock();
     let mut table = locked(&core.classic.table);
     if !is_leader {

@@ -13,14 +13,14 @@ use wire::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
+use super::attributes::TopicAttributesChange;
 use super::codec::{self, DecodeError};
+use super::config::{TopicConfig, TopicSetting};
 use super::error::MetaError;
-use super::fields::TaggedFields;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEnd, StartJob};
-use super::marks::TopicAttributesChange;
 use super::secret_text::SecretText;
-use super::topic_config::{TopicConfig, TopicSetting};
+use super::tagged_fields::TaggedFields;
 use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{Queue, QueueId};
 use crate::transaction::{TransactionCommand, TransactionReply};

@@ -16,10 +16,10 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::balancer::Balancer;
 use super::command::Command;
-use super::core::MetadataCore;
 use super::image::MetadataImage;
-use super::plan::{ControllerView, MetadataMembershipChange, reconcile};
 use super::proposer::{ProposeOutcome, propose_local};
+use super::reconcile::{ControllerView, MetadataMembershipChange, reconcile};
+use super::shared::MetadataCore;
 use crate::raft::{GroupStatus, PeerLiveness};
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one

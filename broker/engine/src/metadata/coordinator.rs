@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{GroupId, MemberId, RaftGroupId};
 
 use super::command::Command;
-use super::core::MetadataCore;
-use super::leases::refresh_sessions;
 use super::proposer::{ProposeOutcome, propose_local};
+use super::session_leases::refresh_sessions;
+use super::shared::MetadataCore;
 use crate::group::{ConsumerGroupRegistry, GroupCommand};
 
 /// Interval between two checks for expired sessions.

@@ -16,30 +16,30 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
+use super::broker_load::ClusterLoad;
 use super::classic::{self, table::ClassicGroups};
 use super::command::{Command, CommandReply};
-use super::core::{METADATA_SERVICE, MetadataConfig, MetadataCore};
-use super::era::RecoveryEpochError;
-use super::founding::{AcceptorState, AcceptorStateError};
-use super::group_changes::{self, WatchedGroups};
 use super::heartbeats;
 use super::image::MetadataImage;
-use super::loads::ClusterLoad;
-use super::machine::{MetadataMachine, MetadataSnapshotTransfer};
+use super::paxos::{AcceptorState, AcceptorStateError};
 use super::pending::{AppliedCommand, PendingCommand, PendingHeartbeat, no_quorum};
 use super::proposer::{self, ProposalLimits};
 use super::quorum::QuorumStatus;
-use super::recovery::{self, ClusterRecovery};
-use super::service::MetadataRpcService;
-use super::snapshot::{SnapshotError, SnapshotStore};
-use super::{bootstrap, controller, coordinator, era, flush, starts};
+use super::quorum_recovery::{self, ClusterRecovery};
+use super::recovery_epoch::RecoveryEpochError;
+use super::rpc_service::MetadataRpcService;
+use super::shared::{METADATA_SERVICE, MetadataConfig, MetadataCore};
+use super::snapshot_store::{SnapshotError, SnapshotStore};
+use super::state_machine::{MetadataMachine, MetadataSnapshotTransfer};
+use super::watchers::{self, WatchedGroups};
+use super::{bootstrap, checkpoint, controller, coordinator, incarnation, recovery_epoch};
 use crate::raft::{
     BoxedStateMachine, FencedReplicas, GroupError, GroupProfile, GroupStatus, LocalIdentity, OpenGroupSpec,
     RaftGroups,
 };
 use crate::runtime::Env;
 
-mod classic_calls;
+mod classic_requests;
 mod groups;
 
 /// After this long without a metadata quorum, a new leader is not expected soon. This plus
@@ -117,7 +117,7 @@ impl Metadata {
 
     async fn open(deps: MetadataDeps) -> Result<Self, MetadataError> {
         let MetadataDeps { env, wal, groups, config, root, mut node, identity } = deps;
-        era::quarantine_old_metadata(&env, &wal, (&root, &node)).await?;
+        recovery_epoch::quarantine_old_metadata(&env, &wal, (&root, &node)).await?;
         let files = SnapshotStore::new(env.disk.clone(), env.io.clone(), &root);
         remove_legacy_state(&env, &root).await;
         let probe = env.probe.for_replica(RaftGroupId::METADATA.0, node.metadata_replica);
@@ -128,7 +128,7 @@ impl Metadata {
             return Err(MetadataError::WrongCluster { directory, state });
         }
         let applied = LogPosition { term: shared.applied_term(), index: image.borrow().version };
-        era::complete_recovery(&env, &wal, (&root, &mut node), applied).await?;
+        recovery_epoch::complete_recovery(&env, &wal, (&root, &mut node), applied).await?;
         let acceptor = open_acceptor_state(&env, &root, node.cluster_id.is_some()).await?;
         let open = OpenGroupSpec {
             group: RaftGroupId::METADATA,
@@ -140,8 +140,8 @@ impl Metadata {
         };
         // Load the registered starts before the group can vote, because a peer may return with an old copy of
         // its data directory.
-        groups.peers().incarnations().add_registered(starts::registered_starts(&image.borrow()));
-        groups.peers().incarnations().add_registered(starts::starts_in_log(&wal, open.replica).await);
+        groups.peers().incarnations().add_registered(incarnation::registered_starts(&image.borrow()));
+        groups.peers().incarnations().add_registered(incarnation::starts_in_log(&wal, open.replica).await);
         let group = groups
             .open(open, BoxedStateMachine::new(machine), Arc::new(MetadataSnapshotTransfer(shared.clone())))
             .await?;
@@ -366,7 +366,7 @@ impl Metadata {
     /// # Errors
     /// `Conflict`, with the reason why recovery is not allowed or not yet possible.
     pub async fn plan_recovery(&self) -> Result<ClusterRecovery, ApiError> {
-        recovery::plan_recovery(&self.core).await
+        quorum_recovery::plan_recovery(&self.core).await
     }
 
     /// Performs an unclean recovery from a lost metadata quorum. `lost_brokers` are the brokers that the
@@ -376,7 +376,7 @@ impl Metadata {
     /// The errors of [`Metadata::plan_recovery`]. It also fails if the missing brokers differ from
     /// `lost_brokers`.
     pub async fn recover(&self, lost_brokers: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
-        recovery::recover(&self.core, lost_brokers).await
+        quorum_recovery::recover(&self.core, lost_brokers).await
     }
 
     /// If this broker leads the metadata group, transfers leadership to another voter that is alive and
@@ -449,12 +449,12 @@ fn spawn_tasks(core: &Arc<MetadataCore>, receivers: TaskReceivers) {
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
-    tasks.spawn("metadata-group-changes", 0, group_changes::run(watched, images, token.clone()));
+    tasks.spawn("metadata-group-changes", 0, watchers::run(watched, images, token.clone()));
     tasks.spawn("metadata-bootstrap", 0, bootstrap::run(core.clone(), token.clone()));
     tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-flush", 0, flush::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-starts", 0, starts::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-later-era", 0, era::follow_later_epoch(core.clone(), token.clone()));
+    tasks.spawn("metadata-flush", 0, checkpoint::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-starts", 0, incarnation::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-later-era", 0, recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();
     tasks.spawn("metadata-directory", 0, async move {
         let mut image = core.shared.topology.subscribe();

@@ -13,10 +13,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
-use super::core::{METADATA_SERVICE, MetadataCore};
-use super::leases::{self, GrantedLeases};
-use super::message::{MetaRequest, MetaResponse};
 use super::pending::{MemberLease, PendingHeartbeat};
+use super::rpc_message::{MetaRequest, MetaResponse};
+use super::session_leases::{self, GrantedLeases};
+use super::shared::{METADATA_SERVICE, MetadataCore};
 
 /// Capacity of the heartbeat queue. Senders wait while it is full. Entries are small, since a group name has
 /// at most 249 bytes.
@@ -91,7 +91,7 @@ async fn try_send(
 ) -> Option<GrantedLeases> {
     let leader = core.leader()?;
     if leader == core.broker_id() {
-        return leases::renew(core, &members);
+        return session_leases::renew(core, &members);
     }
     let body = MetaRequest::Heartbeats(members).encode().ok()?;
     let response = core.groups.peers().call(leader, METADATA_SERVICE, body, timeout).await.ok()?;

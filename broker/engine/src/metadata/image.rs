@@ -14,12 +14,12 @@ use wire::ids::{
     TopicIdPartition,
 };
 
-use super::cleanup::{self, CLEANUP_POLICY, CleanupPolicy};
-use super::fields::{TaggedFields, two_addresses};
+use super::attributes::TopicAttributes;
+use super::cleanup_policy::{self, CLEANUP_POLICY, CleanupPolicy};
+use super::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
 use super::job::{Job, JobSpec};
-use super::marks::TopicAttributes;
 use super::secret_text::SecretText;
-use super::topic_config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
+use super::tagged_fields::{TaggedFields, two_addresses};
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::Queue;
 use crate::raft::{AdvertisedListeners, FencedReplicas};
@@ -291,7 +291,7 @@ impl Topic {
 
     /// Returns true if the topic is compacted. This is called for every write.
     pub fn is_compacted(&self) -> bool {
-        cleanup::override_value(&self.overridden, CLEANUP_POLICY)
+        cleanup_policy::override_value(&self.overridden, CLEANUP_POLICY)
             .is_some_and(|policy| policy.contains("compact"))
     }
 

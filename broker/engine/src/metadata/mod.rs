@@ -1,70 +1,70 @@
 //! The metadata group: a Raft group that is replicated on every broker and stores the cluster's brokers,
 //! topics and groups.
 //!
-//! [`topic_config`] and [`image`] define the data, and [`command`] defines the changes to it. [`state`]
-//! applies commands as a pure function, [`placement`] assigns replicas to brokers, and [`snapshot`] persists
+//! [`config`] and [`image`] define the data, and [`command`] defines the changes to it. [`state`] applies
+//! commands as a pure function, [`hash_ring`] assigns replicas to brokers, and [`snapshot_store`] persists
 //! the state. The other modules implement the runtime: bootstrapping and joining a cluster, proposing
 //! commands, and the controller loop. [`Metadata`] is the entry point.
 //!
 //! **Invariant:** every input that affects the state is contained in a command. `apply` reads no clock,
 //! generates no random numbers and does not depend on the local broker (I8).
 
+pub mod attributes;
 mod balance;
 mod balancer;
 mod bootstrap;
-pub mod carriers;
+pub mod broker_load;
+mod checkpoint;
 mod classic;
-pub mod cleanup;
+pub mod cleanup_policy;
 pub mod codec;
 pub mod command;
+pub mod config;
 mod controller;
 mod coordinator;
-mod core;
-mod era;
+mod discovery;
+pub mod dry_run;
+pub mod eligible_brokers;
 pub mod error;
-pub mod fields;
-mod flush;
-pub mod forecast;
-mod founder;
-mod founding;
-mod greetings;
-mod group_changes;
+pub mod even;
+pub mod feature_level;
 mod handle;
+pub mod hash_ring;
 mod heartbeats;
 pub mod image;
+mod incarnation;
 pub mod job;
-mod leases;
-pub mod level;
-pub mod loads;
-mod machine;
-pub mod marks;
-mod message;
+mod paxos;
+mod paxos_driver;
 mod pending;
-pub mod placement;
-mod plan;
 mod proposer;
 mod quorum;
-mod recovery;
+mod quorum_recovery;
+mod reconcile;
+mod recovery_epoch;
 pub mod replica_limit;
+mod rpc_message;
+mod rpc_service;
 pub mod secret_text;
-mod service;
+mod session_leases;
 mod sessions;
-pub mod snapshot;
-pub mod spread;
-mod starts;
+mod shared;
+mod snapshot_format;
+pub mod snapshot_store;
 pub mod state;
-mod stored;
-pub mod topic_config;
+mod state_machine;
+pub mod tagged_fields;
+mod watchers;
 
-pub use self::core::MetadataConfig;
+pub use self::shared::MetadataConfig;
 pub use classic::{ClassicMemberKey, ClassicRequest};
-pub use era::RecoveryEpochError;
-pub use founding::AcceptorStateError;
-pub use group_changes::GroupWatcher;
 pub use handle::{Metadata, MetadataDeps, MetadataError};
+pub use paxos::AcceptorStateError;
 pub use pending::MemberLease;
 pub use quorum::QuorumStatus;
-pub use recovery::{ClusterRecovery, RecoveryLoss};
+pub use quorum_recovery::{ClusterRecovery, RecoveryLoss};
+pub use recovery_epoch::RecoveryEpochError;
+pub use watchers::GroupWatcher;
 
 #[cfg(test)]
 mod tests;

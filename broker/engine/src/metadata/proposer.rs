@@ -16,10 +16,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
 use super::command::{Command, CommandReplies, encode_commands};
-use super::core::{METADATA_SERVICE, MetadataCore};
-use super::leases;
-use super::message::{MetaRequest, MetaResponse};
 use super::pending::{AppliedCommand, PendingCommand, outcome_unknown_error};
+use super::rpc_message::{MetaRequest, MetaResponse};
+use super::session_leases;
+use super::shared::{METADATA_SERVICE, MetadataCore};
 use crate::raft::PeerError;
 
 /// Capacity of the queue of pending commands. When it is full, a caller waits for space until its deadline. A
@@ -174,7 +174,7 @@ pub(crate) async fn propose_local(
     mut commands: Vec<Command>,
     attempt_timeout: Duration,
 ) -> ProposeOutcome {
-    leases::resolve_takeovers(core, &mut commands);
+    session_leases::resolve_takeovers(core, &mut commands);
     let mut combined = CommandReplies::default();
     let mut chunks = vec![commands];
     while let Some(mut chunk) = chunks.pop() {

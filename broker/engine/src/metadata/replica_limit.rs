@@ -123,9 +123,9 @@ pub(super) mod tests {
 
     use super::*;
     use crate::metadata::command::Command;
-    use crate::metadata::fields::TaggedFields;
-    use crate::metadata::level;
+    use crate::metadata::feature_level;
     use crate::metadata::state::testing::{MetadataFixture, new_topic, registration};
+    use crate::metadata::tagged_fields::TaggedFields;
 
     pub(in crate::metadata) fn register_with_limit(id: u32, limit: u32) -> Command {
         let gained = TaggedFields::default().with(REPLICA_LIMIT_TAG, &limit).unwrap();
@@ -138,7 +138,7 @@ pub(super) mod tests {
 
     fn cluster_with_limits(limits: &[u32]) -> MetadataFixture {
         let mut cluster = MetadataFixture::with_brokers(0);
-        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
         for (id, limit) in (1..).zip(limits) {
             cluster.apply_ok(register_with_limit(id, *limit));
         }

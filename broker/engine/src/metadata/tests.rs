@@ -23,9 +23,9 @@ use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftG
 use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
 
 mod classic;
-mod founding;
-mod levels;
-mod starts;
+mod cluster_bootstrap;
+mod feature_levels;
+mod start_renewal;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -63,7 +63,7 @@ struct BrokerOptions {
 impl BrokerOptions {
     fn new(id: u32, seeds: &[String], bootstrap_expect: u32) -> Self {
         let (seeds, addr) = (seeds.to_vec(), "127.0.0.1:0".into());
-        let (level, disk) = (super::level::NEWEST, Arc::new(OsDisk::new()));
+        let (level, disk) = (super::feature_level::NEWEST, Arc::new(OsDisk::new()));
         Self { id, seeds, bootstrap_expect, addr, advertise: None, cluster_name: "altair", level, disk }
     }
 }

@@ -19,11 +19,11 @@ use wire::ids::Offset;
 
 use super::command::Command;
 use super::compaction_state::{CompactionState, CompactionStats};
-use super::copy_pace::CopyThrottle;
+use super::context::SharedContext;
+use super::disk_guard::DiskSpaceState;
 use super::replica::Replica;
-use super::shared::SharedContext;
-use super::storage_gate::DiskSpaceState;
-use crate::metadata::cleanup::CleanupPolicy;
+use super::throttle::CopyThrottle;
+use crate::metadata::cleanup_policy::CleanupPolicy;
 use crate::runtime::format_error_chain;
 
 /// Maximum wait for a notification before checking for work. Also the backoff after a failed round.

@@ -24,14 +24,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
-use super::install::checkpoint_mark;
+use super::context::SharedContext;
+use super::disk_guard::DiskSpaceState;
 use super::manifest::Manifest;
-use super::recent_pages::PageCacheLimiter;
+use super::page_cache::PageCacheLimiter;
 use super::replica::Replica;
 use super::replica_log::{ReplicaLog, UnflushedEntries};
-use super::shared::SharedContext;
+use super::snapshot_install::checkpoint_mark;
 use super::state_file;
-use super::storage_gate::DiskSpaceState;
 use crate::config::StorageConfig;
 use crate::runtime::format_error_chain;
 

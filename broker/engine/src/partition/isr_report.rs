@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId};
 
+use super::context::SharedContext;
+use super::health::PartitionHealth;
 use super::isr::{LagHistory, VoterProgress};
 use super::replica::Replica;
-use super::shared::SharedContext;
-use super::standing::PartitionHealth;
 use crate::metadata::command::{Command, IsrReport};
 use crate::metadata::image::{MetadataImage, Replica as MetaReplica};
 use crate::raft::{GroupStatus, PeerLiveness, Peers, RaftMember, TypeConfig};

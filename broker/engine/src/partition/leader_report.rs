@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::context::SharedContext;
 use super::replica::Replica;
-use super::shared::SharedContext;
 use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
 

@@ -7,7 +7,7 @@ use wire::ids::{GroupId, Offset};
 
 use super::replica::Replica;
 use crate::metadata::command::Command;
-use crate::metadata::level;
+use crate::metadata::feature_level;
 
 /// How long a removal waits for the report. Freeing disk space must not depend on the metadata group.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ impl Replica {
         let (metadata, partition, time_ms) =
             (&self.core().metadata, self.topic_partition(), self.core().now_ms());
         let image = metadata.image();
-        if image.feature_level < level::GROUP_LOSSES || metadata.quorum().lost_for.is_some() {
+        if image.feature_level < feature_level::GROUP_LOSSES || metadata.quorum().lost_for.is_some() {
             return;
         }
         // The image may be stale. The state machine checks the committed offset again.

@@ -11,7 +11,7 @@ use raft_store::entry::{
 use raft_store::{LogId, LogPosition, StoredMembership};
 
 use super::compaction_state::CompactionState;
-use super::transactions::PartitionTransactions;
+use super::state::PartitionTransactions;
 use crate::queue::QueueAckStates;
 
 /// Format version without segment append times. Used for state files and for brokers at feature level 1.
@@ -193,7 +193,7 @@ mod tests {
     use uuid::Uuid;
     use wire::ids::{Offset, ProducerId};
 
-    use super::super::transactions::TransactionEnd;
+    use super::super::state::TransactionEnd;
     use super::*;
     use crate::queue::{AckChange, QueueId};
     use crate::transaction::{ProducerIdentity, TxnOutcome};

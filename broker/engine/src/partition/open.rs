@@ -16,20 +16,20 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::compaction_state::CompactionStats;
-use super::core::ReplicaCore;
+use super::context::{RetiredReplica, SharedContext};
+use super::disk_wait::DiskWaiter;
+use super::health::HealthMeasurement;
 use super::manifest::Manifest;
 use super::proposer::Proposer;
-use super::queue::ProduceQueue;
 use super::replica::Replica;
+use super::replica_core::ReplicaCore;
 use super::replica_log::{AppliedState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
+use super::request_queue::ProduceQueue;
 use super::retired::retire;
-use super::shared::{RetiredReplica, SharedContext};
 use super::snapshot::ReplicaSnapshots;
-use super::standing::HealthMeasurement;
 use super::state_file::{self, StateFileError};
 use super::state_machine::PartitionStateMachine;
-use super::storage_wait::DiskWaiter;
-use super::{damage, install};
+use super::{corruption, snapshot_install};
 use crate::metadata::image::{LocalReplica, Partition, Topic};
 use crate::raft::{BoxedStateMachine, GroupProfile, OpenGroupSpec};
 use crate::runtime::{Fatal, format_error_chain};
@@ -211,7 +211,7 @@ async fn recover_mark(
         Some(recovered) => {
             // The corrupt replica never runs again. Its files are kept until the image permits their removal.
             let replica = ReplicaId(recovered.replica);
-            damage::report_unfit(shared, group, replica, "replaced by a new replica");
+            corruption::report_unfit(shared, group, replica, "replaced by a new replica");
             let removed =
                 retire(shared, RetiredReplica { topic: TopicId(recovered.topic), group, replica }).await;
             removed.map_err(|error| OpenError::Failed(error.to_string()))?;
@@ -239,7 +239,8 @@ async fn resume_install(
 ) -> Result<Option<FlushMark>, OpenError> {
     let (disk, config) = (shared.env.disk.clone(), log_config(&local.topic, shared.base_log_config()));
     let applied = mark.map(|mark| mark.applied);
-    let resumed = shared.env.io.run(move || install::resume(&disk, &identity, config, applied)).await;
+    let resumed =
+        shared.env.io.run(move || snapshot_install::resume(&disk, &identity, config, applied)).await;
     let Some(installed) = resumed.map_err(|error| to_open_error(&shared.env.fatal, &error))? else {
         return Ok(mark);
     };

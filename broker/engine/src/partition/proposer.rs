@@ -28,14 +28,14 @@ use wire::api_error::ApiError;
 use wire::ids::RaftIndex;
 use wire::limits::ENTRY_BYTES_MAX;
 
+use super::batch_result::{BatchOutcome, PartitionReply, request_outcome};
 use super::batching::fits_in_entry;
 use super::command::{ITEM_HEADER_LEN, IdleProducerPolicy, encode_append};
-use super::core::ReplicaCore;
-use super::epoch::leader_epoch;
-use super::queue::{PendingWrite, REPLICA_ITEMS_MAX, WriteResult, outcome_unknown, timeout_error};
+use super::leader_epoch::leader_epoch;
 use super::receipt::Acks;
-use super::reply::{BatchOutcome, PartitionReply, request_outcome};
-use crate::metadata::level;
+use super::replica_core::ReplicaCore;
+use super::request_queue::{PendingWrite, REPLICA_ITEMS_MAX, WriteResult, outcome_unknown, timeout_error};
+use crate::metadata::feature_level;
 use crate::raft::TypeConfig;
 
 /// Maximum number of entries in flight. Eight give the same throughput as 256 with far fewer messages,
@@ -163,7 +163,7 @@ impl Proposer {
         if requests.is_empty() {
             return;
         }
-        let can_keep_idle = self.core.metadata.image().feature_level >= level::SECOND_RELEASE;
+        let can_keep_idle = self.core.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
         let idle_policy = if can_keep_idle { IdleProducerPolicy::Keep } else { IdleProducerPolicy::Expire };
         let batches: Vec<Bytes> =
             requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();

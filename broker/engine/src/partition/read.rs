@@ -13,10 +13,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, is_outside_transactions, passed_over, settled};
 
-use super::fetch::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use super::high_watermark::HighWatermark;
 use super::replica::Replica;
-use super::transactions::{AbortedRange, aborted_between};
+use super::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
+use super::state::{AbortedRange, aborted_between};
 use crate::raft::GroupError;
 use crate::runtime::format_error_chain;
 

@@ -11,12 +11,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
-use super::core::{RETRY_AFTER_MS, ReplicaCore};
-use super::queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
-use super::readers::ReaderTracker;
+use super::batch_result::BatchOutcome;
+use super::health::PartitionHealth;
+use super::reader_stats::ReaderTracker;
 use super::receipt::{Acks, ProduceBatches, Receipt};
-use super::reply::BatchOutcome;
-use super::standing::PartitionHealth;
+use super::replica_core::{RETRY_AFTER_MS, ReplicaCore};
+use super::request_queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
+use super::batch_result::BatchOutcome;
 use super::compaction_state::{CompactionState, CompactionStats};
 use super::high_watermark::HighWatermark;
+use super::learner_disk_full::LearnerDiskFull;
 use super::manifest::Manifest;
-use super::no_room::LearnerDiskFull;
-use super::reply::BatchOutcome;
-use super::transactions::{AbortedRange, PartitionTransactions};
+use super::state::{AbortedRange, PartitionTransactions};
 use crate::metadata::Metadata;
 use crate::queue::QueueAckStates;
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};

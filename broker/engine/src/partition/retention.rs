@@ -10,10 +10,10 @@ use wire::ids::Offset;
 use wire::topic_name::{AUDIT, is_own};
 
 use super::command::Command;
-use super::core::ReplicaCore;
+use super::context::SharedContext;
+use super::disk_guard::DiskSpaceState;
 use super::replica::Replica;
-use super::shared::SharedContext;
-use super::storage_gate::DiskSpaceState;
+use super::replica_core::ReplicaCore;
 use crate::raft::ClusterTime;
 
 /// Interval between retention checks.

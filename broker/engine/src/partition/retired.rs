@@ -12,7 +12,7 @@ use disk::{Disk, DiskError, OpenOptions, locked};
 use raft_store::layout;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
-use super::shared::{RetiredReplica, SharedContext};
+use super::context::{RetiredReplica, SharedContext};
 use crate::metadata::image::MetadataImage;
 use crate::raft::GroupError;
 

@@ -22,12 +22,12 @@ use partition_log::{IncomingSegmentWriter, LogError, LogReader, SegmentInfo, pru
 use tokio::time::Instant;
 use wire::ids::{BrokerId, Offset, ReplicaId};
 
-use super::copy_pace::CopyThrottle;
+use super::disk_guard::CopyReservation;
+use super::disk_wait::DiskWaiter;
 use super::manifest::Manifest;
 use super::replica_log::ReplicaLog;
-use super::storage_gate::CopyReservation;
-use super::storage_wait::DiskWaiter;
-use crate::metadata::{Metadata, level};
+use super::throttle::CopyThrottle;
+use crate::metadata::{Metadata, feature_level};
 use crate::raft::{MAX_RANGE_BYTES, RangePuller, SnapshotExchange, SnapshotMeta, TypeErased};
 
 /// A request for a byte range of one segment.
@@ -121,7 +121,7 @@ impl ReplicaSnapshots {
 impl SnapshotExchange for ReplicaSnapshots {
     fn offer(&self, data: &TypeErased) -> Bytes {
         let data: &Arc<Manifest> = data.downcast_ref();
-        let supports_times = self.metadata.image().feature_level >= level::SECOND_RELEASE;
+        let supports_times = self.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
         Bytes::from(if supports_times {
             data.encode_with_times(&self.log.lock().log.segment_times())
         } else {

@@ -11,7 +11,7 @@
 
 use std::fmt;
 
-use super::field;
+use super::json_field;
 
 /// Maximum length of a filter, in bytes.
 const MAX_FILTER_BYTES: usize = 4_096;
@@ -147,7 +147,7 @@ impl Expr {
                 record.value.is_some_and(|value| is_match(pattern, value))
             }
             Self::Match(Field::Value(path), pattern) => record.value.is_some_and(|value| {
-                field::any_matches(value, path, &mut |text| is_match(pattern, text.as_bytes()))
+                json_field::any_matches(value, path, &mut |text| is_match(pattern, text.as_bytes()))
             }),
         }
     }

@@ -11,32 +11,32 @@
 //!
 //! **Invariant** (I8): no clock, no randomness, no I/O.
 
-mod change;
+mod ack_change;
+mod ack_state;
 mod cycle;
-mod desk;
-mod field;
+mod dispatcher;
 mod filter;
-mod key;
-mod ledger;
-mod line;
+mod json_field;
+mod key_hash;
+mod key_order;
 mod ranges;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod work;
+mod types;
 
-pub use change::{AckChange, RetryState, decode_changes, encode_changes};
+pub use ack_change::{AckChange, RetryState, decode_changes, encode_changes};
+pub use ack_state::{AckState, QueueAckStates};
 pub use cycle::{find_cycle, has_same_edges};
-pub use desk::Dispatcher;
+pub use dispatcher::Dispatcher;
 pub use filter::Filter;
-pub use key::key_hash;
-pub use ledger::{AckState, QueueAckStates};
+pub use key_hash::key_hash;
 pub use ranges::OffsetRanges;
 pub use settings::{
     Backoff, PauseInfo, PushConnectionOptions, PushSettings, Queue, QueueId, QueueMode, QueueSettings,
     QueueStart, Secret, SigningSecret, TOPIC_URL_PREFIX,
 };
-pub use work::{
+pub use types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, IncomingRecord, LeaseError, LeaseOptions,
     PendingDeadLetter,
 };

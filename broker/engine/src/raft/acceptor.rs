@@ -6,8 +6,8 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
-use super::identity::Hello;
-use super::peer_links::PeerLinks;
+use super::handshake::Hello;
+use super::links::PeerLinks;
 use super::transport::channel::Channel;
 use super::transport::connection::{self, FrameReader, HandshakeRejection, PeerAcceptor, TrafficClass};
 use super::transport::inbound;

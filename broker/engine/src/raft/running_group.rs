@@ -23,11 +23,11 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::barred::FencedReplicas;
-use super::claim::LeaderClaim;
-use super::contradiction::{self, CommittedState};
-use super::machine::RaftHandle;
+use super::fenced_replicas::FencedReplicas;
+use super::leader_claim::LeaderClaim;
+use super::safety_check::{self, CommittedState};
 use super::snapshot::{RangePuller, SnapshotExchange};
+use super::state_machine::RaftHandle;
 use super::status::{GroupStatus, RaftMember, RaftRole};
 use super::transport::message::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
@@ -137,7 +137,7 @@ impl AppendValidator {
             CommittedState { committed: current.local_committed, vote: current.vote }
         };
         let Some(reason) = find_violation(state) else { return Ok(()) };
-        self.fatal.stop(contradiction::violation_message(self.group, &reason));
+        self.fatal.stop(safety_check::violation_message(self.group, &reason));
         Err(reason)
     }
 }

@@ -12,8 +12,8 @@ use wire::ids::{BrokerId, RaftGroupId};
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use super::transport::link::Link;
+use super::type_erased::TypeErased;
 use super::types::SnapshotMeta;
-use super::untyped::TypeErased;
 
 /// Maximum size of a snapshot range, in bytes.
 pub const MAX_RANGE_BYTES: usize = 1 << 20;

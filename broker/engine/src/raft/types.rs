@@ -7,7 +7,7 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::{Config, ConfigError, RaftTypeConfig, SnapshotPolicy};
 use raft_store::{BrokerRef, CommittedLeaderId, Entry, EntryData, LeaderId, Vote};
 
-use super::untyped::TypeErased;
+use super::type_erased::TypeErased;
 use crate::runtime::RaftRuntime;
 
 /// openraft's type configuration. All groups share it, so that openraft is instantiated only once.

@@ -8,14 +8,14 @@
 //! directly. Sleeps and timeouts use `tokio::time`, which a paused runtime controls.
 
 mod accept;
-mod accepted;
 mod clock;
-mod descriptors;
 mod disk_io;
+mod dns;
 mod fatal;
+mod fd_limit;
 mod http_executor;
 mod memory;
-mod names;
+mod monitored_stream;
 mod net;
 mod probe;
 mod raft_runtime;
@@ -27,9 +27,9 @@ use std::sync::Arc;
 
 pub use accept::AcceptLoop;
 pub use clock::Clock;
-pub use descriptors::{check_open_files, open_files_max, required_open_files};
 pub use disk_io::disk_io;
 pub use fatal::{Fatal, format_error_chain};
+pub use fd_limit::{check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;
 pub use memory::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};

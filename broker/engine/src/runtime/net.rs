@@ -10,8 +10,8 @@ use futures::future::{BoxFuture, ready};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::accepted::MonitoredStream;
-use super::names::DnsResolver;
+use super::dns::DnsResolver;
+use super::monitored_stream::MonitoredStream;
 
 /// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
 static RESOLVER: LazyLock<DnsResolver> = LazyLock::new(DnsResolver::default);

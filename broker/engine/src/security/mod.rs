@@ -1,20 +1,20 @@
 //! Authentication, authorization and quota logic, as pure functions of the state in the metadata group. The
 //! `api` crate uses it for every request.
 
-mod entry;
-mod issuer;
+mod acl;
+mod jws;
+mod oidc;
 mod quota;
-mod rule;
-mod signature;
+mod store;
 
-pub use entry::{
+pub use acl::{
+    ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, HostPattern,
+    InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
+};
+pub use oidc::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
+pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
+pub use store::{
     API_KEY_PREFIX, ApiKey, PER_USER_KEYS_PATH, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS,
     SIGNING_KEY_PATH, SecurityEntry, SecurityState, SigningKey, User, acl_id, acl_path, api_key_path,
     diff_entries, key_digest, quota_path, revocation_cutoff_id, revoked_session_path, session_id, user_path,
-};
-pub use issuer::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
-pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
-pub use rule::{
-    ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, HostPattern,
-    InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
 };

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::one::{TransactionMetadata, TxnState};
 use super::owner::ProducerOwner;
+use super::transaction_metadata::{TransactionMetadata, TxnState};
 
 /// Ids that have been idle for this long are evicted first. Kafka expires them after the same time.
 const EXPIRY_MS: i64 = 7 * 24 * 3_600_000;

@@ -21,14 +21,14 @@
 
 mod command;
 mod eviction;
-mod one;
 mod owner;
 mod registry;
-mod spread;
+mod sharded_map;
+mod transaction_metadata;
 pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
-pub use one::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 pub use owner::{ProducerOwner, tag_producer_id, untag_producer_id};
 pub use registry::TransactionRegistry;
+pub use transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 
 /// The prefix of internal transactional IDs. Brokers create one such ID for each atomic produce request.
 pub const INTERNAL_ID_PREFIX: char = '\u{1}';

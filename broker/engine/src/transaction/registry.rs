@@ -8,8 +8,8 @@ use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 
 use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply};
 use super::eviction::select_victims;
-use super::one::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
-use super::spread::ShardedMap;
+use super::sharded_map::ShardedMap;
+use super::transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 use super::{INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS};
 use crate::group::RejectedOffset;
 

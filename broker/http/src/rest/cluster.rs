@@ -8,8 +8,8 @@ use wire::ids::{BrokerId, TopicPartition};
 
 use super::lookup::millis;
 use super::operation::{JsonResponse, RestRequest, operations};
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 /// Length of one traffic sample, in seconds.
 const SAMPLE_SECONDS: f64 = 5.0;

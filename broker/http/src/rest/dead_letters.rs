@@ -9,8 +9,8 @@ use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::{Parameter, quote_input};
 use super::record::ContentDocument;
 use super::{body, lookup};
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 /// Maximum number of dead letter IDs in one request.
 const IDS_MAX: usize = 10_000;

@@ -7,8 +7,8 @@ use wire::error_code::ErrorCode;
 
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::quote_input;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/errors" "List all error codes" => new(list);

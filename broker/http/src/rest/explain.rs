@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 const KINDS_HINT: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
 

@@ -24,10 +24,10 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::limits::{MESSAGE_BYTES_MAX, TOPIC_NAME_LEN_MAX};
 
-use super::messages::{NewMessage, ProducedRecord};
+use super::produce::{NewMessage, ProducedRecord};
+use super::producer;
 use super::reader::MissedRange;
 use super::record::RecordDocument;
-use super::writes;
 use crate::problem::{Problem, ProblemDocument};
 
 /// Size of the read buffer and of the write buffer of each socket.
@@ -179,7 +179,7 @@ impl ServerSocket {
     /// Sends the results of the client's produce requests.
     pub(super) async fn send_produce_results(
         &mut self,
-        results: Vec<writes::WriteResult>,
+        results: Vec<producer::WriteResult>,
     ) -> Result<(), SocketError> {
         for (id, written) in results {
             let response = match written {

@@ -14,8 +14,8 @@ use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 use super::lookup;
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::{DRY_RUN, Parameter};
-use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
+use crate::response_macro::document;
 
 /// Default page size. All groups on a page are described in one request.
 const DEFAULT_PAGE_SIZE: usize = 1_000;

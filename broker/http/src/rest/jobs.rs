@@ -10,8 +10,8 @@ use super::cluster::broker_id;
 use super::lookup::millis;
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::DRY_RUN;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/jobs" "List running and recently finished reassignment jobs" => new(list);

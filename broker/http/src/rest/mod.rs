@@ -4,47 +4,47 @@
 //! The same operation table produces both the routes and the OpenAPI document, `/api/openapi.json`. Field
 //! names match the JSON output of the CLI.
 
+mod acls;
+mod backward_search;
 mod body;
 mod cluster;
+mod csrf;
 mod cursor;
 mod dead_letters;
 mod errors;
-mod events;
 mod explain;
-mod find;
+mod filtered_offsets;
 mod frames;
+mod group_member;
 mod groups;
 mod health;
 mod jobs;
-mod late;
-mod left_out;
 mod lookup;
-mod member;
-mod messages;
-mod newest;
+mod newest_offsets;
 mod openapi;
 mod operation;
-mod origin;
+mod partition_range;
+mod pending_seeks;
+mod produce;
+mod producer;
 mod query;
+mod queue_receive;
 mod queues;
 mod quotas;
 mod read;
+mod read_options;
 mod reader;
 mod record;
-mod rules;
 mod schedules;
-mod search;
 mod session;
-mod socket;
-mod span;
+mod sse;
 mod subscriptions;
-mod times;
+mod time_format;
 mod topics;
 mod trace;
 mod upgrade;
 mod users;
-mod work;
-mod writes;
+mod websocket;
 
 use api::Api;
 
@@ -55,14 +55,14 @@ use operation::Operation;
 fn operations() -> Vec<Operation> {
     [
         ("Topics", topics::operations()),
-        (operation::MESSAGES_TAG, messages::operations()),
+        (operation::MESSAGES_TAG, produce::operations()),
         (operation::MESSAGES_TAG, read::operations()),
-        (operation::MESSAGES_TAG, find::operations()),
-        (operation::MESSAGES_TAG, socket::operations()),
+        (operation::MESSAGES_TAG, backward_search::operations()),
+        (operation::MESSAGES_TAG, websocket::operations()),
         (operation::MESSAGES_TAG, trace::operations()),
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
-        ("Queues", work::operations()),
+        ("Queues", queue_receive::operations()),
         ("Subscriptions", subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
         ("Scheduled messages", schedules::operations()),
@@ -74,7 +74,7 @@ fn operations() -> Vec<Operation> {
         ("Cluster", errors::operations()),
         ("Security", session::operations()),
         ("Security", users::operations()),
-        ("Security", rules::operations()),
+        ("Security", acls::operations()),
         ("Security", quotas::operations()),
     ]
     .into_iter()

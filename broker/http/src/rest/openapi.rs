@@ -11,9 +11,9 @@ use serde_json::{Map, Value, json};
 
 use super::operation::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
 use super::query::{Parameter, ParameterKind};
-use crate::answer::full_response;
 use crate::problem::{PROBLEM_JSON, ProblemDocument};
 use crate::request::SESSION_COOKIE;
+use crate::response::full_response;
 use crate::router::Route;
 
 /// Returns the route that serves the OpenAPI document for `operations`.

@@ -21,10 +21,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::query::{Parameter, Query};
-use super::{body, origin};
-use crate::answer::{HttpResponse, full_response, with_connection_close};
+use super::{body, csrf};
 use crate::problem::{Problem, error_response};
 use crate::request::HttpRequest;
+use crate::response::{HttpResponse, full_response, with_connection_close};
 use crate::router::Route;
 
 /// Maximum time that the broker spends on a request.
@@ -307,7 +307,7 @@ async fn serve(
         Ok(guard) => guard,
         Err(error) => return with_connection_close(error_response(&error)),
     };
-    let checked = origin::check(&http_request.head)
+    let checked = csrf::check(&http_request.head)
         .and_then(|()| check_encoding(&http_request.head.headers))
         .and_then(|()| Query::parse(http_request.head.uri.query(), query_params));
     let query = match checked {

@@ -4,10 +4,10 @@ use api::{Quota, QuotaKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::acls::parse_variant;
 use super::operation::{JsonResponse, RestRequest, operations};
-use super::rules::parse_variant;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/quotas" "List quotas" => new(list);

@@ -9,17 +9,17 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::events::{self, EVENT_STREAM};
 use super::operation::{BodySchema, JSON, RestRequest, operations};
 use super::query::Parameter;
-use super::reader::{MissedRange, ReadEvent};
-use super::record::{RecordDocument, append_json_line};
-use super::search::{
+use super::read_options::{
     CONTAINS, FILTER, HEADER, KEEP_ALIVE_INTERVAL, KEY, PARTITION, ReadOptions, ReadSession, TEXT,
     count_toward_limit,
 };
-use crate::answer::{BodyStreamError, HttpResponse, full_response, streaming_response};
+use super::reader::{MissedRange, ReadEvent};
+use super::record::{RecordDocument, append_json_line};
+use super::sse::{self, EVENT_STREAM};
 use crate::problem::Problem;
+use crate::response::{BodyStreamError, HttpResponse, full_response, streaming_response};
 
 /// Default number of records per page.
 pub(super) const DEFAULT_PAGE_SIZE: usize = 100;
@@ -80,7 +80,7 @@ async fn read(req: RestRequest) -> Result<HttpResponse, Problem> {
     let timeouts = &req.http_request.connection.timeouts;
     if accepted.contains(EVENT_STREAM) {
         timeouts.mark_streaming();
-        return events::sse_response(ReadOptions::from_request(&req, true)?).await;
+        return sse::sse_response(ReadOptions::from_request(&req, true)?).await;
     }
     if accepted.contains(NDJSON) {
         timeouts.mark_streaming();

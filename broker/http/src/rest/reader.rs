@@ -27,11 +27,11 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::place::Place;
 
 use super::cursor::Cursor;
-use super::late::{PendingSeeks, ResolvedSeeks, offsets_for_times};
 use super::lookup;
-use super::newest::{RecordStream, find_newest};
+use super::newest_offsets::{RecordStream, find_newest};
+use super::partition_range::{FetchFailure, PartitionRange};
+use super::pending_seeks::{PendingSeeks, ResolvedSeeks, offsets_for_times};
 use super::record::{Record, TopicIdPrefix};
-use super::span::{FetchFailure, PartitionRange};
 
 /// Byte limit of one fetch across all partitions; `MAX_PARTITION_FETCH_BYTES` is the limit per partition. The
 /// first batch is returned whatever its size.

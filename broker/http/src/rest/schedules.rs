@@ -8,8 +8,8 @@ use wire::place::time_text;
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
 use super::record::ContentDocument;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("topic", "Return only records for this topic"),

@@ -6,9 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 
+use super::acls;
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::Parameter;
-use super::rules;
 use crate::problem::Problem;
 use crate::request::{HttpRequest, SESSION_COOKIE};
 
@@ -40,7 +40,7 @@ struct PermissionList {
 
 async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, Problem> {
     let resource = req.query.text("resource").unwrap_or(ResourceKind::Topic.name());
-    let kind = rules::parse_resource_kind(resource)?;
+    let kind = acls::parse_resource_kind(resource)?;
     let permissions =
         req.api.list_own_permissions(&req.context, kind, req.query.text("name").unwrap_or_default())?;
     Ok(PermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())

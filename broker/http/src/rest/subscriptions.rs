@@ -13,7 +13,7 @@ use super::queues::{
     AttemptDocument, LIST_PARAMETERS, NewSubscription, QueueDocument, SeekResult, SubscriptionChange, create,
     delete, describe, list_page, resolve_name, seek, set_paused, update,
 };
-use super::times::HumanDuration;
+use super::time_format::HumanDuration;
 use crate::problem::Problem;
 
 /// The overlap to use when the old secret should expire immediately. Zero would select the broker's default.

@@ -18,8 +18,8 @@ use wire::topic_pattern::TopicPattern;
 use super::lookup::{self, millis};
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::{DRY_RUN, Parameter, quote_input};
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 /// How long topic creation waits for the partitions to become writable.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@ use wire::place::time_text;
 
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::record::RecordDocument;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/topics/{topic}/partitions/{partition}/messages/{offset}/trace"

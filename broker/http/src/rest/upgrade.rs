@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::lookup::millis;
 use super::operation::{JsonResponse, RestRequest, operations};
 use super::query::DRY_RUN;
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/cluster/upgrade" "Get the status of a rolling upgrade and whether rollback is possible"

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{JsonResponse, RestRequest, operations};
-use crate::document::document;
 use crate::problem::Problem;
+use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/users" "List users" => new(list);

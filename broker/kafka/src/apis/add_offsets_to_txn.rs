@@ -1,6 +1,6 @@
 //! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::NONE;
 use crate::transactional::{producer_identity, txn_error_code};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::call::{ApiCall, to_topic_partition};
+use crate::api_call::{ApiCall, to_topic_partition};
 use crate::error::{self, NONE};
 use crate::messages::Topic;
 use crate::transactional::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};

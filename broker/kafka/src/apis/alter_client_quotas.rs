@@ -7,9 +7,9 @@ use api::QuotaMetric;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::call::{ApiCall, run_concurrently};
-use crate::entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
+use crate::api_call::{ApiCall, run_concurrently};
 use crate::error::admin_code_and_message;
+use crate::quota_entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
 
 messages! {
     struct Request {

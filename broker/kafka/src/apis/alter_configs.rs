@@ -8,10 +8,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
-use crate::call::ApiCall;
-use crate::changes::TopicConfigChanges;
-use crate::configs::{describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error};
+use crate::api_call::ApiCall;
+use crate::config_changes::TopicConfigChanges;
 use crate::error;
+use crate::topic_configs::{
+    describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error,
+};
 
 messages! {
     struct Request<C> {

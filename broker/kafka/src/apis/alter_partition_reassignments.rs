@@ -7,8 +7,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
+use crate::api_call::{ApiCall, duration_from_ms, to_topic_partition};
 use crate::brokers::node_id;
-use crate::call::{ApiCall, duration_from_ms, to_topic_partition};
 use crate::error;
 use crate::messages::{PartitionResult, Topic};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::describe_log_dirs::LOG_DIR_NAME;
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 

@@ -2,7 +2,7 @@
 
 use std::ops::RangeFrom;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{NONE, UNSUPPORTED_VERSION};
 use crate::header::SupportedApi;
 

@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {

@@ -5,7 +5,7 @@ use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 
 messages! {

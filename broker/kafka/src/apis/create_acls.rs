@@ -1,7 +1,7 @@
 //! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
 use crate::acls::{KafkaAcl, security_disabled_error};
-use crate::call::{ApiCall, run_concurrently};
+use crate::api_call::{ApiCall, run_concurrently};
 use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {

@@ -4,7 +4,7 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::call::{ApiCall, duration_from_ms};
+use crate::api_call::{ApiCall, duration_from_ms};
 use crate::error;
 
 messages! {

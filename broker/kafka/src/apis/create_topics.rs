@@ -10,10 +10,10 @@ use wire::error_code::ErrorCode;
 
 use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
-use crate::call::{ApiCall, duration_from_ms};
-use crate::changes::TopicConfigChanges;
-use crate::configs::{ConfigEntry, describe_topic_configs, translate_config_error};
+use crate::api_call::{ApiCall, duration_from_ms};
+use crate::config_changes::TopicConfigChanges;
 use crate::error;
+use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 
 messages! {
     struct Request {

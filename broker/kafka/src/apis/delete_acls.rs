@@ -4,7 +4,7 @@ use api::AclRule;
 use wire::api_error::ApiError;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{CodeAndMessage, NONE, admin_code_and_message};
 
 messages! {

@@ -2,7 +2,7 @@
 
 use api::DeleteGroupRequest;
 
-use crate::call::{ApiCall, run_concurrently};
+use crate::api_call::{ApiCall, run_concurrently};
 use crate::error;
 
 messages! {

@@ -2,7 +2,7 @@
 
 use wire::ids::Offset;
 
-use crate::call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
+use crate::api_call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error;
 use crate::messages::Topic;
 

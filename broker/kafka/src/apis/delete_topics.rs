@@ -5,7 +5,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::call::{ApiCall, duration_from_ms};
+use crate::api_call::{ApiCall, duration_from_ms};
 use crate::error::{self, UNKNOWN_TOPIC_ID};
 
 messages! {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {

@@ -1,8 +1,8 @@
 //! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
-use crate::call::ApiCall;
-use crate::entities::{QUOTA_KEYS, QuotaEntity};
+use crate::api_call::ApiCall;
 use crate::error::{INVALID_REQUEST, admin_code_and_message};
+use crate::quota_entities::{QUOTA_KEYS, QuotaEntity};
 
 messages! {
     struct Request {

@@ -2,8 +2,8 @@
 
 use api::BrokerState;
 
+use crate::api_call::ApiCall;
 use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
-use crate::call::ApiCall;
 use crate::error;
 
 messages! {

@@ -7,11 +7,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::call::ApiCall;
-use crate::configs::{
+use crate::api_call::ApiCall;
+use crate::topic_configs::{
     ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
 };
-use crate::{error, of_brokers};
+use crate::{broker_configs, error};
 
 messages! {
     struct Request {
@@ -103,7 +103,7 @@ async fn describe_broker(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>,
     let source =
         |setting: &BrokerSetting| if setting.origin == "default" { SOURCE_DEFAULT } else { SOURCE_BROKER };
     let kafka_configs =
-        of_brokers::kafka_broker_configs(&settings).into_iter().map(|(name, config_type, native)| {
+        broker_configs::kafka_broker_configs(&settings).into_iter().map(|(name, config_type, native)| {
             let documentation = format!("value of the broker setting {}", native.key);
             config_entry((name, config_type), native.value.clone(), (source(&native), true), &documentation)
         });

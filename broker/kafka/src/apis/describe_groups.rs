@@ -5,7 +5,7 @@ use bytes::Bytes;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
-use crate::call::{ApiCall, unique_partitions};
+use crate::api_call::{ApiCall, unique_partitions};
 use crate::error;
 use crate::messages::Topic;
 

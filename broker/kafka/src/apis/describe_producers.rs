@@ -2,7 +2,7 @@
 
 use api::ProducerDescription;
 
-use crate::call::{ApiCall, to_topic_partition, unique_partitions};
+use crate::api_call::{ApiCall, to_topic_partition, unique_partitions};
 use crate::error;
 use crate::messages::Topic;
 

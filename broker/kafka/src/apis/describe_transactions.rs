@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::call::{ApiCall, deduplicate};
+use crate::api_call::{ApiCall, deduplicate};
 use crate::error::NONE;
 use crate::transactional::{state_name, txn_error_code};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::scram::Hash;
 
-use crate::call::{ApiCall, deduplicate};
+use crate::api_call::{ApiCall, deduplicate};
 use crate::error::{NONE, admin_code_and_message};
 
 messages! {

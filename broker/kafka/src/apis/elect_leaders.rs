@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::{DescribeTopicResult, TransferLeaderRequest};
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::call::{ApiCall, duration_from_ms};
+use crate::api_call::{ApiCall, duration_from_ms};
 use crate::error::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::{PartitionResult, Topic};
 

@@ -8,8 +8,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
+use crate::api_call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, duration_from_ms};
 use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
-use crate::call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, duration_from_ms};
 use crate::codec::Records;
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};

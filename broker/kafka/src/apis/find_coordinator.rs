@@ -2,8 +2,8 @@
 
 use wire::error_code::ErrorCode;
 
+use crate::api_call::ApiCall;
 use crate::brokers::BrokerEndpoint;
-use crate::call::ApiCall;
 use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
 use crate::transactional::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 

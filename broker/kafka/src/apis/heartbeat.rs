@@ -2,7 +2,7 @@
 
 use api::ClassicMemberIdentity;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 
 messages! {

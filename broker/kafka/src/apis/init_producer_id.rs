@@ -2,7 +2,7 @@
 
 use api::{InitTransactionalProducerRequest, TIMEOUT_MAX_MS};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 

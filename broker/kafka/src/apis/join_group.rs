@@ -3,7 +3,7 @@
 use api::{ClassicProtocol, JoinClassicReply, JoinClassicRequest, JoinedMember};
 use bytes::Bytes;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{self, MEMBER_ID_REQUIRED};
 
 messages! {

@@ -2,7 +2,7 @@
 
 use api::{LeaveClassicRequest, LeavingMember};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 
 messages! {

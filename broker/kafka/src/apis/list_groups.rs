@@ -3,7 +3,7 @@
 use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 
 messages! {

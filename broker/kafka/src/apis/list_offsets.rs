@@ -4,7 +4,7 @@ use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
-use crate::call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
+use crate::api_call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error::{self, INVALID_REQUEST};
 use crate::messages::Topic;
 

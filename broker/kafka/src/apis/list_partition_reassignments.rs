@@ -6,8 +6,8 @@ use api::JobState;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
+use crate::api_call::{ApiCall, duration_from_ms};
 use crate::brokers::node_id;
-use crate::call::{ApiCall, duration_from_ms};
 use crate::error;
 use crate::messages::Topic;
 

@@ -2,7 +2,7 @@
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::transactional::{STATE_NAMES, state_name, txn_error_code};
 
 messages! {

@@ -8,8 +8,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
+use crate::api_call::{ApiCall, run_concurrently};
 use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
-use crate::call::{ApiCall, run_concurrently};
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 

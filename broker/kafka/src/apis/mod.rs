@@ -8,7 +8,6 @@ mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod alter_user_scram_credentials;
-mod answer;
 mod api_versions;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -46,6 +45,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
+mod response;
 mod sasl_authenticate;
 mod sasl_handshake;
 mod sync_group;
@@ -54,12 +54,12 @@ mod txn_offset_commit;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::codec::{DecodeError, Field, MessageVersion, Reader};
 
 use crate::header::{API_VERSIONS, RequestError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
-use answer::EncodeResponse;
-pub(crate) use answer::ResponseAction;
+use response::EncodeResponse;
+pub(crate) use response::ResponseAction;
 
 /// API key of `Produce`, the only API whose requests are pipelined on a connection.
 pub(crate) const PRODUCE: i16 = 0;

@@ -6,7 +6,7 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{self, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 

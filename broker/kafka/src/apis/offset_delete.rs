@@ -4,7 +4,7 @@ use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::PartitionErrorCode;
-use crate::call::{ApiCall, to_topic_partition};
+use crate::api_call::{ApiCall, to_topic_partition};
 use crate::error::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 

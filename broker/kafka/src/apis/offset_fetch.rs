@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{ApiCall, deduplicate, run_concurrently};
 use crate::error::{self, NONE};
 use crate::messages::Topic;
 

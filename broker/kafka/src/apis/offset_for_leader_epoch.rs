@@ -3,7 +3,7 @@
 
 use api::EpochQuery;
 
-use crate::call::{ApiCall, map_partitions, to_topic_partition};
+use crate::api_call::{ApiCall, map_partitions, to_topic_partition};
 use crate::messages::Topic;
 use crate::{epochs, error};
 

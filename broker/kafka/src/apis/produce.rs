@@ -8,14 +8,14 @@ use wire::ids::PartitionIndex;
 use wire::record::{RecordError, split_batches, validate_batch, without_leftovers};
 
 use super::ResponseAction;
+use crate::api_call::{ApiCall, duration_from_ms};
 use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
-use crate::call::{ApiCall, duration_from_ms};
 use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
+use crate::produce_retry;
 use crate::transactional::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
 };
-use crate::writing;
 
 messages! {
     struct Request {
@@ -71,7 +71,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Re
     let outcomes = if produce_request.items.is_empty() {
         Ok(Vec::new())
     } else {
-        writing::produce_with_retry(&call, &context, transaction, produce_request).await
+        produce_retry::produce_with_retry(&call, &context, transaction, produce_request).await
     };
     let mut leaders = LeaderRedirects::default();
     match outcomes {

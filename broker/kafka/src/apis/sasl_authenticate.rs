@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 
 use super::ResponseAction;
 use super::sasl_handshake::{OAUTHBEARER, PLAIN};
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{self, ILLEGAL_SASL_STATE, SASL_AUTHENTICATION_FAILED};
 
 messages! {

@@ -1,6 +1,6 @@
 //! `SaslHandshake`: selects the SASL mechanism.
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
 
 messages! {

@@ -3,7 +3,7 @@
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
 
-use crate::call::ApiCall;
+use crate::api_call::ApiCall;
 use crate::error;
 
 messages! {

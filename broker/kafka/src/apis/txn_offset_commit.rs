@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::{Partition, to_partition_commit};
-use crate::call::{ApiCall, to_topic_partition};
+use crate::api_call::{ApiCall, to_topic_partition};
 use crate::error::NONE;
 use crate::messages::Topic;
 use crate::transactional::{producer_identity, txn_commit_error_code};

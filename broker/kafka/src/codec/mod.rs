@@ -8,13 +8,13 @@
 #[macro_use]
 mod macros;
 
+mod buffers;
 mod field;
-mod pieces;
 mod reader;
 mod writer;
 
+pub(crate) use buffers::ChunkedBuf;
 pub(crate) use field::{Field, Nullable, Records};
-pub(crate) use pieces::ChunkedBuf;
 pub(crate) use reader::{DecodeError, Reader};
 pub(crate) use writer::{Writer, total_len};
 

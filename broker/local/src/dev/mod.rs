@@ -2,12 +2,12 @@
 //! work at the prompt and as one-shot commands from another terminal, which connect through a Unix socket in
 //! the cluster's directory.
 
-mod noted;
-mod secured;
+mod commands;
+mod discovery_file;
 mod session;
 mod socket;
+mod tls;
 mod traffic;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, IsTerminal, Read};
@@ -25,11 +25,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::print::{print_stderr, print_stdout};
-use noted::DiscoveryFile;
-use secured::DevSecurity;
-pub use secured::{CreateCertificatesFn, write_secret};
+use discovery_file::DiscoveryFile;
 use session::{DevSession, LoopControl};
 use socket::CommandRequest;
+use tls::DevSecurity;
+pub use tls::{CreateCertificatesFn, write_secret};
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
 const COMMAND_QUEUE_CAPACITY: usize = 16;
@@ -42,7 +42,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// command to the cluster that is already running in the same directory, for example
 /// `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", words::HELP))]
+#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", commands::HELP))]
 pub struct DevArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
@@ -130,11 +130,11 @@ async fn run_async(
 
 async fn run_one_shot(args: &DevArgs, discovery_path: Option<&Path>) -> Result<ExitCode> {
     let line = args.words.join(" ");
-    if let Err(error) = words::parse(&line) {
+    if let Err(error) = commands::parse(&line) {
         print_stderr(&format!("error: {error}"));
         return Ok(ExitCode::from(2));
     }
-    let running_dir = discovery_path.and_then(noted::running_cluster_dir);
+    let running_dir = discovery_path.and_then(discovery_file::running_cluster_dir);
     Ok(match socket::send_command(&args.dir, &line, running_dir.as_deref()).await? {
         Ok(text) => {
             print_stdout(&text);
@@ -231,7 +231,7 @@ async fn command_loop(
         tokio::select! {
             request = requests.recv() => {
                 let Some(request) = request else { break };
-                let outcome = match words::parse(&request.line) {
+                let outcome = match commands::parse(&request.line) {
                     Ok(command) => session.execute(command).await.map_err(|error| format!("{error:#}")),
                     Err(error) => Err(error),
                 };

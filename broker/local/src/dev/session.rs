@@ -10,9 +10,9 @@ use anyhow::{Context, Result};
 use client::{Client, ClientConfig};
 use tokio::time::Instant;
 
-use super::secured::DevSecurity;
+use super::commands::{DevCommand, HELP, LifecycleAction};
+use super::tls::DevSecurity;
 use super::traffic::{TrafficCounters, TrafficWorker};
-use super::words::{DevCommand, HELP, LifecycleAction};
 
 /// Timeout for a broker to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

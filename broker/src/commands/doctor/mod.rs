@@ -83,9 +83,9 @@ fn format_table(findings: &[CheckResult]) -> String {
     for (check, Finding { severity: state, message, advice }) in findings {
         // Writing to a `String` cannot fail. The text is sanitized because it can contain names from
         // untrusted files.
-        let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::visible::escape_line(message));
+        let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::sanitize::escape_line(message));
         if !advice.is_empty() {
-            let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::visible::escape_line(advice));
+            let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::sanitize::escape_line(advice));
         }
     }
     let count = |state| findings.iter().filter(|(_, finding)| finding.severity == state).count();

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
-use crate::candidates;
+use crate::completion_candidates;
 
 /// Subcommands of `acl`.
 #[derive(Debug, Subcommand)]
@@ -92,7 +92,7 @@ pub(crate) struct AclFlags {
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
     pub(crate) deny: Vec<AclPermission>,
     /// A topic, or '*' for all; can be repeated
-    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// A consumer group or queue, or '*' for all; can be repeated
     #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]

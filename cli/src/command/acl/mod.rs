@@ -8,11 +8,11 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::{Acl, AclFlags, AclPermission, AclResourceType};
-use super::shown::non_empty;
-use crate::advice;
+use super::view::non_empty;
 use crate::context::Context;
 use crate::convert::value_name;
 use crate::exit::{DENIED, Failure};
+use crate::hints;
 use crate::output::{Row, View, kind};
 
 kind! {
@@ -82,7 +82,7 @@ pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> 
 /// denial.
 fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightResponse) -> Vec<String> {
     let mut notes = Vec::new();
-    let user = advice::shell_quote(&request.user).unwrap_or_default();
+    let user = hints::shell_quote(&request.user).unwrap_or_default();
     if response.unknown_user {
         notes.push(format!(
             "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, \
@@ -95,7 +95,7 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
     }
     notes.extend(match &response.rule {
         Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
-        None => advice::grant_command(&request.user, &request.right, (&request.resource, &request.name))
+        None => hints::grant_command(&request.user, &request.right, (&request.resource, &request.name))
             .map(|command| format!("to allow it: {command}")),
     });
     notes

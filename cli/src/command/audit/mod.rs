@@ -15,15 +15,15 @@ use wire::ids::PartitionIndex;
 use wire::topic_name::AUDIT;
 
 use self::args::{Audit, AuditFilter};
-use super::shown::non_empty;
-use crate::brokers_time;
+use super::view::non_empty;
+use crate::cluster_time;
 use crate::context::Context;
 use crate::convert::value_name;
 use crate::exit::Failure;
 use crate::interrupt::Interrupts;
 use crate::output::{OutputFormat, Row, View, display_limit, join_truncated, kind};
+use crate::sanitize;
 use crate::terminal;
-use crate::visible;
 
 /// Maximum time that one poll waits for records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure
             reader.follow().await
         }
         Audit::Search { since, wanted: filter, count } => {
-            let since = brokers_time::resolve(&client, since).await?;
+            let since = cluster_time::resolve(&client, since).await?;
             let from = since.map_or(Position::Earliest, Position::Timestamp);
             let (from, end) = (reader.find_offset(from).await?, reader.find_offset(Position::Latest).await?);
             reader.seek(from)?;
@@ -226,7 +226,7 @@ fn print(context: &Context, entry: Value) -> Result<(), Failure> {
     {
         let cells = row(entry).cells;
         let visible_cells = cells.get(..6).unwrap_or(&cells);
-        writeln!(out, "{}", visible::escape_line(&visible_cells.join("  ")))?;
+        writeln!(out, "{}", sanitize::escape_line(&visible_cells.join("  ")))?;
     } else {
         writeln!(out, "{entry}")?;
     }

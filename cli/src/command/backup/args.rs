@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
-use crate::candidates;
+use crate::completion_candidates;
 use crate::convert;
 
 #[derive(Debug, Subcommand)]
@@ -78,7 +78,7 @@ pub(crate) struct BackupCreate {
     pub(crate) endpoint: S3EndpointArgs,
     /// Back up only this topic, or the topics that match a pattern (orders.*, orders.>); can be repeated
     /// [default: all topics]
-    #[arg(long = "topic", value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// After the backup, delete restore points older than this, such as 30d, and the files that only they
     /// need [default: keep all]

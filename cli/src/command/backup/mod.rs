@@ -1,20 +1,20 @@
 //! The `backup` command: copies topics to storage outside the cluster and restores them.
 
 pub(crate) mod args;
-mod bar;
-mod shown;
+mod progress_bar;
+mod view;
 
 use std::collections::BTreeSet;
 
 use backup::{BackupOptions, ClusterClients, CopyProgress, RestoreOptions};
 
 use self::args::{Backup, BackupCreate, BackupRestore, S3EndpointArgs};
-use self::bar::with_progress_bar;
-use crate::advice::shell_quote;
-use crate::brokers_time;
+use self::progress_bar::with_progress_bar;
+use crate::cluster_time;
 use crate::context::Context;
 use crate::convert::{format_size, pluralize};
 use crate::exit::{Failure, UNHEALTHY};
+use crate::hints::shell_quote;
 use crate::output::View;
 use crate::terminal;
 
@@ -22,10 +22,10 @@ const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to 
 
 pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failure> {
     let kind = match &command {
-        Backup::Create(_) | Backup::Restore(_) => &shown::TOPICS,
-        Backup::List { name: None, .. } => &shown::BACKUPS,
-        Backup::List { .. } => &shown::RESTORE_POINTS,
-        Backup::Verify { .. } => &shown::FAULTS,
+        Backup::Create(_) | Backup::Restore(_) => &view::TOPICS,
+        Backup::List { name: None, .. } => &view::BACKUPS,
+        Backup::List { .. } => &view::RESTORE_POINTS,
+        Backup::Verify { .. } => &view::FAULTS,
     };
     context.out.exit_if_field_help(kind)?;
     match command {
@@ -55,8 +55,8 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     let work = backup::create(&cluster, store.as_ref(), &options, &progress);
     let created = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let run = &created.stored.run;
-    let rows = run.topics.iter().map(|topic| shown::topic(&topic.name, topic, run.moment_ms)).collect();
-    let mut view = View::list(&shown::TOPICS, rows);
+    let rows = run.topics.iter().map(|topic| view::topic(&topic.name, topic, run.moment_ms)).collect();
+    let mut view = View::list(&view::TOPICS, rows);
     terminal::warn(&run.warnings);
     if args.dry_run {
         let records = pluralize(progress.total_records(), "record");
@@ -91,11 +91,11 @@ async fn list(
     let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
         let listed = backup::list_backups(store.as_ref()).await?;
-        return context.out.show(View::list(&shown::BACKUPS, listed.iter().map(shown::backup).collect()));
+        return context.out.show(View::list(&view::BACKUPS, listed.iter().map(view::backup).collect()));
     };
     let runs = backup::list_runs(store.as_ref(), &name).await?;
-    let rows = runs.iter().map(|stored_run| shown::run(&name, &stored_run.run)).collect();
-    context.out.show(View::list(&shown::RESTORE_POINTS, rows))
+    let rows = runs.iter().map(|stored_run| view::run(&name, &stored_run.run)).collect();
+    context.out.show(View::list(&view::RESTORE_POINTS, rows))
 }
 
 async fn verify(
@@ -114,7 +114,7 @@ async fn verify(
         pluralize(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
         format_size(verified.bytes)
     );
-    let view = View::list(&shown::FAULTS, verified.faults.iter().map(shown::fault).collect());
+    let view = View::list(&view::FAULTS, verified.faults.iter().map(view::fault).collect());
     if verified.faults.is_empty() {
         return context.out.show(view.detail(format!("backup {name} is intact")).note(summary));
     }
@@ -126,7 +126,7 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
     let (cluster, store) =
         (connect(context)?, args.from.open(args.endpoint.endpoint.as_deref(), context.timeout())?);
     let progress = CopyProgress::default();
-    let until_ms = brokers_time::resolve(&cluster.client, args.until).await?;
+    let until_ms = cluster_time::resolve(&cluster.client, args.until).await?;
     let options = RestoreOptions {
         name: args.name,
         topics: args.topics,
@@ -138,8 +138,8 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
     };
     let work = backup::restore(&cluster, store.as_ref(), &options, &progress);
     let restored = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
-    let rows = restored.iter().map(|topic| shown::topic(&topic.name, &topic.source, topic.time_ms)).collect();
-    let mut view = View::list(&shown::TOPICS, rows);
+    let rows = restored.iter().map(|topic| view::topic(&topic.name, &topic.source, topic.time_ms)).collect();
+    let mut view = View::list(&view::TOPICS, rows);
     let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
     terminal::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {

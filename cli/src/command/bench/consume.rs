@@ -8,11 +8,11 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::ConsumeBench;
-use super::load::{RunParams, StopCondition, Workload, producer_config, send};
 use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
-use super::process::CpuSnapshot;
 use super::report::Result as BenchResult;
+use super::resource_usage::CpuSnapshot;
 use super::topic::BenchTopic;
+use super::workload::{RunParams, StopCondition, Workload, producer_config, send};
 use crate::context::Context;
 use crate::exit::Failure;
 

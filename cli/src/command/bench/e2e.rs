@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::E2eBench;
-use super::load::{LatencyStamp, RunParams, StopCondition, Workload, producer_config, send};
 use super::measure::{ArrivalStats, MeasurementWindow, ProgressMeter, RecordStats};
 use super::produce::measure_usage;
 use super::report::Result as BenchResult;
 use super::topic::BenchTopic;
+use super::workload::{LatencyStamp, RunParams, StopCondition, Workload, producer_config, send};
 use crate::context::Context;
 use crate::exit::Failure;
 

@@ -8,12 +8,12 @@
 pub(crate) mod args;
 mod consume;
 mod e2e;
-mod load;
 mod measure;
-mod process;
 mod produce;
 mod report;
+mod resource_usage;
 mod topic;
+mod workload;
 
 use args::Bench;
 use report::RESULT;

@@ -4,11 +4,11 @@ use client::Producer;
 use futures::future::try_join_all;
 
 use super::args::ProduceBench;
-use super::load::{RunParams, StopCondition, Workload, producer_config, send};
 use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
-use super::process::{CpuSnapshot, ResourceUsage};
 use super::report::Result as BenchResult;
+use super::resource_usage::{CpuSnapshot, ResourceUsage};
 use super::topic::BenchTopic;
+use super::workload::{RunParams, StopCondition, Workload, producer_config, send};
 use crate::context::Context;
 use crate::exit::Failure;
 

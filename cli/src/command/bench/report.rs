@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::args::BenchProducerArgs;
 use super::measure::{ArrivalStats, LatencyHistogram, RecordStats, truncate_to_u64};
-use super::process::ResourceUsage;
+use super::resource_usage::ResourceUsage;
 use super::topic::BenchTopic;
 use crate::context::Context;
 use crate::convert::{format_count, format_size};

@@ -3,9 +3,9 @@
 use tokio::time::Instant;
 use wire::pb;
 
-use super::ask::{HEALTH_POLL_INTERVAL, fetch_cluster_status};
+use super::fetch_status::{HEALTH_POLL_INTERVAL, fetch_cluster_status};
 use crate::command::partition::loss_not_accepted;
-use crate::command::shown::{format_brokers, format_ids};
+use crate::command::view::{format_brokers, format_ids};
 use crate::context::Context;
 use crate::convert::pluralize;
 use crate::exit::Failure;

@@ -16,11 +16,11 @@ use wire::{pb, topic_name};
 
 use super::plan::{self, POLL_TIMEOUT, UnavailablePartitions};
 use super::printer::RecordPrinter;
-use crate::advice::shell_quote;
 use crate::args::ConsumeArgs;
 use crate::context::Context;
 use crate::convert::pluralize;
 use crate::exit::{ERROR, Failure};
+use crate::hints::shell_quote;
 use crate::interrupt::Interrupts;
 use crate::terminal;
 

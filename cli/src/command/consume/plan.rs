@@ -12,7 +12,7 @@ use wire::ids::PartitionIndex;
 use wire::place::{Place, Range};
 
 use crate::args::ConsumeArgs;
-use crate::brokers_time;
+use crate::cluster_time;
 use crate::convert::pluralize;
 use crate::exit::{Failure, UNAVAILABLE, exit_code};
 use crate::output::join_truncated;
@@ -174,7 +174,7 @@ impl<'a> PartitionBounds<'a> {
             }
             Place::Before(n) => return self.before_end(n).await,
             Place::Time(ms) => ms,
-            Place::Ago(ms) => brokers_time::ago(self.lookup.0, ms).await?,
+            Place::Ago(ms) => cluster_time::ago(self.lookup.0, ms).await?,
         };
         let partitions: Vec<TopicPartition> = self.begin.keys().cloned().collect();
         resolve_offsets(self.lookup, &partitions, Position::Timestamp(at_time)).await

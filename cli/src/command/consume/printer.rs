@@ -17,8 +17,8 @@ use crate::args::ConsumeArgs;
 use crate::context::Context;
 use crate::convert::{pluralize, time_text};
 use crate::output::OutputFormat;
+use crate::sanitize;
 use crate::terminal;
-use crate::visible;
 use crate::yaml::to_yaml;
 
 /// Maximum time to wait for the final flush when the command ends.
@@ -78,7 +78,7 @@ impl RecordPrinter {
             OutputFormat::Value | OutputFormat::Help => {
                 let value = record.value.as_deref().unwrap_or_default();
                 if self.on_terminal {
-                    self.put(&visible::escape_text(&String::from_utf8_lossy(value)));
+                    self.put(&sanitize::escape_text(&String::from_utf8_lossy(value)));
                 } else {
                     self.buffer.extend_from_slice(value);
                 }
@@ -101,7 +101,7 @@ impl RecordPrinter {
     }
 
     fn put_document(&mut self, document: &str) {
-        if self.on_terminal { self.put(&visible::escape_json(document)) } else { self.put(document) }
+        if self.on_terminal { self.put(&sanitize::escape_json(document)) } else { self.put(document) }
     }
 
     fn put_row(&mut self, record: &ConsumedRecord) {

@@ -17,7 +17,7 @@ use wire::error_code::ErrorCode;
 use self::archive::{ArchiveEntry, pack};
 use self::args::{Bundle, Debug};
 use self::collect::BundleContents;
-use crate::command::shown::non_empty;
+use crate::command::view::non_empty;
 use crate::context::Context;
 use crate::convert::{format_size, pluralize};
 use crate::exit::Failure;

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
-use crate::candidates;
+use crate::completion_candidates;
 use crate::convert;
 use crate::watch::WatchArgs;
 
@@ -14,7 +14,7 @@ pub(crate) enum Dlq {
     /// List dead-letter (DLQ) topics, or the dead letters in one topic
     List {
         /// Dead-letter topic [default: list all dead-letter topics]
-        #[arg(add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
         which: DeadLetterFilter,
@@ -31,7 +31,7 @@ pub(crate) enum Dlq {
     )]
     Inspect {
         /// Dead-letter topic
-        #[arg(add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
         topic: String,
         #[command(flatten)]
         which: DeadLetterFilter,
@@ -83,7 +83,7 @@ pub(crate) struct DeadLetterFilter {
 #[derive(Debug, Args)]
 pub(crate) struct DlqSettleArgs {
     /// Dead-letter topic
-    #[arg(add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: String,
     #[command(flatten)]
     pub(crate) which: DeadLetterFilter,

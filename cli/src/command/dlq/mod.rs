@@ -1,7 +1,7 @@
 //! The `dlq` command: lists, inspects, redrives and drops the records in dead-letter topics.
 
 pub(crate) mod args;
-mod shown;
+mod view;
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::{DeadLetterFilter, Dlq, DlqSettleArgs};
-use self::shown::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
-use crate::advice::shell_quote;
-use crate::brokers_time;
+use self::view::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
+use crate::cluster_time;
 use crate::context::Context;
 use crate::convert::{self, format_count, pluralize};
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View};
 use crate::terminal;
 
@@ -180,8 +180,8 @@ async fn redrive_or_drop(context: &Context, args: &DlqSettleArgs, redrive: bool)
 /// Resolves `--from` and `--until` to Unix time in milliseconds. 0 means unbounded.
 async fn resolve_time_range(context: &Context, filter: &DeadLetterFilter) -> Result<(i64, i64), Failure> {
     let client = context.client()?;
-    let from = brokers_time::resolve(&client, filter.from).await?.unwrap_or(0);
-    let until = brokers_time::resolve(&client, filter.until).await?.unwrap_or(0);
+    let from = cluster_time::resolve(&client, filter.from).await?.unwrap_or(0);
+    let until = cluster_time::resolve(&client, filter.until).await?.unwrap_or(0);
     if until != 0 && from >= until {
         return Err(Failure::usage("--until must be later than --from", "swap the two times"));
     }

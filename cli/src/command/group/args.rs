@@ -7,8 +7,8 @@ use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
 use super::super::queue::args::StartPosition;
-use super::super::queue::rules::DeliveryPolicyArgs;
-use crate::candidates;
+use super::super::queue::policy_args::DeliveryPolicyArgs;
+use crate::completion_candidates;
 use crate::convert;
 use crate::watch::WatchArgs;
 
@@ -34,7 +34,7 @@ pub(crate) enum Group {
     /// Show the details of groups: members or workers, partitions and lag
     Describe {
         /// Group IDs
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
         #[command(flatten)]
         watch: WatchArgs,
@@ -42,7 +42,7 @@ pub(crate) enum Group {
     /// Show consumer lag, in records and in time
     Lag {
         /// Group IDs [default: all]
-        #[arg(add = ArgValueCompleter::new(candidates::groups))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
         /// Show one row per partition
         #[arg(long, short)]
@@ -62,7 +62,7 @@ pub(crate) enum Group {
     /// Delete queues or empty consumer groups, including their offsets
     Delete {
         /// Group IDs
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
@@ -74,13 +74,13 @@ pub(crate) enum Group {
     /// Pause consumption. Members keep their partitions, and workers keep their leased records
     Pause {
         /// Group IDs
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
     },
     /// Resume paused groups
     Resume {
         /// Group IDs
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
     },
 }
@@ -101,7 +101,7 @@ pub(crate) struct GroupCreate {
     /// ID of the new group
     pub(crate) name: String,
     /// Topic to read, or a pattern such as 'pay.>'; can be repeated
-    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// How the group distributes records. It cannot be changed to or from stream later
     #[arg(long, value_enum)]
@@ -123,10 +123,10 @@ pub(crate) struct GroupCreate {
 #[derive(Debug, Args)]
 pub(crate) struct GroupUpdate {
     /// Queue ID
-    #[arg(add = ArgValueCompleter::new(candidates::groups))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
     /// Replace the queue's topics or patterns; can be repeated
-    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// Default lease (visibility timeout): how long a worker has to process a record
     #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
@@ -141,7 +141,7 @@ pub(crate) struct GroupUpdate {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupSeek {
     /// Group ID
-    #[arg(add = ArgValueCompleter::new(candidates::groups))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
     /// Position to reset the offsets to
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, required_unless_present = "shift")]
@@ -150,7 +150,7 @@ pub(crate) struct GroupSeek {
     #[arg(long, value_name = "N", allow_hyphen_values = true, conflicts_with = "to")]
     pub(crate) shift: Option<i64>,
     /// Only these topics, separated by commas [default: all topics that the group reads or has offsets for]
-    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Vec<String>,
     /// Only these partitions, separated by commas, for example orders/3. Not supported for queues
     #[arg(long, value_name = "TOPIC/N", value_delimiter = ',')]

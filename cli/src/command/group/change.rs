@@ -3,13 +3,13 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::shown as queue;
+use super::super::queue::view as queue;
 use super::args::GroupUpdate;
 use super::modes::GroupsByMode;
-use super::shown::{GROUPS, group_row};
-use crate::advice::shell_quote;
+use super::view::{GROUPS, group_row};
 use crate::context::{Context, millis};
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View};
 use crate::terminal;
 

@@ -9,15 +9,15 @@ use wire::topic_pattern::TopicPattern;
 
 use super::super::queue::args::StartPosition;
 use super::super::queue::missing_topics_note;
-use super::super::queue::rules::DeliveryPolicyArgs;
-use super::super::queue::shown as queue;
+use super::super::queue::policy_args::DeliveryPolicyArgs;
+use super::super::queue::view as queue;
 use super::args::{GroupCreate, GroupMode};
 use super::modes;
-use super::shown::{GROUPS, group_row};
-use crate::advice::shell_quote;
+use super::view::{GROUPS, group_row};
 use crate::context::{Context, millis};
 use crate::convert;
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View};
 
 pub(super) async fn run(context: &Context, args: &GroupCreate) -> Result<(), Failure> {

@@ -5,10 +5,10 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::super::queue::{describe_queues as described_queues, shown as queue};
-use super::super::shown::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
+use super::super::queue::{describe_queues as described_queues, view as queue};
+use super::super::view::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
 use super::modes::GroupsByMode;
-use super::shown::{GROUPS, format_state, group_row, partition_row};
+use super::view::{GROUPS, format_state, group_row, partition_row};
 use crate::context::Context;
 use crate::convert::{pluralize, time_text};
 use crate::exit::Failure;

@@ -3,10 +3,10 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::{describe_queues as described_queues, shown as queue};
+use super::super::queue::{describe_queues as described_queues, view as queue};
 use super::describe::{describe_groups, member_display_name};
 use super::modes::{self, GroupsByMode};
-use super::shown::{LAGS, PARTITION_LAGS, lag_row, partition_row};
+use super::view::{LAGS, PARTITION_LAGS, lag_row, partition_row};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View};

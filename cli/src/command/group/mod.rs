@@ -8,14 +8,14 @@ mod lag;
 mod modes;
 pub(super) mod queue_seek;
 mod seek;
-mod shown;
+mod view;
 
 use wire::pb;
 
 use self::args::Group;
-use self::shown::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
-use super::queue::shown as queue;
-use super::shown::warn_if_stale;
+use self::view::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
+use super::queue::view as queue;
+use super::view::warn_if_stale;
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View};

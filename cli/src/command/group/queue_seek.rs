@@ -5,14 +5,14 @@ use wire::pb;
 use wire::pb::seek_queue_request::To;
 use wire::place::Place;
 
-use super::super::shown::check_item_error;
 use super::super::sub::args::SubReplay;
-use super::shown::SEEKS;
-use crate::advice::shell_quote;
-use crate::brokers_time;
+use super::super::view::check_item_error;
+use super::view::SEEKS;
+use crate::cluster_time;
 use crate::context::Context;
 use crate::convert::pluralize;
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View};
 use crate::terminal;
 
@@ -65,7 +65,7 @@ async fn resolve_target(context: &Context, position: Place) -> Result<To, Failur
         Place::Offset(offset) => To::Offset(offset),
         Place::Before(count) => To::BeforeEnd(count),
         Place::Time(ms) => To::TimestampMs(ms),
-        Place::Ago(ms) => To::TimestampMs(brokers_time::ago(&context.client()?, ms).await?),
+        Place::Ago(ms) => To::TimestampMs(cluster_time::ago(&context.client()?, ms).await?),
     })
 }
 

@@ -11,8 +11,8 @@ use super::super::sub::args::SubReplay;
 use super::args::GroupSeek;
 use super::modes::GroupsByMode;
 use super::queue_seek;
-use super::shown::{SEEKS, seek_row};
-use crate::brokers_time;
+use super::view::{SEEKS, seek_row};
+use crate::cluster_time;
 use crate::context::Context;
 use crate::convert::parse_partition_name;
 use crate::exit::Failure;
@@ -25,7 +25,7 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     }
     let client = context.client()?;
     let now_ms = match args.to {
-        Some(Place::Ago(_)) => brokers_time::now_ms(&client).await?,
+        Some(Place::Ago(_)) => cluster_time::now_ms(&client).await?,
         _ => 0,
     };
     let groups = client.groups();

@@ -14,7 +14,7 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use self::args::{Job, JobFlags};
-use super::shown::non_empty;
+use super::view::non_empty;
 use crate::context::Context;
 use crate::convert::{format_duration_ms, format_size, pluralize};
 use crate::exit::Failure;

@@ -7,12 +7,12 @@ use wire::pb;
 
 use self::args::Message;
 use super::record::{contents_json, contents_text};
-use super::shown::{non_empty, nonzero_time};
+use super::view::{non_empty, nonzero_time};
 use crate::context::Context;
 use crate::convert::{parse_record_position, time_text};
 use crate::exit::Failure;
 use crate::output::{Row, View, kind, render};
-use crate::visible;
+use crate::sanitize;
 
 kind! {
     TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "EVENT"]
@@ -48,7 +48,7 @@ fn format_trace(name: &str, record: &pb::Record, steps: &[pb::TraceStep]) -> Str
         Row::from_json_with_cells(
             &TRACES,
             step_json(step),
-            [("EVENT", visible::escape_line(&step.what).into_owned())],
+            [("EVENT", sanitize::escape_line(&step.what).into_owned())],
         )
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();

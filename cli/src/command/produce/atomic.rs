@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use super::format::InputLocator;
-use super::recipe::{RecordTemplate, payload_bytes};
+use super::record_template::{RecordTemplate, payload_bytes};
 use super::report::{ProduceReport, SUMMARY, delivery_failure};
 use crate::args::ProduceArgs;
 use crate::context::Context;

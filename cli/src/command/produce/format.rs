@@ -11,7 +11,7 @@ use crate::convert::value_name;
 use crate::exit::Failure;
 use crate::input::columns::ColumnArgs;
 use crate::input::csv::CsvParser;
-use crate::input::piece::InputError;
+use crate::input::input_record::InputError;
 use crate::input::split::DelimiterSplitter;
 use crate::input::text::{LineParser, TextReader, parse_default_format};
 use crate::input::{InputParser, json};

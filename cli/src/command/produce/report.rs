@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::super::shown::or_dash;
+use super::super::view::or_dash;
 use crate::convert::{format_count, pluralize};
 use crate::exit::{ERROR, Failure};
 use crate::output::{Row, display_limit, kind};

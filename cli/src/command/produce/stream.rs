@@ -15,13 +15,13 @@ use wire::api_error::ApiError;
 
 use super::args::InputFormat;
 use super::format::{self, InputLocator};
-use super::recipe::{RecordTemplate, payload_bytes};
+use super::record_template::{RecordTemplate, payload_bytes};
 use super::report::{InputPosition, ProduceReport, SUMMARY};
-use super::waits;
+use super::stall_notice;
 use crate::args::ProduceArgs;
 use crate::context::Context;
 use crate::exit::Failure;
-use crate::input::piece::InputRecord;
+use crate::input::input_record::InputRecord;
 use crate::input::{InputParser, RecordReader};
 use crate::interrupt::Interrupts;
 use crate::output::View;
@@ -73,7 +73,8 @@ pub(super) async fn run(
     };
     // This producer handle is dropped together with `work`. That matters for `abort`: pending deliveries
     // resolve only when the last handle is gone.
-    let work = waits::with_stall_notices(producer, move |line| bar.suspend(|| terminal::note(line)), work);
+    let work =
+        stall_notice::with_stall_notices(producer, move |line| bar.suspend(|| terminal::note(line)), work);
     let notice = if args.rate > 0 { RATE_LIMITED_INTERRUPT_NOTICE } else { INTERRUPT_NOTICE };
     let settled = interrupts.run_interruptible(&stop, notice, work).await;
     stream.bar.finish_and_clear();

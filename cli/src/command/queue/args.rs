@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
-use crate::candidates;
+use crate::completion_candidates;
 use crate::convert;
 
 /// The initial position of a new group.
@@ -94,7 +94,7 @@ pub(crate) enum Queue {
 #[derive(Debug, Args)]
 pub(crate) struct ReceiveArgs {
     /// Queue ID
-    #[arg(add = ArgValueCompleter::new(candidates::groups))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
     /// Maximum number of records to receive
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
@@ -111,7 +111,7 @@ pub(crate) struct ReceiveArgs {
 #[derive(Debug, Args)]
 pub(crate) struct LeaseArgs {
     /// Queue ID
-    #[arg(add = ArgValueCompleter::new(candidates::groups))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
     /// Leases of the records; - reads them from standard input, one per line, either plain or as printed by
     /// `queue receive -o json`

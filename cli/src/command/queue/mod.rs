@@ -2,10 +2,10 @@
 //! with `group`.
 
 pub(crate) mod args;
+pub(crate) mod policy_args;
 mod receive;
-pub(crate) mod rules;
 mod settle;
-pub(crate) mod shown;
+pub(crate) mod view;
 
 use futures::{StreamExt, TryStreamExt};
 use wire::pb;

@@ -15,8 +15,8 @@ use super::args::ReceiveArgs;
 use crate::context::{Context, millis};
 use crate::exit::Failure;
 use crate::output::{OutputFormat, kind};
+use crate::sanitize;
 use crate::terminal;
-use crate::visible;
 use crate::yaml::to_yaml;
 
 /// Maximum number of records per `ReceiveArgs` request.
@@ -124,7 +124,7 @@ fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> 
         }
         let line = String::from_utf8_lossy(&line);
         let is_document = matches!(format, OutputFormat::Json | OutputFormat::Ndjson | OutputFormat::Yaml);
-        let visible = if is_document { visible::escape_json(&line) } else { visible::escape_text(&line) };
+        let visible = if is_document { sanitize::escape_json(&line) } else { sanitize::escape_text(&line) };
         out.write_all(visible.as_bytes())?;
     }
     out.flush()

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::convert::{format_count, pluralize};
 use crate::exit::Failure;
 use crate::input::RecordReader;
-use crate::input::piece::{InputRecord, RecordContent};
+use crate::input::input_record::{InputRecord, RecordContent};
 use crate::input::split::DelimiterSplitter;
 use crate::output::{Row, View, kind};
 

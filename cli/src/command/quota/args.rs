@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use crate::candidates;
+use crate::completion_candidates;
 
 /// Subcommands of `quota`.
 #[derive(Debug, Subcommand)]
@@ -71,6 +71,6 @@ pub(crate) struct QuotaEntity {
     #[arg(long, value_name = "NAME")]
     pub(crate) client: Option<String>,
     /// A topic, or '*'
-    #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Option<String>,
 }

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use clap_complete::ArgValueCompleter;
 
-use crate::candidates;
+use crate::completion_candidates;
 use crate::watch::WatchArgs;
 
 /// Subcommands of `schedule`.
@@ -12,7 +12,7 @@ pub(crate) enum Schedule {
     /// List delayed records, earliest delivery time first
     List {
         /// Only records for this topic
-        #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
+        #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
         topic: Option<String>,
         /// Maximum number of records to list
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]

@@ -7,8 +7,8 @@ use clap_complete::ArgValueCompleter;
 use wire::place::Place;
 
 use super::super::queue::args::StartPosition;
-use super::super::queue::rules::DeliveryPolicyArgs;
-use crate::candidates;
+use super::super::queue::policy_args::DeliveryPolicyArgs;
+use crate::completion_candidates;
 use crate::convert;
 use crate::watch::WatchArgs;
 
@@ -37,7 +37,7 @@ pub(crate) enum Sub {
     /// Show the details of subscriptions, including the circuit breaker state and recent delivery attempts
     Describe {
         /// Names of subscriptions
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
         #[command(flatten)]
         watch: WatchArgs,
@@ -46,19 +46,19 @@ pub(crate) enum Sub {
     /// accept it
     Test {
         /// Name of the subscription
-        #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         name: String,
     },
     /// Pause delivery until `sub resume`
     Pause {
         /// Names of subscriptions
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
     },
     /// Resume delivery for paused subscriptions
     Resume {
         /// Names of subscriptions
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
     },
     /// Redeliver all records from a position onward, and skip everything before it
@@ -74,7 +74,7 @@ pub(crate) enum Sub {
     /// Delete subscriptions. The records in their topics are kept
     Delete {
         /// Names of subscriptions
-        #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
@@ -87,7 +87,7 @@ pub(crate) enum Sub {
     /// secrets
     RotateSecret {
         /// Name of the subscription
-        #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
+        #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         name: String,
         /// How long the old secret stays valid
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = convert::parse_duration)]
@@ -152,13 +152,13 @@ pub(crate) struct SubCreate {
     /// Name of the new subscription
     pub(crate) name: String,
     /// Topic to read, or a pattern such as 'orders.>'; can be repeated
-    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// Webhook URL
     #[arg(long, value_name = "URL", required_unless_present = "to")]
     pub(crate) url: Option<String>,
     /// Route the records to this topic instead of a webhook
-    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) to: Option<String>,
     /// Ordering guarantee [default: none, or key with --to]
     #[arg(long, value_enum)]
@@ -178,16 +178,16 @@ pub(crate) struct SubCreate {
 #[derive(Debug, Args)]
 pub(crate) struct SubUpdate {
     /// Name of the subscription
-    #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
     pub(crate) name: String,
     /// Replace the subscription's topics or patterns; can be repeated
-    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// New webhook URL
     #[arg(long, value_name = "URL")]
     pub(crate) url: Option<String>,
     /// New destination topic
-    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) to: Option<String>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
@@ -204,13 +204,13 @@ pub(crate) struct SubUpdate {
 #[derive(Debug, Args)]
 pub(crate) struct SubReplay {
     /// Name of the subscription
-    #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
     pub(crate) name: String,
     /// Position to replay from
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: Place,
     /// Only these topics, separated by commas [default: all]
-    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]

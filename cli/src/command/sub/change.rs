@@ -10,10 +10,10 @@ use super::super::queue::missing_topics_note;
 use super::args::{OrderBy, SubCreate, SubUpdate, WebhookRequestArgs};
 use super::headers;
 use super::rows::{SUBSCRIPTIONS, changed_row};
-use crate::advice::shell_quote;
 use crate::context::{Context, millis};
 use crate::convert;
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{OutputFormat, Row, View};
 use crate::terminal;
 

@@ -12,7 +12,7 @@ use self::args::Sub;
 use self::rows::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
 use super::queue::describe_queues;
-use super::queue::shown::{ATTEMPTS, attempt_row, format_queue};
+use super::queue::view::{ATTEMPTS, attempt_row, format_queue};
 use crate::context::Context;
 use crate::exit::{ERROR, Failure};
 use crate::output::{Row, View};

@@ -8,7 +8,7 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::Token;
-use super::shown::{non_empty, nonzero_time};
+use super::view::{non_empty, nonzero_time};
 use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{OutputFormat, Row, View, kind};

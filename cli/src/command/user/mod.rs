@@ -7,10 +7,10 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::User;
-use super::shown::nonzero_time;
-use crate::advice::shell_quote;
+use super::view::nonzero_time;
 use crate::context::Context;
 use crate::exit::Failure;
+use crate::hints::shell_quote;
 use crate::output::{Row, View, kind};
 use crate::terminal;
 

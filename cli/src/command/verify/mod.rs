@@ -2,8 +2,8 @@
 //! anomalies, or checks a saved history again.
 
 pub(crate) mod args;
-mod kept;
-mod live;
+mod history_files;
+mod progress;
 mod run;
 mod topic;
 mod transfers;

@@ -17,10 +17,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::args::{VerifyFault, VerifyRun};
-use super::kept::HistoryFiles;
+use super::history_files::HistoryFiles;
 use super::topic::{self, delete_command};
 use super::verdict::{check_history, exit_status, invalid_history, show};
-use super::{live, transfers};
+use super::{progress, transfers};
 use crate::context::Context;
 use crate::convert::{format_duration_ms, pluralize};
 use crate::exit::{ERROR, Failure};
@@ -145,7 +145,7 @@ impl Verification<'_> {
                 }
             }
         };
-        let display = live::show(self.context, &progress, duration, &self.stop);
+        let display = progress::show(self.context, &progress, duration, &self.stop);
         let (_, interrupted, (), ()) = tokio::join!(workload.run(self.stop.clone()), timer, faults, display);
         Ok(interrupted)
     }

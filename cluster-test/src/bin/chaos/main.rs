@@ -2,9 +2,9 @@
 //! history that the clients recorded.
 
 mod args;
-mod inside;
-mod keep;
-mod outside;
+mod artifacts;
+mod launcher;
+mod sandboxed;
 
 use std::process::ExitCode;
 
@@ -21,8 +21,8 @@ const EXIT_USAGE: u8 = 2;
 fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.inside.clone() {
-        Some(dir) => inside::run(&args, &dir),
-        None => outside::run(&args),
+        Some(dir) => sandboxed::run(&args, &dir),
+        None => launcher::run(&args),
     };
     outcome.unwrap_or_else(|error| {
         print_err(&format!("chaos: {error:#}"));

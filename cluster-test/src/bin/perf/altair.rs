@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair_cli, run};
 use serde_json::Value;
 
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 
 /// Measures the total CPU usage of all brokers over `duration`, in percent of one core.
 ///

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use super::contest::{Benchmark, RunOptions};
+use super::benchmark::{Benchmark, RunOptions};
 use super::{brokers, core, costs, groups, queues, scale};
 
 /// A benchmark suite.

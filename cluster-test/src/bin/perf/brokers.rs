@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
-use super::contest::{Benchmark, Measurements, MetricRow, RunOptions};
+use super::benchmark::{Benchmark, Measurements, MetricRow, RunOptions};
 use super::scale;
 
 /// Maximum time to wait for brokers to become ready.

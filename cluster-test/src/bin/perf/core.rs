@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::altair::bench_new_cluster;
+use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, TestedSystem};
 use super::brokers::failover_benchmark;
-use super::contest::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, TestedSystem};
 use super::nats::SyncPolicy;
 use super::nats_load::{PublishLoad, consume, publish};
-use super::single::{self, Protocol};
-use super::{find_executable, kafka, keep_alive, queues, raw, scale, secured, slow_links};
+use super::unbatched::{self, Protocol};
+use super::{find_executable, hardware, kafka, keep_alive, queues, scale, secured, slow_links};
 
 const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";
 const ALTAIR_NO_KEEP_ALIVE: &str = "Altair, never probed";
@@ -67,8 +67,8 @@ fn nats_system(sync: SyncPolicy, load: PublishLoad, duration: Duration) -> Teste
 
 fn machine_limits(duration: Duration) -> Benchmark {
     let system = TestedSystem::new(MACHINE, "fdatasync", move || async move {
-        let mut measurements = raw::measure_sync_rate(duration).await?;
-        measurements.extend(raw::measure_loopback(duration).await?);
+        let mut measurements = hardware::measure_sync_rate(duration).await?;
+        measurements.extend(hardware::measure_loopback(duration).await?);
         Ok(measurements)
     });
     Benchmark::new(
@@ -92,7 +92,7 @@ fn one_broker(duration: Duration) -> Benchmark {
         "one broker, one partition, 64 KiB batches, compared with the raw disk write path",
         vec![
             altair,
-            TestedSystem::new(MACHINE, baseline_durability, move || raw::measure_write_path(duration)),
+            TestedSystem::new(MACHINE, baseline_durability, move || hardware::measure_write_path(duration)),
         ],
         vec![rate.relative_to(MACHINE).at_least(0.5)],
     )
@@ -326,7 +326,7 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
         Benchmark::new(
             name,
             description,
-            vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || single::measure(protocol, duration))],
+            vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || unbatched::measure(protocol, duration))],
             rows,
         )
     };

@@ -15,9 +15,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
 use super::altair::bench_cluster;
-use super::contest::{Benchmark, Measurements, MetricRow};
+use super::benchmark::{Benchmark, Measurements, MetricRow};
 use super::secured::SecuredCluster;
-use super::single::{ProduceTarget, Protocol};
+use super::unbatched::{ProduceTarget, Protocol};
 use super::{kafka, queues};
 
 /// Number of stack samples per second and CPU.

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair, run};
 
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 use super::find_executable;
 
 /// Directory that holds Kafka and its tools, relative to the directory of the binaries.

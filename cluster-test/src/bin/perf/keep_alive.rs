@@ -8,7 +8,7 @@ use cluster_test::harness::TestCluster;
 use futures::future::try_join_all;
 
 use super::altair::measure_cpu_percent;
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 
 /// Number of connected clients that send no requests.
 const IDLE_CLIENTS: usize = 300;

@@ -7,24 +7,24 @@
 
 mod altair;
 mod args;
+mod benchmark;
 mod brokers;
-mod contest;
 mod core;
 mod costs;
+mod disk_idle;
 mod groups;
+mod hardware;
 mod kafka;
 mod keep_alive;
 mod nats;
 mod nats_load;
+mod output;
 mod plot;
 mod queues;
-mod quiet;
-mod raw;
 mod scale;
 mod secured;
-mod single;
 mod slow_links;
-mod table;
+mod unbatched;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,7 +34,7 @@ use anyhow::Result;
 use clap::Parser;
 
 use args::{Args, Suite};
-use contest::RunOptions;
+use benchmark::RunOptions;
 
 /// Exit code when a performance target was missed.
 const EXIT_TARGET_MISSED: u8 = 1;
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_TARGET_MISSED),
         Err(error) => {
-            table::print_progress(&format!("perf: {error:#}"));
+            output::print_progress(&format!("perf: {error:#}"));
             ExitCode::from(EXIT_USAGE)
         }
     }
@@ -62,11 +62,11 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<bool> {
     anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
     let plan = RunOptions { runs: args.runs, duration: Duration::from_secs(args.secs) };
-    let benchmarks = contest::select_by_name(args.suite.benchmarks(plan), &args.only)?;
+    let benchmarks = benchmark::select_by_name(args.suite.benchmarks(plan), &args.only)?;
     if args.list {
-        benchmarks
-            .iter()
-            .for_each(|benchmark| table::print(&format!("{:<16} {}", benchmark.name, benchmark.description)));
+        benchmarks.iter().for_each(|benchmark| {
+            output::print(&format!("{:<16} {}", benchmark.name, benchmark.description))
+        });
         return Ok(true);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -74,11 +74,14 @@ fn run(args: &Args) -> Result<bool> {
     for benchmark in benchmarks {
         results.push(runtime.block_on(benchmark.run(plan))?);
     }
-    let output =
-        if args.output == "json" { table::format_json(&results)? } else { table::format_markdown(&results) };
-    table::print(&output);
+    let output = if args.output == "json" {
+        output::format_json(&results)?
+    } else {
+        output::format_markdown(&results)
+    };
+    output::print(&output);
     if let Some(path) = &args.plot {
         plot::draw(&results, path)?;
     }
-    Ok(results.iter().all(contest::BenchmarkResult::meets_targets))
+    Ok(results.iter().all(benchmark::BenchmarkResult::meets_targets))
 }

@@ -15,7 +15,7 @@ use hdrhistogram::Histogram;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 use super::nats::{NatsCluster, SyncPolicy, stream_config};
 use cluster_test::harness::cpu_seconds;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow};
 use plotters::prelude::*;
 
-use super::contest::{ALTAIR, BenchmarkResult};
+use super::benchmark::{ALTAIR, BenchmarkResult};
 
 const IMAGE_SIZE: (u32, u32) = (860, 340);
 const FONT: &str = "sans-serif";
@@ -109,7 +109,7 @@ fn metric_points(results: &[BenchmarkResult], metric: &str) -> Vec<(f64, f64)> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::contest::Measurements;
+    use super::super::benchmark::Measurements;
     use super::*;
 
     fn sample_result(benchmark: &'static str, cpu: f64) -> BenchmarkResult {

@@ -9,7 +9,7 @@ use local_cluster::supervise::http_get;
 use tokio::time::Instant;
 
 use super::altair::bench_cluster;
-use super::contest::{Benchmark, Measurements, MetricRow, RunOptions};
+use super::benchmark::{Benchmark, Measurements, MetricRow, RunOptions};
 
 const MIB: f64 = 1024.0 * 1024.0;
 const TOPIC: &str = "scale";

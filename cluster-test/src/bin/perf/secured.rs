@@ -11,7 +11,7 @@ use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
 use futures::future::try_join_all;
 
 use super::altair::bench_with_options;
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 
 const USER: &str = "admin";
 const PASSWORD: &str = "not-a-secret-here";

@@ -9,7 +9,7 @@ use cluster_test::chaos::fabric::{Fabric, FabricKind, FabricSpec, LinkEndpoint, 
 use cluster_test::harness::altair;
 
 use super::altair::bench_cluster;
-use super::contest::Measurements;
+use super::benchmark::Measurements;
 
 const BROKERS: u32 = 3;
 /// One-way delay in milliseconds.

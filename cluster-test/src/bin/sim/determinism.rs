@@ -7,7 +7,7 @@ use anyhow::Result;
 use cluster_test::harness::{print, print_err};
 
 use super::args::Args;
-use super::children::{for_each_parallel, run_in_child};
+use super::child_process::{for_each_parallel, run_in_child};
 
 /// Runs each seed in two separate processes. Returns true if the traces matched for every seed.
 pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {

@@ -1,12 +1,12 @@
 //! The deterministic simulator binary: runs complete clusters with injected faults, one seed per process.
 
 mod args;
-mod children;
+mod child_process;
 mod determinism;
 mod mutants;
-mod one;
+mod output;
+mod single_seed;
 mod sweep;
-mod tell;
 
 use std::process::ExitCode;
 
@@ -34,8 +34,8 @@ fn main() -> ExitCode {
         }
     };
     let passed = match mode {
-        Mode::ChildProcess(seed) => one::run(&args, seed, false),
-        Mode::Replay(seed) => one::run(&args, seed, true),
+        Mode::ChildProcess(seed) => single_seed::run(&args, seed, false),
+        Mode::Replay(seed) => single_seed::run(&args, seed, true),
         Mode::Determinism(seeds) => determinism::run(&args, seeds),
         Mode::Sweep(seeds) => sweep::run(&args, seeds),
         Mode::Mutants(named) => mutants::run(&args, &named),

@@ -13,7 +13,7 @@ use disk::mutant::{ALL, Mutant, MutantInfo};
 use tokio::time::Instant;
 
 use super::args::{Args, format_fault_kinds};
-use super::children::{for_each_parallel, run_in_child};
+use super::child_process::{for_each_parallel, run_in_child};
 
 /// Maximum number of characters of a finding shown in the result table.
 const MAX_FINDING_CHARS: usize = 96;

@@ -10,8 +10,8 @@ use cluster_test::sim::SeedReport;
 use tokio::time::Instant;
 
 use super::args::Args;
-use super::children::{for_each_parallel, run_in_child};
-use super::tell::print_findings;
+use super::child_process::{for_each_parallel, run_in_child};
+use super::output::print_findings;
 
 /// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);

@@ -22,9 +22,9 @@ use futures::future::BoxFuture;
 use local_cluster::supervise::{BrokerSpec, ClusterSpec, LocalCluster, PortChoice, ProcessState};
 
 use super::clock::{self, BrokerClock};
-use super::power::{self, ImageDisk};
+use super::power_cut::{self, ImageDisk};
 use super::sandbox;
-use super::tool;
+use super::system_command;
 
 /// One endpoint of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -203,7 +203,7 @@ impl Fabric {
             Capability::Delay | Capability::PacketLoss | Capability::Unplug => {
                 self.network.check_capability(capability)
             }
-            Capability::Strace => tool::check_installed(&[("strace", "strace")]),
+            Capability::Strace => system_command::check_installed(&[("strace", "strace")]),
             Capability::Clock => clock::check_supported(),
             Capability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
         }
@@ -255,10 +255,10 @@ impl Fabric {
         }
         for id in ids {
             if let Some(pid) = self.pid(*id)? {
-                power::wait_until_frozen(pid).await?;
+                power_cut::wait_until_frozen(pid).await?;
             }
         }
-        power::shut_down_filesystems(&disks)?;
+        power_cut::shut_down_filesystems(&disks)?;
         for id in ids {
             self.cluster.kill(*id).await?;
         }

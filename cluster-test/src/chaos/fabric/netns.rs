@@ -17,7 +17,7 @@ use local_cluster::supervise::{BrokerAddresses, BrokerSpec};
 
 use super::shaper::PacketShaper;
 use super::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
-use crate::chaos::tool;
+use crate::chaos::system_command;
 
 /// Port on which brokers accept gRPC clients.
 pub(super) const GRPC_PORT: u16 = 7400;
@@ -43,7 +43,7 @@ pub(super) fn create_network(
     seed: u64,
 ) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
     // Clear any rules left by an earlier cluster.
-    tool::run("iptables-restore", &[], &iptables_rules(&LinkStates::new()))
+    system_command::run("iptables-restore", &[], &iptables_rules(&LinkStates::new()))
         .context("failed to set up the firewall")?;
     let shaper =
         PacketShaper::start(seed).map_err(|error| format!("failed to open the netfilter queue: {error}"));
@@ -75,11 +75,11 @@ fn create_namespace(id: u32) -> Result<()> {
         "netns add {namespace}\nlink add {interface} type veth peer name eth0 netns {namespace}\n\
          addr add {router_ip}/24 dev {interface}\nlink set {interface} up\n"
     );
-    tool::run("ip", &["-batch", "-"], &router_commands)?;
+    system_command::run("ip", &["-batch", "-"], &router_commands)?;
     let broker_commands = format!(
         "link set lo up\naddr add {broker_ip}/24 dev eth0\nlink set eth0 up\nroute add default via {router_ip}\n"
     );
-    tool::run("ip", &["-n", &namespace, "-batch", "-"], &broker_commands)?;
+    system_command::run("ip", &["-n", &namespace, "-batch", "-"], &broker_commands)?;
     Ok(())
 }
 
@@ -88,8 +88,8 @@ impl Drop for NetnsNetwork {
         for id in 1..=self.brokers {
             // The kernel keeps the namespace until its last process exits, but its name and its veth pair are
             // removed immediately.
-            let _ = tool::run("ip", &["link", "del", &format!("b{id}")], "");
-            let _ = tool::run("ip", &["netns", "del", &format!("n{id}")], "");
+            let _ = system_command::run("ip", &["link", "del", &format!("b{id}")], "");
+            let _ = system_command::run("ip", &["netns", "del", &format!("n{id}")], "");
         }
     }
 }
@@ -112,12 +112,12 @@ impl Network for NetnsNetwork {
         if let Ok(shaper) = &self.shaper {
             shaper.set_links(links);
         }
-        tool::run("iptables-restore", &[], &iptables_rules(links)).map(drop)
+        system_command::run("iptables-restore", &[], &iptables_rules(links)).map(drop)
     }
 
     fn set_interface_up(&self, id: u32, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
-        tool::run("ip", &["link", "set", &format!("b{id}"), state], "").map(drop)
+        system_command::run("ip", &["link", "set", &format!("b{id}"), state], "").map(drop)
     }
 }
 

@@ -4,10 +4,10 @@
 //! Every fault is reported as installed, skipped (with the reason) or indeterminate (with the error). A
 //! broker that exits unexpectedly is a finding, just like an anomaly in the history.
 
-mod acts;
-mod earlier;
+mod actions;
+mod disk_rollback;
 mod links;
-mod revive;
+mod restart;
 mod storage;
 mod tracer;
 
@@ -18,7 +18,7 @@ use anyhow::Result;
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
-use self::earlier::DiskSnapshot;
+use self::disk_rollback::DiskSnapshot;
 use self::tracer::Tracer;
 use super::fabric::{Fabric, LinkEndpoint};
 use super::fault::{Fault, FaultAction};

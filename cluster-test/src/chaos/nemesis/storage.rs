@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use disk::Disk as _;
 use engine::runtime::Random;
 
-use crate::chaos::tool;
+use crate::chaos::system_command;
 
 /// Name of the file that is used to fill the disk.
 const BALLAST_FILE: &str = "ballast";
@@ -38,7 +38,7 @@ fn grow_ballast(ballast: &Path, data_dir: &Path, left_free: u64) -> Result<()> {
     while chunk >= MIN_CHUNK_BYTES {
         let available = disk::OsDisk::new().space(data_dir)?.free.saturating_sub(left_free);
         let args = ["-o", &size.to_string(), "-l", &chunk.to_string(), &file];
-        if available >= chunk && tool::run("fallocate", &args, "").is_ok() {
+        if available >= chunk && system_command::run("fallocate", &args, "").is_ok() {
             size += chunk;
         } else {
             chunk /= 2;

@@ -1,7 +1,7 @@
 //! Runs one chaos round, from starting a new cluster to checking the recorded history.
 
 mod isolated;
-mod load;
+mod workload_spec;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,13 +20,13 @@ use verify::workload::{
 use wire::pb::CreateTopicRequest;
 
 use self::isolated::{IsolatedClients, MinorityWrites};
-use self::load::TOPIC;
+use self::workload_spec::TOPIC;
 use super::fabric::{Fabric, FabricKind, FabricSpec};
 use super::nemesis::Nemesis;
 use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
 use super::report::{FaultReport, RoundReport, unavailability_windows};
 use super::topic_probe::TopicProbe;
-use crate::transfers::ExactlyOnceWorkload;
+use crate::exactly_once::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;
 /// Maximum time for a new cluster to form and to create its topic.
@@ -151,7 +151,7 @@ impl RoundRunner<'_> {
         };
         topic_probe.client().admin().create_topic(topic).await.context("failed to create the topic")?;
         topic_probe.wait_until_stable(STARTUP_TIMEOUT).await?;
-        let (queue, topics) = (load::queue_spec(plan), [load::topic_target(plan)]);
+        let (queue, topics) = (workload_spec::queue_spec(plan), [workload_spec::topic_target(plan)]);
         let result = create_queue(topic_probe.client(), &queue, &topics, (&self.recorder, 0)).await;
         result.context("failed to create the queue")
     }
@@ -160,7 +160,8 @@ impl RoundRunner<'_> {
     async fn run(&mut self, report: &mut RoundReport) -> Result<()> {
         self.start_cluster().await?;
         let client = admin_client_config(&self.fabric, |_| true);
-        let workload = Workload::new(load::main_workload(self.plan, client.clone()), self.recorder.clone())?;
+        let workload =
+            Workload::new(workload_spec::main_workload(self.plan, client.clone()), self.recorder.clone())?;
         let (progress, stop) = (workload.progress(), CancellationToken::new());
         let stop_workload = stop.clone();
         let fault_phase = async {
@@ -175,17 +176,21 @@ impl RoundRunner<'_> {
         report.acked = counts.partitions.values().map(|partition| partition.acked).sum();
         report.unknown = counts.total(|worker| worker.unknown);
         report.failed = counts.total(|worker| worker.failed);
-        if let Err(error) = drain_group(&load::group_drain(self.plan, client.clone()), &self.recorder).await {
+        if let Err(error) =
+            drain_group(&workload_spec::group_drain(self.plan, client.clone()), &self.recorder).await
+        {
             report.findings.push(format!("not-drained: {error}"));
         }
-        if let Err(error) = drain_queue(&load::queue_drain(self.plan, client.clone()), &self.recorder).await {
+        if let Err(error) =
+            drain_queue(&workload_spec::queue_drain(self.plan, client.clone()), &self.recorder).await
+        {
             report.findings.push(format!("not-emptied: {error}"));
         }
         match Box::pin(transfers.finish(&client, CATCH_UP_TIMEOUT)).await {
             Ok(count) => report.transfers = count,
             Err(error) => report.findings.push(format!("transfers: {error}")),
         }
-        let topics = vec![load::topic_target(self.plan)];
+        let topics = vec![workload_spec::topic_target(self.plan)];
         let spec = FinalReadSpec { catch_up_timeout: CATCH_UP_TIMEOUT, ..FinalReadSpec::new(client, topics) };
         let reads = final_read(&spec, &self.recorder).await.context("failed to read all replicas")?;
         (report.replicas, report.records) = (reads.replicas, reads.records);
@@ -248,7 +253,7 @@ impl RoundRunner<'_> {
         let sides = (fault.minority.clone(), partitions);
         IsolatedClients::start(
             client,
-            load::topic_target(self.plan),
+            workload_spec::topic_target(self.plan),
             sides,
             first_worker,
             self.recorder.clone(),

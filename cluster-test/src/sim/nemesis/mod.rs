@@ -5,26 +5,26 @@
 //! broker, the plan's victim; other faults may affect any number of brokers. [`Nemesis::heal`] reverts
 //! everything, including added latency and scheduled disk errors, and starts every broker.
 
-mod aimed;
-mod copies;
+mod disk_copies;
 mod machine;
 mod network;
 mod storage;
+mod targeted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use copies::{DiskCopyState, DiskImage};
+use disk_copies::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
 use super::fault::FaultKind;
 use super::machine::{BrokerPhase, ExitReason, Machine};
 use super::operator::{Operator, OperatorTask};
-use super::orders::AdminAction;
 use super::plan::{FaultPlan, pick};
+use super::reassignments::AdminAction;
 use super::world::{CrashKind, LATENCY_MAX, World};
 
 /// The faults injected during cluster bootstrap. Their mean interval is short, because bootstrap takes only

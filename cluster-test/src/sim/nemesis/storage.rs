@@ -9,7 +9,7 @@ use raft_store::layout;
 
 use super::super::machine::{BrokerPhase, Machine};
 use super::super::world::{CrashKind, World};
-use super::copies::DiskCopyState;
+use super::disk_copies::DiskCopyState;
 use super::{FaultReport, InjectResult, Nemesis, UndoAction};
 
 /// Capacity in bytes of a disk that is not full.

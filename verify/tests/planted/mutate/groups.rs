@@ -2,7 +2,7 @@
 
 use verify::history::*;
 
-use super::plant::{MutationTarget, TopicPartition};
+use super::target::{MutationTarget, TopicPartition};
 
 /// The assignment of a partition to a member: the call, the partition and the reported start offset.
 struct Assignment {

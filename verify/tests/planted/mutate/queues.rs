@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use verify::history::*;
 
-use super::plant::{MutationTarget, TopicPartition};
+use super::target::{MutationTarget, TopicPartition};
 
 /// The delivery of a record to a worker: the call, the queue, the partition and the record.
 struct Delivery {

@@ -14,10 +14,10 @@ use why::{
 };
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
-use super::ground::{self, BrokerStatuses};
-use super::here::FactsSelection;
+use super::cluster_facts::{self, BrokerStatuses};
+use super::local_facts::FactsSelection;
 use crate::cluster::broker_status::StatusResponse;
-use crate::cluster::hour::{SeriesScope, sum_series};
+use crate::cluster::timeseries::{SeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
@@ -56,7 +56,7 @@ impl Api {
             lagging.map(|(name, _)| name.clone()).chain(requested.iter().map(ToString::to_string)).collect();
         let is_wanted =
             |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
-        let mut facts = ground::build_facts(&image, &statuses, self.now_ms(), is_wanted);
+        let mut facts = cluster_facts::build_facts(&image, &statuses, self.now_ms(), is_wanted);
         if !is_confirmed {
             let reason = quorum
                 .describe_problem()
@@ -226,10 +226,10 @@ impl Api {
 /// Returns the partitions that the subject consists of, if it is a topic or a partition.
 fn subject_partitions(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
     match subject.kind {
-        SubjectKind::Topic => ground::topic_partitions(image, [subject.name.as_str()]),
+        SubjectKind::Topic => cluster_facts::topic_partitions(image, [subject.name.as_str()]),
         SubjectKind::Partition => {
             let topic = subject.name.rsplit_once('/').map_or("", |(topic, _)| topic);
-            let all = ground::topic_partitions(image, [topic]).into_iter();
+            let all = cluster_facts::topic_partitions(image, [topic]).into_iter();
             all.filter(|topic_partition| topic_partition.to_string() == subject.name).collect()
         }
         _ => Vec::new(),

@@ -1,10 +1,10 @@
 //! The `explain` API: gathers facts about the cluster and passes them to the rules of the `diagnostics`
 //! crate, which derive the causes of a problem.
 
+mod cause_cache;
+mod cluster_facts;
 mod gather;
-mod ground;
-mod here;
-mod told;
+mod local_facts;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
 
-use crate::access::rights::CLUSTER_RESOURCE;
-use crate::routes::brokers::unknown_broker;
-use crate::routes::route;
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::routing::brokers::unknown_broker;
+use crate::routing::lookup;
 use crate::{Api, Operation, RequestContext};
 
-pub(crate) use here::FactsSelection;
-pub(crate) use told::{ClusterFactsCache, TopCauseCache};
+pub(crate) use cause_cache::{ClusterFactsCache, TopCauseCache};
+pub(crate) use local_facts::FactsSelection;
 
 /// How long cluster-wide facts are cached and shared between callers. Consoles poll frequently.
 const FACTS_CACHE_TTL: Duration = Duration::from_secs(2);
@@ -137,7 +137,7 @@ impl Api {
             }
             SubjectKind::Topic => {
                 self.authorize(context, Operation::DescribeTopics, name)?;
-                route::topic(&image, name).map(drop).map_err(|error| self.not_ready_if_stale(error))
+                lookup::topic(&image, name).map(drop).map_err(|error| self.not_ready_if_stale(error))
             }
             SubjectKind::Partition => {
                 let parts =
@@ -150,8 +150,8 @@ impl Api {
                     .hint("use the format TOPIC/NUMBER, for example orders/3")
                 })?;
                 self.authorize(context, Operation::DescribeTopics, topic)?;
-                let topic = route::topic(&image, topic).map_err(|error| self.not_ready_if_stale(error))?;
-                route::partition(topic, PartitionIndex(index)).map(drop)
+                let topic = lookup::topic(&image, topic).map_err(|error| self.not_ready_if_stale(error))?;
+                lookup::partition(topic, PartitionIndex(index)).map(drop)
             }
             SubjectKind::Group | SubjectKind::Queue | SubjectKind::Subscription => {
                 self.authorize(context, Operation::DescribeGroups, name)?;

@@ -3,8 +3,8 @@
 mod certificate;
 mod component;
 mod history;
-mod recent;
-mod watch;
+mod last_minute;
+mod monitor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,16 +21,16 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER_RESOURCE;
-use crate::cluster::health::recent::RecentCounts;
-use crate::routes::brokers::unknown_broker;
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::cluster::health::last_minute::RecentCounts;
+use crate::routing::brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
 use component::format_timestamp;
 
 pub use certificate::check_certificate_expiry;
 pub use component::{ComponentHealth, Health, HealthChange};
 pub(crate) use history::HealthHistory;
-pub(crate) use recent::CounterHistory;
+pub(crate) use last_minute::CounterHistory;
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
 const WAL_BACKPRESSURE_PERCENT: u64 = 90;

@@ -5,27 +5,27 @@
 //! their effect and reports their progress.
 
 mod description;
-mod foresee;
+mod dry_run;
 mod loads;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engine::metadata::broker_load::ClusterLoad;
 use engine::metadata::command::{Command, CommandReply};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
-use engine::metadata::level;
-use engine::metadata::loads::ClusterLoad;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
-use why::words::pluralize;
+use why::format::pluralize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::access::rights::CLUSTER_RESOURCE;
+use crate::access::authorize::CLUSTER_RESOURCE;
 use crate::access::upgrade::LEVEL_REFRESH_TIMEOUT;
-use crate::routes::{brokers, route};
+use crate::routing::{brokers, lookup};
 use crate::{Api, Operation, RequestContext, invalid};
 
 pub use description::{JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep};
@@ -62,7 +62,7 @@ impl Api {
         let (deadline, by) = (context.deadline, context.principal.name().to_owned());
         self.run_admitted(self.admit(context, Operation::StartJob, &[CLUSTER_RESOURCE]), async move {
             self.require_feature_level(
-                level::REPLICA_MOVES,
+                feature_level::REPLICA_MOVES,
                 "the cluster does not support replica reassignment yet",
                 deadline,
             )
@@ -104,9 +104,9 @@ impl Api {
             let busy = moving || image.running_jobs().next().is_some();
             let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
             let full_brokers = self.deps().metadata.full_brokers();
-            let automatic = foresee::describe_automatic_moves(&image, &loads, &full_brokers, self.now_ms());
+            let automatic = dry_run::describe_automatic_moves(&image, &loads, &full_brokers, self.now_ms());
             let jobs =
-                image.jobs.values().rev().map(|job| foresee::describe(&image, &loads, &full_brokers, job));
+                image.jobs.values().rev().map(|job| dry_run::describe(&image, &loads, &full_brokers, job));
             Ok(automatic.into_iter().chain(jobs).collect())
         })
     }
@@ -128,7 +128,7 @@ impl Api {
             let job = image.jobs.get(&number).ok_or_else(unknown)?;
             if job.end.as_ref().is_some_and(|end| end.outcome == JobOutcome::Cancelled) {
                 // The job is already cancelled. Succeed, so that retries are idempotent.
-                return Ok(foresee::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
+                return Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
             }
             check_cancellable(&image, job)?;
             let end = JobEnd { time_ms: self.now_ms(), outcome: JobOutcome::Cancelled };
@@ -136,7 +136,7 @@ impl Api {
                 self.propose_metadata(Command::EndJob { number, end: end.clone() }, deadline).await?;
             }
             let ended = Job { end: Some(end), ..Job::clone(job) };
-            Ok(foresee::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
+            Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
         })
     }
 
@@ -189,8 +189,8 @@ fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec
         JobAction::Drain(broker) => JobSpec::Drain { broker: check_broker(*broker)? },
         JobAction::Remove(broker) => JobSpec::Remove { broker: check_broker(*broker)? },
         JobAction::Move { topic_partition, to } => {
-            let topic = route::topic(image, &topic_partition.topic)?;
-            let group = route::partition(topic, topic_partition.partition)?.group;
+            let topic = lookup::topic(image, &topic_partition.topic)?;
+            let group = lookup::partition(topic, topic_partition.partition)?.group;
             to.iter().try_for_each(|broker| check_broker(*broker).map(drop))?;
             if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
                 return Err(invalid(
@@ -216,7 +216,7 @@ fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec
             JobSpec::Reassign { group, to: to.clone() }
         }
         JobAction::Replicas { topic, factor } => {
-            JobSpec::SetReplication { topic: route::topic(image, topic)?.id, factor: *factor }
+            JobSpec::SetReplication { topic: lookup::topic(image, topic)?.id, factor: *factor }
         }
         JobAction::Rebalance => JobSpec::Rebalance,
     })
@@ -225,7 +225,7 @@ fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec
 fn check_cancellable(image: &MetadataImage, job: &Job) -> Result<(), ApiError> {
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     if let Some(end) = &job.end {
-        let state = foresee::job_state(&end.outcome);
+        let state = dry_run::job_state(&end.outcome);
         return Err(conflict(format!("job {} has already ended with state {}", job.number, state.name())));
     }
     if let JobSpec::SetReplication { topic, .. } = &job.start.spec {

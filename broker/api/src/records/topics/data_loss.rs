@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::cleanup::CleanupPolicy;
+use engine::metadata::cleanup_policy::CleanupPolicy;
 use engine::metadata::image::Topic;
 use engine::partition::Replica;
 use futures::future::join_all;
 use tokio::time::Instant;
-use why::words::{format_count, pluralize};
+use why::format::{format_count, pluralize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 

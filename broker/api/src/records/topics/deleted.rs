@@ -1,8 +1,8 @@
 //! Lists and undeletes deleted topics. A topic can be undeleted until its data is purged.
 
 use engine::metadata::command::Command;
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::level;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -95,9 +95,12 @@ impl Records {
             // broker.
             self.deps().metadata.refresh(deadline).await?;
             let (required_level, unsupported) = if new_name.is_some() {
-                (level::REPLICA_MOVES, "the cluster does not support undeleting a topic under a new name yet")
+                (
+                    feature_level::REPLICA_MOVES,
+                    "the cluster does not support undeleting a topic under a new name yet",
+                )
             } else {
-                (level::TOPIC_UNDELETE, "the cluster does not support undeleting topics yet")
+                (feature_level::TOPIC_UNDELETE, "the cluster does not support undeleting topics yet")
             };
             self.require_feature_level(required_level, unsupported, deadline).await?;
             let image = self.deps().metadata.image();

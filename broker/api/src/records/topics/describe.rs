@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engine::metadata::config::override_key;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
-use engine::metadata::topic_config::override_key;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 use wire::topic_name;
 
-use crate::access::doubt::qualify_not_found;
+use crate::access::stale_metadata::qualify_not_found;
 use crate::records::Records;
-use crate::routes::route::topic;
+use crate::routing::lookup::topic;
 use crate::{Operation, RequestContext};
 
 /// A topic with its settings and partitions.

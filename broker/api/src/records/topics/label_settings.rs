@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::metadata::cleanup::{self, COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
+use engine::metadata::cleanup_policy::{self, COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
 use engine::metadata::command::ChangeTopic;
+use engine::metadata::config::kafka::{self, MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
+use engine::metadata::config::parse_setting;
 use engine::metadata::image::Topic;
 use engine::metadata::state::topics::compute_topic_change;
-use engine::metadata::topic_config::kafka::{self, MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
-use engine::metadata::topic_config::parse_setting;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -74,7 +74,8 @@ fn extract_label_settings(
 fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
     let mut parsed = BTreeSet::new();
     parse_setting(MAX_COMPACTION_LAG_MS, text)?.add_override(&mut parsed);
-    let lag_ms = cleanup::override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
+    let lag_ms =
+        cleanup_policy::override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
     Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
 }
 

@@ -9,7 +9,7 @@ use wire::ids::MemberId;
 
 use super::*;
 
-mod storm;
+mod randomized;
 
 pub(super) fn id(n: u128) -> MemberId {
     MemberId(Uuid::from_u128(n))

@@ -9,8 +9,8 @@ use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 use super::{ConsumerGroupRegistry, GroupEntry};
 use crate::group::classic::{ClassicGroup, member_topics};
 use crate::group::command::{Committer, GroupCommand, GroupReply};
+use crate::group::consumer_group::{Group, limit_error};
 use crate::group::error::GroupError;
-use crate::group::one::{Group, limit_error};
 use crate::group::{GROUP_BYTES_MAX, TopicCatalog};
 
 impl GroupEntry {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::weights::LoadModel;
+use crate::metadata::broker_load::ClusterLoad;
 use crate::metadata::command::Command;
 use crate::metadata::image::{MetadataImage, Partition, Replica, Topic};
 use crate::metadata::job::{JobEnd, JobOutcome, JobSpec};
-use crate::metadata::loads::ClusterLoad;
 
 /// Maximum number of concurrent replica moves in the cluster, and to a single broker. Each move copies a
 /// whole partition. The destination throttles all of its copies together, so small partitions need not wait

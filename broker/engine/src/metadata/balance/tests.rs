@@ -10,13 +10,13 @@ use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::{PlannerInput, broker_removal_commands, finished_job_commands, plan_moves};
+use crate::metadata::broker_load::{ClusterLoad, PartitionLoad};
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, LeaderReport};
+use crate::metadata::dry_run::dry_run;
 use crate::metadata::error::MetaError;
-use crate::metadata::forecast::dry_run;
+use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::job::{JobOutcome, JobSpec, StartJob};
-use crate::metadata::level;
-use crate::metadata::loads::{ClusterLoad, PartitionLoad};
 use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
 
 /// A plan that still produces commands after this many rounds is considered not to terminate.
@@ -32,7 +32,7 @@ struct BalancerSim {
 impl BalancerSim {
     fn new(brokers: u32) -> Self {
         let mut cluster = MetadataFixture::with_brokers(brokers);
-        cluster.apply_ok(Command::RaiseLevel { level: level::NEWEST });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
         Self { cluster, loads: ClusterLoad::default(), failed_brokers: BTreeSet::new(), moves: 0 }
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
+use crate::metadata::broker_load::ClusterLoad;
 use crate::metadata::image::{MetadataImage, Partition};
-use crate::metadata::loads::ClusterLoad;
 use crate::metadata::replica_limit::ReplicaCounts;
 
 /// Base weight of a replica. Even an empty partition costs memory and CPU time.
@@ -39,7 +39,7 @@ pub(super) struct LoadModel<'a> {
 
 impl<'a> LoadModel<'a> {
     pub(super) fn new(image: &'a MetadataImage, loads: &'a ClusterLoad) -> Self {
-        let mean = |metric: fn(&crate::metadata::loads::PartitionLoad) -> u64, min: u64| {
+        let mean = |metric: fn(&crate::metadata::broker_load::PartitionLoad) -> u64, min: u64| {
             let total = loads.partitions.values().map(metric).sum::<u64>();
             (total / (loads.partitions.len() as u64).max(1)).max(min)
         };

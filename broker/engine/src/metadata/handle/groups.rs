@@ -16,12 +16,12 @@ use super::{Metadata, shutdown_error};
 use crate::group::{GroupCommand, GroupReply, RejectedOffset};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::coordinator;
-use crate::metadata::core::METADATA_SERVICE;
-use crate::metadata::group_changes::GroupWatcher;
 use crate::metadata::heartbeats::no_coordinator;
-use crate::metadata::leases;
-use crate::metadata::message::{MetaRequest, MetaResponse};
 use crate::metadata::pending::{MemberLease, PendingHeartbeat, no_quorum};
+use crate::metadata::rpc_message::{MetaRequest, MetaResponse};
+use crate::metadata::session_leases;
+use crate::metadata::shared::METADATA_SERVICE;
+use crate::metadata::watchers::GroupWatcher;
 use crate::raft::PeerLiveness;
 
 /// Estimated size of one offset in a pending commit, excluding its metadata string.
@@ -49,7 +49,7 @@ impl Metadata {
     ) -> Result<MemberLease, ApiError> {
         // Fast path: if this broker is the coordinator, bypass the queue.
         let key = [(group, member)];
-        if let Some(granted) = leases::renew(&self.core, &key)
+        if let Some(granted) = session_leases::renew(&self.core, &key)
             && let Some(lease) = granted.leases.first()
         {
             return Ok(MemberLease { index: granted.index, lease: *lease });
@@ -67,7 +67,7 @@ impl Metadata {
     /// Returns the broker that coordinates consumer groups, or `None` if it is unknown or may be out of date.
     #[must_use]
     pub fn coordinator(&self) -> Option<BrokerId> {
-        leases::current_coordinator(&self.core)
+        session_leases::current_coordinator(&self.core)
     }
 
     /// Returns a watcher for all future changes to `group`.

@@ -11,9 +11,9 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, CommandReply};
 use crate::metadata::error::MetaError;
-use crate::metadata::fields::TaggedFields;
+use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, BrokerStartEntry, LEVEL_TAG};
-use crate::metadata::level;
+use crate::metadata::tagged_fields::TaggedFields;
 
 impl MetadataState {
     pub(super) fn form_cluster(&mut self, cluster_id: Uuid, name: &str) -> Result<CommandReply, MetaError> {
@@ -27,7 +27,7 @@ impl MetadataState {
             assert!(self.image.brokers.is_empty(), "no broker can register before the cluster is formed");
             self.image.cluster_id = cluster_id;
             self.image.cluster_name = name.to_owned();
-            self.image.feature_level = level::FIRST;
+            self.image.feature_level = feature_level::FIRST;
         }
         Ok(CommandReply::Done)
     }

@@ -11,9 +11,9 @@ use super::MetadataState;
 use crate::group::{GroupCommand, GroupReply, RebalanceOutcome, RebalanceTiming};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::error::MetaError;
-use crate::metadata::fields::TaggedFields;
+use crate::metadata::feature_level;
 use crate::metadata::image::GROUP_CREATION_TAG;
-use crate::metadata::level;
+use crate::metadata::tagged_fields::TaggedFields;
 
 impl MetadataState {
     pub(super) fn apply_group_command(
@@ -34,7 +34,7 @@ impl MetadataState {
         // Move the groups out of the image during the call, because they need to borrow the image to look up
         // topics.
         let mut groups = std::mem::take(&mut self.image.consumer_groups);
-        let batch_rebalances = self.image.feature_level >= level::SECOND_RELEASE;
+        let batch_rebalances = self.image.feature_level >= feature_level::SECOND_RELEASE;
         let timing = if batch_rebalances { RebalanceTiming::Batched } else { RebalanceTiming::Immediate };
         if !command.may_precede_rebalance()
             && let Some(pending) = self.pending_rebalances.remove(id)
@@ -45,7 +45,7 @@ impl MetadataState {
         self.image.consumer_groups = groups;
         self.sync_creation_marker(id);
         let (groups, with_marker) = (self.image.consumer_groups.all().len(), self.image.group_fields.len());
-        let tracks_creation = self.image.feature_level >= level::GROUP_CREATION_POINT;
+        let tracks_creation = self.image.feature_level >= feature_level::GROUP_CREATION_POINT;
         assert!(!tracks_creation || groups == with_marker, "every group must have a creation marker");
         let (reply, rebalance) = applied.map_err(MetaError::Group)?;
         self.discard_overridden_offsets(id, command, &reply);
@@ -65,7 +65,7 @@ impl MetadataState {
     pub(super) fn sync_creation_marker(&mut self, id: &GroupId) {
         let exists = self.image.consumer_groups.get(id).is_some();
         let has_marker = self.image.group_fields.contains_key(id);
-        if exists == has_marker || self.image.feature_level < level::GROUP_CREATION_POINT {
+        if exists == has_marker || self.image.feature_level < feature_level::GROUP_CREATION_POINT {
             return;
         }
         let fields = Arc::make_mut(&mut self.image.group_fields);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn joins_in_one_entry_share_a_rebalance() {
-        let mut state = state(level::SECOND_RELEASE);
+        let mut state = state(feature_level::SECOND_RELEASE);
         let joins: Vec<Command> = (1..=MEMBERS).map(|n| join(n, "big")).collect();
         let replies = state.apply_all(50, &joins);
         assert_eq!(
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn pending_rebalance_runs_before_a_command_that_needs_the_assignment() {
-        let mut state = state(level::SECOND_RELEASE);
+        let mut state = state(feature_level::SECOND_RELEASE);
         state.apply_all(50, &[join(1, "big")]);
         let leave =
             group_command(GroupCommand::Leave { member: member(1), keep_assignment: false, time_ms: 9 });
@@ -234,7 +234,7 @@ mod tests {
             cluster.state.image().is_newer_than_group(&GroupId("g".into()), at)
         };
         assert!(!is_newer(&cluster, 2, 0), "the feature level is too low");
-        cluster.apply_ok(Command::RaiseLevel { level: level::GROUP_CREATION_POINT });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::GROUP_CREATION_POINT });
         assert!(!is_newer(&cluster, 2, 0), "the group's creation was not recorded at the time");
         cluster.apply_ok(Command::AddPartitions { id: TopicId(Uuid::from_u128(1)), total: 2 });
         assert_eq!([0, 1].map(|partition| is_newer(&cluster, 1, partition)), [false, true]);

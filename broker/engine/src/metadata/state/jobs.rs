@@ -8,11 +8,11 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 use super::MetadataState;
 use super::topics::check_config;
 use crate::metadata::command::CommandReply;
+use crate::metadata::config::REPLICATION_FACTOR_MAX;
 use crate::metadata::error::MetaError;
+use crate::metadata::feature_level;
 use crate::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
-use crate::metadata::level;
 use crate::metadata::replica_limit::ReplicaCounts;
-use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
 /// Maximum number of finished jobs that are kept as history.
 const MAX_FINISHED_JOBS: usize = 100;
@@ -63,7 +63,7 @@ impl MetadataState {
         self.close_job(number, end);
         if let JobSpec::Reassign { group, to } = &job.start.spec
             && end.outcome == JobOutcome::Done
-            && self.image.feature_level >= level::REPLICA_ORDER
+            && self.image.feature_level >= feature_level::REPLICA_ORDER
             && self.image.group(*group).is_some()
         {
             let position = |broker| to.iter().position(|target| *target == broker).unwrap_or(usize::MAX);
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn reassignment_sets_preferred_leader_and_replica_order_if_supported() {
-        for level in [level::REPLICA_ORDER - 1, level::REPLICA_ORDER] {
+        for level in [feature_level::REPLICA_ORDER - 1, feature_level::REPLICA_ORDER] {
             let mut cluster = MetadataFixture::with_brokers(3);
             cluster.apply_ok(Command::RaiseLevel { level });
             cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
@@ -216,7 +216,7 @@ mod tests {
             assert_eq!(cluster.state.image().running_jobs().count(), 0);
             let after = partition(&cluster);
             assert_eq!(after.replica(after.preferred).unwrap().broker, to[0]);
-            let expected = if level < level::REPLICA_ORDER { before } else { to };
+            let expected = if level < feature_level::REPLICA_ORDER { before } else { to };
             assert_eq!(after.brokers().collect::<Vec<_>>(), expected, "level {level}");
         }
     }

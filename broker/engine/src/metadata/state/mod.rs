@@ -8,10 +8,10 @@
 mod brokers;
 mod groups;
 mod jobs;
-mod moves;
 mod queues;
+mod reassignments;
 mod replicas;
-mod secured;
+mod security;
 pub mod topics;
 mod transactions;
 
@@ -21,11 +21,11 @@ use std::sync::Arc;
 use disk::mutant::{self, Mutant};
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
+use super::attributes::{TopicAttributes, TopicAttributesChange};
 use super::command::{ChangeTopic, Command, CommandReply};
 use super::error::MetaError;
-use super::fields::TaggedFields;
 use super::image::{MetadataImage, MetadataMember, Partition, Topic};
-use super::marks::{TopicAttributes, TopicAttributesChange};
+use super::tagged_fields::TaggedFields;
 use crate::group::{PendingRebalance, TopicCatalog as _};
 
 /// Maximum number of producer ids that one command can allocate.

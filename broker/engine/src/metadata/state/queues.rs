@@ -7,7 +7,7 @@ use wire::ids::GroupId;
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, StoredQueue};
 use crate::metadata::error::MetaError;
-use crate::metadata::level;
+use crate::metadata::feature_level;
 use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 
 impl MetadataState {
@@ -58,7 +58,7 @@ impl MetadataState {
             rule: error.to_string(),
         })?;
         // The proposer checks this too, but cannot see a change that is proposed at the same time.
-        if self.image.feature_level >= level::CYCLE_CHECK
+        if self.image.feature_level >= feature_level::CYCLE_CHECK
             && existing.is_none_or(|existing| !has_same_edges(&existing.settings, &queue.settings))
             && let Some(cycle) =
                 find_cycle(self.image.queues.values().map(Arc::as_ref), &name.0, &queue.settings)

@@ -14,12 +14,12 @@ use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
 use crate::group::GroupCommand;
+use crate::metadata::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::metadata::command::{ChangeTopic, Command, CommandReply, IsrReport, LeaderReport};
+use crate::metadata::config::{TopicConfig, TopicSetting};
 use crate::metadata::error::MetaError;
+use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
-use crate::metadata::level;
-use crate::metadata::marks::{TopicAttributes, TopicAttributesChange};
-use crate::metadata::topic_config::{TopicConfig, TopicSetting};
 
 pub(crate) use super::testing::{MetadataFixture, new_topic, registration};
 
@@ -108,7 +108,7 @@ fn topics_are_spread_over_all_brokers_from_feature_level_10() {
     // Older brokers use hash ring placement, and all brokers must compute the same result.
     assert!(create_all(&mut MetadataFixture::with_brokers(5)) > 0);
     let mut cluster = MetadataFixture::with_brokers(5);
-    cluster.apply_ok(Command::RaiseLevel { level: level::SECOND_RELEASE });
+    cluster.apply_ok(Command::RaiseLevel { level: feature_level::SECOND_RELEASE });
     assert_eq!(create_all(&mut cluster), 0);
     cluster.apply_ok(Command::AddPartitions { id: TopicId(Uuid::from_u128(1)), total: 10 });
     let hosted = (1..=5).map(|id| {
@@ -171,7 +171,7 @@ fn topic_created_while_a_broker_is_down_gets_all_replicas() {
     cluster.apply_ok(fence(2, 2));
     // Older brokers reject this command, and all brokers must compute the same result.
     cluster.apply_err(Command::CreateTopic(new_topic(1, "t", 3, 3)));
-    cluster.apply_ok(Command::RaiseLevel { level: level::SECOND_RELEASE });
+    cluster.apply_ok(Command::RaiseLevel { level: feature_level::SECOND_RELEASE });
     cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 3, 3)));
     for partition in &cluster.state.image().topic("t").unwrap().partitions {
         assert_eq!(partition.replicas.len(), 3);

@@ -7,17 +7,17 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
-use crate::metadata::carriers::candidate_brokers;
-use crate::metadata::cleanup::CleanupPolicy;
+use crate::metadata::attributes::TopicAttributes;
+use crate::metadata::cleanup_policy::CleanupPolicy;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
+use crate::metadata::config::{REPLICATION_FACTOR_MAX, TopicConfig};
+use crate::metadata::eligible_brokers::candidate_brokers;
 use crate::metadata::error::MetaError;
+use crate::metadata::even::{self, PlacementCounts};
+use crate::metadata::feature_level;
+use crate::metadata::hash_ring::{self, PlacementCandidate};
 use crate::metadata::image::{Partition, Replica, Topic};
-use crate::metadata::level;
-use crate::metadata::marks::TopicAttributes;
-use crate::metadata::placement::{self, PlacementCandidate};
 use crate::metadata::replica_limit::ReplicaCounts;
-use crate::metadata::spread::{self, PlacementCounts};
-use crate::metadata::topic_config::{REPLICATION_FACTOR_MAX, TopicConfig};
 
 /// Maximum number of partitions in a topic.
 pub const PARTITIONS_MAX: u32 = 10_000;
@@ -93,7 +93,7 @@ impl MetadataState {
     }
 
     pub(super) fn delete_topic(&mut self, id: TopicId, time_ms: i64) -> Result<CommandReply, MetaError> {
-        let allows_backdating = self.image.feature_level >= level::SECOND_RELEASE;
+        let allows_backdating = self.image.feature_level >= feature_level::SECOND_RELEASE;
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if topic.attributes.protected && topic.deleted_ms.is_none() {
             return Err(MetaError::TopicProtected { name: topic.name.clone(), reduces_retention: false });
@@ -242,14 +242,14 @@ impl MetadataState {
             }
         }
         let factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-        let mut assignment = if self.image.feature_level >= level::SECOND_RELEASE {
-            spread::place_evenly(topic.id, current_count..total, factor, candidates, &topic_counts)
+        let mut assignment = if self.image.feature_level >= feature_level::SECOND_RELEASE {
+            even::place_evenly(topic.id, current_count..total, factor, candidates, &topic_counts)
         } else {
             let topic_leaders = topic_counts
                 .into_iter()
                 .map(|(broker, broker_counts)| (broker, broker_counts.leaders))
                 .collect();
-            placement::assign_replicas(topic.id, current_count..total, factor, candidates, &topic_leaders)
+            hash_ring::assign_replicas(topic.id, current_count..total, factor, candidates, &topic_leaders)
         };
         counts.enforce_limits(&mut assignment, &eligible)?;
         assert!(

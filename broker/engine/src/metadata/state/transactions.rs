@@ -6,7 +6,7 @@ use super::MetadataState;
 use crate::group::{CommitOffset, GroupCommand, GroupError, GroupReply, RejectedOffset};
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
-use crate::metadata::level;
+use crate::metadata::feature_level;
 use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
 
 impl MetadataState {
@@ -16,7 +16,7 @@ impl MetadataState {
         command: &TransactionCommand,
     ) -> Result<CommandReply, MetaError> {
         let rejected = self.rejected_offsets(id, command)?;
-        let has_commit_stamps = self.image.feature_level >= level::COMMIT_STAMPS;
+        let has_commit_stamps = self.image.feature_level >= feature_level::COMMIT_STAMPS;
         let ending = self
             .image
             .transactions

@@ -74,9 +74,9 @@ async fn classic_group_survives_coordinator_failover() {
     let (_dir, roots) = data_dirs(3);
     let (mut brokers, _) = start_three_brokers(&roots).await;
     wait_until("the feature level supports classic groups", || {
-        brokers
-            .iter()
-            .all(|broker| broker.metadata.image().feature_level >= crate::metadata::level::KAFKA_GROUPS)
+        brokers.iter().all(|broker| {
+            broker.metadata.image().feature_level >= crate::metadata::feature_level::KAFKA_GROUPS
+        })
     })
     .await;
     let first = wait_for_coordinator(&brokers).await;

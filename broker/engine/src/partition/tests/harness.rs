@@ -18,7 +18,7 @@ use wire::record::{BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, de
 
 use crate::config::{ReplicaConfig, StorageConfig};
 use crate::metadata::command::{Command, CreateTopic};
-use crate::metadata::topic_config::TopicConfig;
+use crate::metadata::config::TopicConfig;
 use crate::metadata::{Metadata, MetadataConfig, MetadataDeps};
 use crate::partition::{Acks, PartitionManager, PartitionManagerArgs, ProduceBatches, Receipt, Replica};
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftGroups};
@@ -92,7 +92,7 @@ fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
         peer_addr: addr,
         rack: String::new(),
         version: "0".into(),
-        feature_level: crate::metadata::level::NEWEST,
+        feature_level: crate::metadata::feature_level::NEWEST,
         cluster_name: "altair".into(),
         incarnations: node.starts.clone(),
         low_on_disk: false,

@@ -2,7 +2,7 @@
 
 use wire::api_error::ApiError;
 
-use super::shortage::large_batch;
+use super::resource_exhaustion::large_batch;
 use super::*;
 
 /// Returns true for a definite rejection. `NoLeader` is included because an isolated leader may step down.

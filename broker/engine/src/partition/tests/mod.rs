@@ -1,15 +1,15 @@
 //! Integration tests of replicas with a real WAL, Raft, metadata group and sockets. Only the disk is
 //! simulated, so that tests can crash it.
 
-mod begin;
-mod damaged;
+mod corruption;
 mod harness;
+mod initial_offset;
 mod lost_disk;
 mod lost_majority;
-mod old_copy;
-mod shortage;
+mod resource_exhaustion;
 mod snapshot_faults;
-mod stale_answers;
+mod stale_data_dir;
+mod stale_responses;
 mod transactions;
 
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ use wire::ids::{BrokerId, Offset};
 
 use super::{Acks, DiskSpaceState, OffsetSpec, ProduceBatches};
 use crate::metadata::command::Command;
-use crate::metadata::topic_config::TopicConfig;
+use crate::metadata::config::TopicConfig;
 use crate::runtime::TcpNet;
 
 async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {

@@ -7,7 +7,7 @@ use disk::faulty::DiskOp;
 use raft_store::{EntryData, layout};
 
 use super::*;
-use crate::metadata::level;
+use crate::metadata::feature_level;
 use crate::partition::command::Command as PartitionCommand;
 
 const BATCHES: u32 = 12;
@@ -30,7 +30,9 @@ impl LaggingCluster {
         specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = Arc::new(disk.clone()));
         let mut running = start_all(&specs).await;
         wait_until("the feature level supports installation journals", || {
-            running.iter().all(|broker| broker.metadata.image().feature_level >= level::INSTALL_JOURNAL)
+            running
+                .iter()
+                .all(|broker| broker.metadata.image().feature_level >= feature_level::INSTALL_JOURNAL)
         })
         .await;
         running[0]

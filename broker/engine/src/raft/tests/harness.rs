@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::toy::TestStateMachine;
+use super::test_state_machine::TestStateMachine;
 use super::wal::TestWal;
 use crate::raft::{
     AdvertisedListeners, BoxedStateMachine, FencedReplicas, GroupProfile, LocalIdentity, OpenGroupSpec,

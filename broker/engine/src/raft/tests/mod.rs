@@ -1,12 +1,12 @@
 //! Tests of Raft groups over real sockets: elections, replication, failover, leadership transfer, snapshots
 //! and peer rejection.
 
+mod cluster_time;
+mod handshake;
 pub(super) mod harness;
-mod silence;
-mod strangers;
-mod targets;
-mod time;
-mod toy;
+mod one_way_partition;
+mod target_replica;
+mod test_state_machine;
 mod wal;
 
 use std::time::Duration;

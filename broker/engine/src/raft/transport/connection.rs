@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
-use super::super::identity::Hello;
+use super::super::handshake::Hello;
 use super::channel::Channel;
 use super::frame::{self, FrameError};
 use crate::runtime::{BoxStream, Tasks};

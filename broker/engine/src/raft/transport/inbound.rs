@@ -20,8 +20,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-use super::super::identity::Hello;
-use super::super::peer_links::{ElectionTrigger, PeerLinks, WalReservation};
+use super::super::handshake::Hello;
+use super::super::links::{ElectionTrigger, PeerLinks, WalReservation};
 use super::super::running_group::{AppendSession, RaftGroupSummary, RunningGroup};
 use super::super::snapshot::{MAX_RANGE_BYTES, RangePuller};
 use super::channel::Channel;
@@ -552,7 +552,7 @@ mod tests {
 
     use super::*;
     use crate::raft::PeerConfig;
-    use crate::raft::identity::tests::hello;
+    use crate::raft::handshake::tests::hello;
     use crate::raft::tests::harness::test_env;
     use crate::runtime::{Clock, TcpNet};
 

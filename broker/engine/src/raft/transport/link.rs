@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::super::error::PeerError;
-use super::super::identity::{Hello, LocalIdentity};
-use super::super::peer_state::PeerState;
+use super::super::handshake::{Hello, LocalIdentity};
+use super::super::state::PeerState;
 use super::channel::{Channel, Reply};
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};

@@ -27,10 +27,10 @@ use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::super::error::PeerError;
-use super::super::peer_links::{ElectionTrigger, PeerLinks};
+use super::super::links::{ElectionTrigger, PeerLinks};
 use super::super::snapshot::SnapshotExchange;
+use super::super::type_erased::TypeErased;
 use super::super::types::TypeConfig;
-use super::super::untyped::TypeErased;
 use super::channel::Reply;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};

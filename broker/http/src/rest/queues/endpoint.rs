@@ -3,7 +3,7 @@
 use api::{EndpointReport, PushSettings, WebhookAttempt};
 use wire::place::time_text;
 
-use crate::document::document;
+use crate::response_macro::document;
 
 document! {
     /// The endpoint that receives a subscription's records, and its status.

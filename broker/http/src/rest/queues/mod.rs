@@ -2,7 +2,7 @@
 
 mod endpoint;
 mod settings;
-mod standing;
+mod status;
 
 use api::{
     DeleteQueueRequest, ListQueuesRequest, PartitionSeekResult, PauseQueueRequest, PutQueueRequest,
@@ -18,13 +18,13 @@ use wire::error_code::ErrorCode;
 use super::lookup;
 use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
 use super::query::{DRY_RUN, Parameter};
-use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
+use crate::response_macro::document;
 
 pub(super) use endpoint::AttemptDocument;
 use settings::{NewQueue, QueueChange};
 pub(super) use settings::{NewSubscription, SubscriptionChange};
-pub(super) use standing::QueueDocument;
+pub(super) use status::QueueDocument;
 
 /// Default number of queues per page.
 const DEFAULT_PAGE_SIZE: usize = 100;

@@ -10,7 +10,7 @@ use api::{PushSettings, PushUpdate, PutQueueRequest, QueueMode, QueueSettings, Q
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::rest::times::{BackoffRange, HumanDuration, RepeatInterval};
+use crate::rest::time_format::{BackoffRange, HumanDuration, RepeatInterval};
 
 /// Declares a request struct with its own fields plus those common to queues and subscriptions.
 /// `#[serde(flatten)]` is not used because it loses error locations.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
 use crate::altair::bench_cluster;
-use crate::contest::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, MetricRow};
 
 /// Number of partitions in each commit request.
 const PARTITIONS: u32 = 250;

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use wire::pb;
 
 use crate::altair::measure_cpu_percent;
-use crate::contest::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, MetricRow};
 
 const GROUPS: usize = 1_000;
 /// Number of simulated client processes. Each has its own connection to every broker.

@@ -3,11 +3,11 @@
 
 mod commits;
 mod idle;
-mod replace;
-mod settle;
+mod member_failover;
+mod rebalance;
 
-use super::contest::Benchmark;
+use super::benchmark::Benchmark;
 
 pub(super) fn benchmarks() -> Vec<Benchmark> {
-    vec![commits::benchmark(), settle::benchmark(), idle::benchmark(), replace::benchmark()]
+    vec![commits::benchmark(), rebalance::benchmark(), idle::benchmark(), member_failover::benchmark()]
 }

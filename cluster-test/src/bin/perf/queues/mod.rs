@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use self::endpoint::WebhookSink;
 use super::altair::measure_cpu_percent;
-use super::contest::{Benchmark, Measurements, MetricRow};
+use super::benchmark::{Benchmark, Measurements, MetricRow};
 
 const PARTITIONS: u32 = 12;
 const WORKERS: u32 = 50;

@@ -2,7 +2,7 @@
 //! the proxies' addresses, so every connection from another broker or from a client passes through a proxy.
 
 mod connection;
-mod dialler;
+mod socket_owner;
 #[cfg(test)]
 mod tests;
 
@@ -158,7 +158,7 @@ impl TcpProxy {
             None => LinkEndpoint::Clients,
             Some(pids) => {
                 let pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                LinkEndpoint::Broker(*pids.get(&dialler::find_owner_pid(
+                LinkEndpoint::Broker(*pids.get(&socket_owner::find_owner_pid(
                     from,
                     stream.local_addr().ok()?,
                     pids.keys(),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use wire::ids::{GroupId, Offset, TopicIdPartition};
 
 use crate::group::{PartitionLoss, PartitionLosses};
+use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::level;
 use crate::metadata::state::MetadataState;
 
 /// Tag of the field in [`MetadataImage::group_fields`].
@@ -38,7 +38,7 @@ impl MetadataState {
         let previous = losses.get(&partition).copied().unwrap_or_default();
         let newly_lost = previous.uncounted(next, log_start);
         let is_full = losses.len() >= LOSSES_MAX && !losses.contains_key(&partition);
-        if newly_lost == 0 || is_full || self.image.feature_level < level::GROUP_LOSSES {
+        if newly_lost == 0 || is_full || self.image.feature_level < feature_level::GROUP_LOSSES {
             return;
         }
         losses.insert(
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
     use crate::group::GroupCommand;
     use crate::metadata::command::Command;
+    use crate::metadata::snapshot_format::AppliedState;
     use crate::metadata::state::testing::{MetadataFixture, new_topic};
-    use crate::metadata::stored::AppliedState;
 
     const PARTITION: TopicIdPartition =
         TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(0) };
@@ -110,11 +110,11 @@ mod tests {
             time_ms: 2,
         };
         let mut cluster = MetadataFixture::with_brokers(1);
-        cluster.apply_ok(Command::RaiseLevel { level: level::GROUP_LOSSES - 1 });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::GROUP_LOSSES - 1 });
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
         total_after(&mut cluster, seek(10));
         assert_eq!(total_after(&mut cluster, remove(30)), 0, "older brokers could not read the total");
-        cluster.apply_ok(Command::RaiseLevel { level: level::GROUP_LOSSES });
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::GROUP_LOSSES });
         let steps = [
             (remove(10), 0),
             (remove(30), 20),

@@ -1,0 +1,109 @@
+//! Backup locations: parses a directory or S3 URL from the command line and opens its store.
+
+mod credentials;
+mod http;
+mod local;
+#[cfg(test)]
+mod mock;
+mod proxy;
+mod s3;
+mod sigv4;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::store::BackupStore;
+use local::LocalStore;
+use s3::S3Store;
+
+/// The location of backups, as given on the command line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupLocation {
+    /// A local or mounted directory.
+    Directory(PathBuf),
+    /// A bucket in Amazon S3 or an S3-compatible server.
+    Bucket {
+        /// Bucket name.
+        bucket: String,
+        /// Key prefix within the bucket. Empty means the bucket's root.
+        prefix: String,
+    },
+}
+
+impl BackupLocation {
+    /// Opens the store at this location. `endpoint` is the URL of an S3-compatible server; if it is `None`,
+    /// the environment may set one. Credentials come from the environment. `timeout` limits each wait for an
+    /// unresponsive server.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if the location or the endpoint is invalid.
+    pub fn open(&self, endpoint: Option<&str>, timeout: Duration) -> Result<Arc<dyn BackupStore>, ApiError> {
+        match self {
+            Self::Directory(_) if endpoint.is_some() => {
+                let message = "an endpoint applies only to S3 buckets, not to directories";
+                Err(ApiError::new(ErrorCode::InvalidRequest, message)
+                    .hint("specify a bucket as s3://bucket/prefix"))
+            }
+            Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone()))),
+            Self::Bucket { bucket, prefix } => {
+                let env_var = |name: &str| std::env::var(name).ok();
+                Ok(Arc::new(S3Store::open((bucket, prefix), endpoint, timeout, &env_var)?))
+            }
+        }
+    }
+}
+
+impl std::str::FromStr for BackupLocation {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.split_once("://") {
+            Some(("file", path)) if path.starts_with('/') => Ok(Self::Directory(path.into())),
+            Some(("s3", path)) => {
+                let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+                let is_allowed = |character: char| {
+                    character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_')
+                };
+                if bucket.is_empty()
+                    || !bucket.chars().all(is_allowed)
+                    || prefix.split('/').any(|part| matches!(part, "." | ".."))
+                {
+                    return Err(format!(
+                        "invalid S3 location {text:?}; expected s3://bucket or s3://bucket/prefix"
+                    ));
+                }
+                Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+            }
+            Some((scheme, _)) => {
+                Err(format!("unsupported backup location {scheme}://; use a directory or s3://bucket/prefix"))
+            }
+            None if text.is_empty() => Err("specify a directory or s3://bucket/prefix".to_owned()),
+            None => Ok(Self::Directory(text.into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_parses_as_directory_or_bucket() {
+        let bucket = |bucket: &str, prefix: &str| BackupLocation::Bucket {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+        };
+        assert_eq!("/mnt/backups".parse(), Ok(BackupLocation::Directory("/mnt/backups".into())));
+        assert_eq!("file:///mnt".parse(), Ok(BackupLocation::Directory("/mnt".into())));
+        assert_eq!("s3://shop".parse(), Ok(bucket("shop", "")));
+        assert_eq!("s3://shop/a/b".parse(), Ok(bucket("shop", "a/b")));
+        for invalid in ["", "s3://", "s3:///a", "s3://a b", "s3://a/../b", "http://a", "file://a"] {
+            assert!(invalid.parse::<BackupLocation>().is_err(), "{invalid}");
+        }
+        assert!(BackupLocation::Directory("a".into()).open(Some("http://a"), Duration::ZERO).is_err());
+    }
+}

@@ -1,0 +1,206 @@
+//! Restores the records of one partition at their original offsets.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::{Instant, sleep};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::ProducerId;
+use wire::record::{BatchHeader, settled, split_batches};
+
+use crate::exclusions::ExcludedBatches;
+use crate::layout;
+use crate::manifest::{PartitionBackup, RecordFile};
+use crate::partition_client::PartitionClient;
+use crate::progress::CopyProgress;
+use crate::runs::corrupt_file_error;
+use crate::slice::{self, fillers, reassign_producer, slice_batch};
+use crate::store::{BackupStore, StoreError};
+
+/// Maximum size of one append request, unless a single batch is larger.
+const MAX_APPEND_BYTES: usize = 4 << 20;
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+
+/// Reads the record files of one partition from a store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RecordFileReader<'a> {
+    pub(crate) store: &'a dyn BackupStore,
+    /// The topic's directory in the store.
+    pub(crate) topic_dir: &'a str,
+    pub(crate) index: u32,
+    pub(crate) progress: &'a CopyProgress,
+}
+
+impl RecordFileReader<'_> {
+    /// Reads a record file and verifies its size and checksum.
+    ///
+    /// # Errors
+    /// `DamagedBackup` if the file is missing or corrupt.
+    pub(crate) async fn read(&self, file: &RecordFile) -> Result<Bytes, ApiError> {
+        let name = format!("{}/{}", self.topic_dir, layout::record_file_name(self.index, file));
+        let content = self.store.get(name.clone()).await.map_err(|error| match error {
+            StoreError::Missing(_) => corrupt_file_error(&name, "the file does not exist"),
+            error => error.into(),
+        })?;
+        let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
+        if bytes != file.bytes {
+            return Err(corrupt_file_error(
+                &name,
+                &format!("the file has {bytes} bytes, expected {}", file.bytes),
+            ));
+        }
+        if crc32c::crc32c(&content) != file.crc {
+            return Err(corrupt_file_error(&name, "checksum mismatch"));
+        }
+        Ok(content)
+    }
+}
+
+/// Restores a partition up to the end offset of its backup. A partially restored partition resumes at its
+/// current end.
+pub(crate) async fn restore_partition(
+    source: RecordFileReader<'_>,
+    partition: &mut PartitionClient,
+    (backup, exclusions): (&PartitionBackup, &ExcludedBatches),
+    producer: ProducerId,
+) -> Result<(), ApiError> {
+    let mut position = partition.end_offset().await?;
+    if position == 0 && backup.start > 0 {
+        partition.set_start_offset(backup.start).await?;
+        position = backup.start;
+    }
+    if position < backup.start || position > backup.end {
+        return Err(concurrent_write_error(partition, position));
+    }
+    let mut writer =
+        PartitionWriter { partition, producer: (producer, position), last_progress: Instant::now() };
+    source.progress.add(position - backup.start, 0);
+    for file in &backup.files {
+        if file.end <= position || position >= backup.end {
+            continue;
+        }
+        let content = source.read(file).await?;
+        let mut batches = Vec::new();
+        for batch in split_batches(content) {
+            let (header, batch) = batch?;
+            // The log start offset can lie within the first batch. The records before it were deleted and are
+            // not restored.
+            let parts = batches_to_restore(batch, &header, position..backup.end, exclusions)?.into_iter();
+            batches.extend(parts.map(|(header, batch)| (header.base_offset, header.next_offset().0, batch)));
+        }
+        position = writer.append_all(batches, position, source.progress).await?;
+    }
+    let end = writer.partition.end_offset().await?;
+    if position == backup.end && end == backup.end {
+        Ok(())
+    } else {
+        Err(concurrent_write_error(partition, end))
+    }
+}
+
+/// Returns the part of a batch within `offsets` as non-transactional batches. Fillers replace markers and
+/// excluded records.
+fn batches_to_restore(
+    batch: Bytes,
+    header: &BatchHeader,
+    offsets: Range<u64>,
+    exclusions: &ExcludedBatches,
+) -> Result<slice::ContiguousBatches, ApiError> {
+    let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
+    let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
+        (batch, start)
+    } else if header.is_transactional() {
+        (settled(&batch), end)
+    } else {
+        (batch, exclusions.non_transactional_end.map_or(end, |limit| limit.min(end)))
+    };
+    let mut batches = slice_batch(batch, header, start..kept_end)?;
+    batches.extend(fillers(kept_end.max(start)..end)?);
+    Ok(batches)
+}
+
+/// Batches as tuples of base offset, next offset and content.
+type OffsetBatches = Vec<(u64, u64, Bytes)>;
+
+struct PartitionWriter<'a> {
+    partition: &'a mut PartitionClient,
+    /// The producer ID, and the offset that corresponds to sequence number 0.
+    producer: (ProducerId, u64),
+    /// When the partition last accepted an append.
+    last_progress: Instant,
+}
+
+impl PartitionWriter<'_> {
+    /// Appends batches starting at offset `position`, and returns the offset after them.
+    ///
+    /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
+    /// partition's end offset, and sequence numbers are derived from offsets, so the broker detects
+    /// duplicates.
+    async fn append_all(
+        &mut self,
+        batches: OffsetBatches,
+        mut position: u64,
+        progress: &CopyProgress,
+    ) -> Result<u64, ApiError> {
+        let end = batches.last().map_or(position, |(_, next, _)| *next);
+        self.last_progress = Instant::now();
+        while position < end {
+            let from = batches.partition_point(|(base, ..)| *base < position);
+            if batches.get(from).is_none_or(|(base, ..)| *base != position) {
+                return Err(concurrent_write_error(self.partition, position));
+            }
+            let (next, bytes) = self.pack(batches.get(from..).unwrap_or_default());
+            let size = bytes.len();
+            match self.partition.append(bytes).await {
+                Ok(offset) if offset == position => {
+                    progress.add(next - position, size);
+                    (position, self.last_progress) = (next, Instant::now());
+                }
+                Ok(offset) => return Err(concurrent_write_error(self.partition, offset)),
+                Err(error) => {
+                    let backoff = RETRY_BACKOFF.max(Duration::from_millis(u64::from(error.retry_after_ms)));
+                    if error.code == ErrorCode::QuotaExceeded {
+                        // Throttling is not an outage, so it does not count towards the timeout.
+                        self.last_progress = Instant::now() + backoff;
+                    }
+                    let is_retriable = error.retriable() || error.code == ErrorCode::OutOfOrderSequence;
+                    if !is_retriable || self.last_progress.elapsed() >= self.partition.timeout() {
+                        return Err(error);
+                    }
+                    sleep(backoff).await;
+                    let log_end = self.partition.end_offset().await?;
+                    if log_end < position || log_end > end {
+                        return Err(concurrent_write_error(self.partition, log_end));
+                    }
+                    progress.add(log_end - position, 0);
+                    position = log_end;
+                }
+            }
+        }
+        Ok(position)
+    }
+
+    /// Concatenates as many of `batches` as fit in one request. Returns the offset after them and their
+    /// bytes.
+    fn pack(&self, batches: &[(u64, u64, Bytes)]) -> (u64, Bytes) {
+        let mut packed = BytesMut::new();
+        let mut end = 0;
+        for (base, next, batch) in batches {
+            if !packed.is_empty() && packed.len() + batch.len() > MAX_APPEND_BYTES {
+                break;
+            }
+            packed.extend_from_slice(&reassign_producer(batch.clone(), *base, self.producer));
+            end = *next;
+        }
+        (end, packed.freeze())
+    }
+}
+
+fn concurrent_write_error(partition: &PartitionClient, position: u64) -> ApiError {
+    let name = partition.name();
+    ApiError::new(ErrorCode::Conflict, format!("another client wrote to {name} during the restore"))
+        .reason(format!("the partition ends at offset {position}, which does not match the backup"))
+        .hint("stop the producers of the topic, delete the topic, and restore it again")
+}

@@ -1,0 +1,439 @@
+//! Limits on client connections (in total and per address) and on in-flight requests and bytes.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use engine::config::{LimitsConfig, SecurityConfig};
+use engine::runtime::{memory_limit, open_files_max};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::access::connection_auth::{ConnectionAuth, OpenConnections};
+use crate::metrics::{ALL_CONNECTIONS, ApiMetrics, CONNECTIONS_BEFORE_LOGIN, CONNECTIONS_PER_ADDRESS};
+
+/// Retry delay reported to a rejected client.
+const RETRY_AFTER_MS: u32 = 100;
+/// Maximum in-flight request bytes across all connections. With less than 4 GiB of memory, the limit is an
+/// eighth of the memory instead. This is twice the amount that may be queued for writing.
+const MAX_TOTAL_IN_FLIGHT_BYTES: usize = 512 << 20;
+
+/// Enforces the connection limits. Shared by all frontends and cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ConnectionLimiter {
+    permits: Arc<Semaphore>,
+    addresses: Arc<AddressLimiter>,
+    metrics: ApiMetrics,
+    requests_per_connection: usize,
+    bytes_per_connection: u64,
+    /// In-flight bytes across all connections.
+    total_bytes: Arc<ByteBudget>,
+    registry: Arc<OpenConnections>,
+    /// Maximum number of unauthenticated connections per address, or `None` if security is disabled.
+    max_unauthenticated: Option<u32>,
+}
+
+/// A count of in-flight bytes with an upper limit.
+#[derive(Debug)]
+struct ByteBudget {
+    used: AtomicU64,
+    limit: u64,
+    /// A single permit that lets one request at a time exceed the limit.
+    overdraft: Arc<Semaphore>,
+}
+
+impl ByteBudget {
+    fn new(limit: u64) -> Arc<Self> {
+        Arc::new(Self { used: AtomicU64::new(0), limit, overdraft: Arc::new(Semaphore::new(1)) })
+    }
+
+    /// Reserves `bytes`. Returns false and reserves nothing if that would exceed the limit.
+    fn try_reserve(&self, bytes: u64) -> bool {
+        let sum = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
+        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
+    }
+
+    fn release(&self, bytes: u64) {
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+impl ConnectionLimiter {
+    /// Creates a limiter from the `limits` section. If security is enabled, unauthenticated connections have
+    /// an additional limit.
+    pub fn new(limits: &LimitsConfig, security: &SecurityConfig, metrics: ApiMetrics) -> Self {
+        let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        // Leave half of the file descriptors for files.
+        let fd_budget = usize::try_from(open_files_max() / 2).unwrap_or(usize::MAX);
+        let max_connections = count(limits.connections).min(fd_budget);
+        let per_address = match limits.connections_per_address {
+            None => (max_connections - max_connections / 10).max(1),
+            Some(0) => usize::MAX,
+            Some(max) => count(max),
+        };
+        Self {
+            permits: Arc::new(Semaphore::new(max_connections)),
+            addresses: Arc::new(AddressLimiter { limit: per_address, open: Mutex::default() }),
+            metrics,
+            requests_per_connection: count(limits.in_flight_requests),
+            bytes_per_connection: limits.in_flight_bytes,
+            // The total limit is never lower than the per-connection limit.
+            total_bytes: ByteBudget::new(
+                u64::try_from(memory_limit().fraction(8, MAX_TOTAL_IN_FLIGHT_BYTES))
+                    .unwrap_or(u64::MAX)
+                    .max(limits.in_flight_bytes),
+            ),
+            registry: Arc::new(OpenConnections::new(&security.trusted_proxies)),
+            max_unauthenticated: security.enabled.then_some(limits.connections_before_login),
+        }
+    }
+
+    /// The registry of open connections and their users.
+    pub(crate) fn registry(&self) -> &OpenConnections {
+        &self.registry
+    }
+
+    /// Admits a new connection from the client at `from`.
+    ///
+    /// # Errors
+    /// `Overloaded` if the total or a per-address limit is reached. The caller must close the connection.
+    pub fn admit(&self, from: IpAddr) -> Result<ConnectionPermit, ApiError> {
+        self.metrics.connections.inc();
+        let reject = |limit: &'static str, message: String| {
+            self.metrics.connection_errors.inc();
+            self.metrics.connections_refused(limit).inc();
+            ApiError::new(ErrorCode::Overloaded, message)
+                .reason(format!("limits.{limit} limits the number of open connections"))
+                .retry_after_ms(RETRY_AFTER_MS)
+        };
+        // Trusted proxies are exempt from per-address limits, because each of their connections may belong to
+        // a different client.
+        let is_proxy = self.registry.is_proxy(from);
+        let Some(address) = self.addresses.clone().try_acquire(from, is_proxy) else {
+            return Err(reject(CONNECTIONS_PER_ADDRESS, format!("too many connections from {from}")));
+        };
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
+            return Err(reject(ALL_CONNECTIONS, "the broker has too many connections".to_owned()));
+        };
+        let max_unauthenticated = self.max_unauthenticated.filter(|_| !is_proxy);
+        let Some(connection) = self.registry.register(address_limit_key(from), max_unauthenticated) else {
+            let message = format!("too many unauthenticated connections from {from}");
+            return Err(reject(CONNECTIONS_BEFORE_LOGIN, message));
+        };
+        self.metrics.active_connections.inc();
+        let in_flight = InFlightLimiter {
+            requests: Arc::new(Semaphore::new(self.requests_per_connection)),
+            requests_max: self.requests_per_connection,
+            bytes: ByteBudget::new(self.bytes_per_connection),
+            total_bytes: self.total_bytes.clone(),
+        };
+        Ok(ConnectionPermit {
+            _permit: permit,
+            _address: address,
+            metrics: self.metrics.clone(),
+            in_flight,
+            connection,
+        })
+    }
+
+    /// Returns the number of open connections and the limit.
+    pub(crate) fn usage(&self) -> (u64, u64) {
+        let open = u64::try_from(self.metrics.active_connections.get()).unwrap_or_default();
+        let free = u64::try_from(self.permits.available_permits()).unwrap_or(u64::MAX);
+        (open, open.saturating_add(free))
+    }
+
+    /// The counter that the accept loop increments when an accept fails.
+    pub(crate) fn error_counter(&self) -> prometheus_client::metrics::counter::Counter {
+        self.metrics.connection_errors.clone()
+    }
+}
+
+/// Counts open connections per client address.
+#[derive(Debug)]
+struct AddressLimiter {
+    limit: usize,
+    /// Addresses without connections are removed, so the map is bounded by the number of open connections.
+    open: Mutex<BTreeMap<IpAddr, usize>>,
+}
+
+impl AddressLimiter {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn try_acquire(self: Arc<Self>, from: IpAddr, is_exempt: bool) -> Option<AddressPermit> {
+        let address = address_limit_key(from);
+        let mut counts = self.open();
+        let open = counts.get(&address).copied().unwrap_or_default();
+        if open >= self.limit && !is_exempt {
+            return None;
+        }
+        counts.insert(address, open + 1);
+        drop(counts);
+        Some(AddressPermit { addresses: self, address })
+    }
+}
+
+/// Counts one connection against its address's limit. Released on drop.
+#[derive(Debug)]
+struct AddressPermit {
+    addresses: Arc<AddressLimiter>,
+    address: IpAddr,
+}
+
+impl Drop for AddressPermit {
+    fn drop(&mut self) {
+        let mut counts = self.addresses.open();
+        match counts.get_mut(&self.address) {
+            Some(open) if *open > 1 => *open -= 1,
+            _ => {
+                counts.remove(&self.address);
+            }
+        }
+    }
+}
+
+/// The address that per-address limits apply to. IPv6 addresses are grouped by /64 network, because a client
+/// typically controls a whole /64.
+pub(crate) fn address_limit_key(from: IpAddr) -> IpAddr {
+    match from.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
+        v4 => v4,
+    }
+}
+
+/// The permit for one open connection. Dropping it frees capacity for another connection.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    _permit: OwnedSemaphorePermit,
+    _address: AddressPermit,
+    metrics: ApiMetrics,
+    in_flight: InFlightLimiter,
+    connection: Arc<ConnectionAuth>,
+}
+
+impl ConnectionPermit {
+    /// The connection's authentication state.
+    pub fn connection(&self) -> &Arc<ConnectionAuth> {
+        &self.connection
+    }
+
+    /// The limiter for this connection's in-flight requests and bytes.
+    pub fn in_flight(&self) -> InFlightLimiter {
+        self.in_flight.clone()
+    }
+
+    /// Records that this connection failed or was closed because the client misbehaved.
+    pub fn record_error(&self) {
+        self.metrics.connection_errors.inc();
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.metrics.active_connections.dec();
+    }
+}
+
+/// Limits the in-flight requests and bytes of one connection. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct InFlightLimiter {
+    requests: Arc<Semaphore>,
+    requests_max: usize,
+    bytes: Arc<ByteBudget>,
+    /// The byte budget shared by all connections.
+    total_bytes: Arc<ByteBudget>,
+}
+
+impl InFlightLimiter {
+    /// True if more than half of the request permits are in use, in which case long polls should not wait.
+    pub fn is_congested(&self) -> bool {
+        self.requests.available_permits() < self.requests_max / 2
+    }
+
+    /// Acquires a permit for one more request.
+    ///
+    /// # Errors
+    /// `Overloaded` if the connection has too many requests in flight.
+    pub fn begin(&self) -> Result<RequestGuard, ApiError> {
+        let permit = self
+            .requests
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| overloaded("too many requests in flight on this connection"))?;
+        let budgets = [self.bytes.clone(), self.total_bytes.clone()];
+        Ok(RequestGuard { _permit: permit, budgets, reserved: AtomicU64::new(0), overdraft: None })
+    }
+}
+
+fn overloaded(message: &str) -> ApiError {
+    ApiError::new(ErrorCode::Overloaded, message)
+        .reason("each connection is limited by limits.in_flight_requests and limits.in_flight_bytes")
+        .retry_after_ms(RETRY_AFTER_MS)
+}
+
+/// Accounts for one in-flight request and its bytes. Dropping the guard releases both.
+#[derive(Debug)]
+pub struct RequestGuard {
+    _permit: OwnedSemaphorePermit,
+    /// The connection's byte budget, followed by the broker-wide budget.
+    budgets: [Arc<ByteBudget>; 2],
+    reserved: AtomicU64,
+    /// See [`RequestGuard::grow`].
+    overdraft: Option<OwnedSemaphorePermit>,
+}
+
+impl RequestGuard {
+    /// Reserves capacity for bytes that were received.
+    ///
+    /// # Errors
+    /// `Overloaded` if the per-connection or broker-wide limit on in-flight bytes would be exceeded. Nothing
+    /// is reserved in that case.
+    pub fn add_bytes(&self, bytes: usize) -> Result<(), ApiError> {
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        let [connection, total] = &self.budgets;
+        if !connection.try_reserve(bytes) {
+            return Err(overloaded("too many bytes in flight on this connection"));
+        }
+        if self.overdraft.is_some() {
+            total.used.fetch_add(bytes, Ordering::Relaxed);
+        } else if !total.try_reserve(bytes) {
+            connection.release(bytes);
+            let message = "too many bytes in flight across all connections";
+            return Err(ApiError::new(ErrorCode::Overloaded, message)
+                .reason("in-flight requests may use an eighth of the broker's memory, up to 512 MiB")
+                .retry_after_ms(RETRY_AFTER_MS));
+        }
+        self.reserved.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Like [`RequestGuard::add_bytes`], for a partially received request that waits for capacity. If all
+    /// requests waited while holding bytes, they would deadlock, so one request at a time may exceed the
+    /// broker-wide limit.
+    ///
+    /// # Errors
+    /// Same as [`RequestGuard::add_bytes`]. The call can be retried.
+    pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
+        let Err(error) = self.add_bytes(bytes) else { return Ok(()) };
+        let [_, total] = &self.budgets;
+        match total.overdraft.clone().try_acquire_owned() {
+            Ok(overdraft) if self.overdraft.is_none() => self.overdraft = Some(overdraft),
+            _ => return Err(error),
+        }
+        self.add_bytes(bytes).inspect_err(|_| self.overdraft = None)
+    }
+}
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        let reserved = self.reserved.load(Ordering::Relaxed);
+        self.budgets.iter().for_each(|total| total.release(reserved));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn new_limiter(limits: LimitsConfig) -> ConnectionLimiter {
+        let metrics = ApiMetrics::new(&mut prometheus_client::registry::Registry::default());
+        ConnectionLimiter::new(&limits, &SecurityConfig::default(), metrics)
+    }
+
+    fn address(text: &str) -> IpAddr {
+        text.parse().expect("valid IP address")
+    }
+
+    #[test]
+    fn connection_over_limit_is_rejected_until_another_closes() {
+        let limiter = new_limiter(LimitsConfig { connections: 1, ..Default::default() });
+        let first = limiter.admit(address("10.0.0.1")).expect("first connection is admitted");
+        let error = limiter.admit(address("10.0.0.2")).expect_err("second connection is rejected");
+        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
+        drop(first);
+        assert!(limiter.admit(address("10.0.0.2")).is_ok());
+        assert_eq!(limiter.metrics.connection_errors.get(), 1);
+        assert_eq!(limiter.metrics.connections_refused(ALL_CONNECTIONS).get(), 1);
+        assert_eq!(limiter.metrics.active_connections.get(), 0);
+    }
+
+    #[test]
+    fn per_address_limit_leaves_capacity_for_other_addresses() {
+        let limits =
+            |limit| LimitsConfig { connections: 20, connections_per_address: limit, ..Default::default() };
+        for (setting, expected_max) in [(Some(3), 3), (None, 18), (Some(0), 20)] {
+            let limiter = new_limiter(limits(setting));
+            let open: Vec<_> = std::iter::from_fn(|| limiter.admit(address("10.0.0.1")).ok()).collect();
+            assert_eq!(open.len(), expected_max, "{setting:?}");
+            // The same address in IPv4-mapped form, as a dual-stack listener reports it.
+            assert!(limiter.admit(address("::ffff:10.0.0.1")).is_err());
+            assert_eq!(limiter.admit(address("10.0.0.2")).is_ok(), expected_max < 20);
+            drop(open);
+            assert!(limiter.addresses.open().is_empty());
+            assert!(limiter.admit(address("10.0.0.1")).is_ok());
+        }
+    }
+
+    #[test]
+    fn ipv6_addresses_are_grouped_by_network() {
+        assert_eq!(address_limit_key(address("2001:db8:1:2:3:4:5:6")), address("2001:db8:1:2::"));
+        assert_eq!(address_limit_key(address("::ffff:10.0.0.1")), address("10.0.0.1"));
+    }
+
+    #[test]
+    fn per_connection_requests_and_bytes_are_limited_and_released() {
+        let limits = LimitsConfig { in_flight_requests: 2, in_flight_bytes: 100, ..Default::default() };
+        let connection =
+            new_limiter(limits).admit(address("10.0.0.1")).expect("connection is admitted").in_flight();
+        let first = connection.begin().expect("first request is admitted");
+        let second = connection.begin().expect("second request is admitted");
+        assert_eq!(connection.begin().expect_err("third request is rejected").code, ErrorCode::Overloaded);
+        first.add_bytes(60).expect("60 of 100");
+        let error = second.add_bytes(60).expect_err("120 of 100");
+        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
+        drop((first, second));
+        connection
+            .begin()
+            .expect("request permits were released")
+            .add_bytes(100)
+            .expect("all bytes were released");
+    }
+
+    #[test]
+    fn total_in_flight_bytes_are_limited() {
+        let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
+        limiter.total_bytes = ByteBudget::new(150);
+        let permits = ["10.0.0.1", "10.0.0.2"]
+            .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
+        let [first, second] =
+            permits.each_ref().map(|permit| permit.in_flight().begin().expect("request is admitted"));
+        first.add_bytes(100).expect("within the per-connection limit");
+        let error = second.add_bytes(60).expect_err("160 of 150");
+        assert_eq!((error.code, error.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
+        drop((first, second));
+        assert_eq!(limiter.total_bytes.used.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn one_request_may_exceed_total_limit_to_avoid_deadlock() {
+        let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
+        limiter.total_bytes = ByteBudget::new(100);
+        let permits = ["10.0.0.1", "10.0.0.2"]
+            .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
+        let [mut first, mut second] =
+            permits.each_ref().map(|permit| permit.in_flight().begin().expect("request is admitted"));
+        first.grow(50).expect("first half of the total limit");
+        second.grow(50).expect("second half of the total limit");
+        first.grow(30).expect("one request may exceed the total limit");
+        assert!(second.grow(30).is_err(), "only one request at a time may exceed the limit");
+        first.grow(20).expect("up to the per-connection limit");
+        drop(first);
+        second.grow(30).expect("the first request released its bytes");
+        drop(second);
+        assert_eq!(limiter.total_bytes.used.load(Ordering::Relaxed), 0);
+    }
+}

@@ -1,0 +1,255 @@
+//! Collects diagnostic facts about this broker and the partitions that it leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::FreeSpaceReserve;
+use engine::metadata::image::MetadataImage;
+use engine::partition::{Isolation, ReaderStats, Replica};
+use engine::raft::ClockUncertainty;
+use engine::transaction::INTERNAL_ID_PREFIX;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+use why::{Broker, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats};
+use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
+use wire::record::decode_records;
+
+use crate::Api;
+use crate::routing::{brokers, lookup};
+
+/// Number of busiest partitions that are reported in addition to the requested ones.
+const MAX_BUSIEST_PARTITIONS: usize = 50;
+/// Maximum number of bytes fetched from a partition to sample its keys.
+const KEY_SAMPLE_BYTES: usize = 256 << 10;
+const MAX_DECOMPRESSED_BYTES: usize = 4 << 20;
+/// Minimum number of records for a meaningful key sample.
+const MIN_SAMPLED_RECORDS: u64 = 50;
+/// Number of most frequent keys that are reported.
+const MAX_REPORTED_KEYS: usize = 3;
+/// Reported keys are truncated to this many characters.
+const MAX_KEY_CHARS: usize = 100;
+/// Number of largest topics that are listed in the disk usage.
+const MAX_REPORTED_TOPICS: usize = 20;
+/// Number of pings per broker. The fastest one is taken as the round-trip time.
+const PING_COUNT: usize = 3;
+/// Maximum number of partitions whose keys are sampled concurrently. All samples share one
+/// `KEY_SAMPLE_TIMEOUT`.
+const MAX_CONCURRENT_KEY_SAMPLES: usize = 8;
+const KEY_SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Selects the partitions for which a broker should report facts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FactsSelection {
+    /// The partitions, each with the offset at which key sampling starts. `None` samples the newest records.
+    pub(crate) partitions: Vec<(TopicPartition, Option<u64>)>,
+    /// If true, the broker also reports its busiest partitions.
+    pub(crate) include_busiest: bool,
+}
+
+impl Api {
+    pub(crate) async fn local_facts(&self, selection: &FactsSelection) -> Facts {
+        let mut facts = Facts::empty_at(self.now_ms());
+        let (broker, clock_skews) = tokio::join!(self.broker_facts(), async { self.clock_skews() });
+        facts.brokers.insert(self.broker_id.0, broker);
+        for (broker, skew_ms) in clock_skews {
+            facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
+        }
+        facts.troubles = self.recent_denials.recent(facts.time_ms);
+        let image = self.deps().metadata.image();
+        let mut requested = selection.partitions.clone();
+        if selection.include_busiest {
+            let already_requested: BTreeSet<TopicPartition> =
+                requested.iter().map(|(topic_partition, _)| topic_partition.clone()).collect();
+            let busiest = partition_names(&image, &self.0.traffic.busiest_partitions(MAX_BUSIEST_PARTITIONS))
+                .into_iter()
+                .filter(|topic_partition| !already_requested.contains(topic_partition));
+            requested.extend(busiest.map(|topic_partition| (topic_partition, None)));
+        }
+        let deadline = Instant::now() + KEY_SAMPLE_TIMEOUT;
+        let led = requested.into_iter().filter_map(|(topic_partition, keys_from)| {
+            let topic = lookup::topic(&image, &topic_partition.topic).ok()?;
+            let replica = self.replica(&image, topic, topic_partition.partition).ok()?;
+            replica.is_leader().then_some((topic_partition, replica, keys_from))
+        });
+        let sampled = futures::stream::iter(led).map(|(topic_partition, replica, keys_from)| async move {
+            let keys = timeout_at(deadline, sample_keys(&replica, keys_from)).await.unwrap_or_default();
+            (topic_partition.to_string(), Partition { keys, ..self.partition_facts(&replica) })
+        });
+        facts.partitions = sampled.buffer_unordered(MAX_CONCURRENT_KEY_SAMPLES).collect().await;
+        facts
+    }
+
+    /// Returns the clock skew of each broker whose clock deviates from the others, as observed by this
+    /// broker, in milliseconds.
+    fn clock_skews(&self) -> BTreeMap<BrokerId, i64> {
+        let time = self.deps().groups.peers().time();
+        let own = match time.for_removal() {
+            Err(ClockUncertainty::LocalSkew(skew_ms)) => Some((self.broker_id, skew_ms)),
+            _ => None,
+        };
+        time.skewed_peers().into_iter().chain(own).collect()
+    }
+
+    async fn broker_facts(&self) -> Broker {
+        let parts = self.deps();
+        let syncs = parts.wal.metrics().recent_syncs.sums();
+        let [count, sum_us] = syncs.counts;
+        let syncs =
+            FsyncStats { count, mean_us: sum_us.checked_div(count).unwrap_or(0), slowest_us: syncs.peak };
+        let (disk, round_trips_us) = tokio::join!(self.disk_facts(), self.ping_all());
+        Broker {
+            disk,
+            syncs: (count > 0).then_some(syncs),
+            round_trips_us,
+            certificate_ends_ms: parts.tls.as_ref().map(|tls| tls.expires_ms()),
+            bytes_in: Some(self.0.traffic.bytes_in_last_minute()),
+            replicas_near_limit: self.replicas_near_limit(),
+            ..Broker::default()
+        }
+    }
+
+    async fn disk_facts(&self) -> Option<Disk> {
+        let parts = self.deps();
+        let (disk, dir) = (parts.env.disk.clone(), parts.config.storage.data_dir.clone());
+        let space = parts.env.io.run(move || disk.space(&dir)).await.ok()?;
+        let image = parts.metadata.image();
+        let (mut topics, mut deleted) = (BTreeMap::<String, u64>::new(), 0);
+        for replica in parts.partitions.all() {
+            let bytes = replica.status().size_bytes;
+            match image
+                .topic_by_id(replica.topic_partition().topic)
+                .filter(|topic| topic.deleted_ms.is_none())
+            {
+                Some(topic) => *topics.entry(topic.name.clone()).or_default() += bytes,
+                None => deleted += bytes,
+            }
+        }
+        let all_topics = topics.values().sum();
+        let mut largest: Vec<(String, u64)> = topics.into_iter().collect();
+        largest.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        largest.truncate(MAX_REPORTED_TOPICS);
+        let storage = &parts.config.storage;
+        let reserve = FreeSpaceReserve {
+            bytes: storage.reject_free_bytes,
+            percent: u64::from(storage.reject_free_percent),
+        };
+        Some(Disk {
+            free: space.free,
+            total: space.total,
+            reserve: reserve.bytes_for(space.total),
+            topics: largest.into_iter().collect(),
+            all_topics,
+            deleted,
+            log: parts.wal.pressure().outstanding,
+        })
+    }
+
+    /// Measures the round-trip time to every other broker, in microseconds.
+    async fn ping_all(&self) -> BTreeMap<u32, u64> {
+        let image = self.deps().metadata.image();
+        let others: Vec<BrokerId> =
+            image.brokers.keys().copied().filter(|id| *id != self.broker_id).collect();
+        let pings = others.into_iter().map(|broker| async move {
+            let mut fastest = None;
+            for _ in 0..PING_COUNT {
+                let started = Instant::now();
+                if !self.ping(broker, PING_TIMEOUT).await {
+                    break;
+                }
+                fastest = fastest.into_iter().chain([started.elapsed()]).min();
+            }
+            Some((broker.0, u64::try_from(fastest?.as_micros()).unwrap_or(u64::MAX)))
+        });
+        join_all(pings).await.into_iter().flatten().collect()
+    }
+
+    fn partition_facts(&self, replica: &Arc<Replica>) -> Partition {
+        let times = replica.write_times();
+        let mean = |sum: u64| sum.checked_div(times.entries).unwrap_or(0);
+        let writes = WriteStats {
+            entries: times.entries,
+            batches: times.batches,
+            queued_us: mean(times.queued_us),
+            disk_us: mean(times.disk_us),
+            done_us: mean(times.total_us),
+        };
+        let now = (self.now_ms(), Instant::now());
+        Partition {
+            written: Some(self.0.traffic.records_per_minute(replica.group())),
+            writes: (times.entries > 0).then_some(writes),
+            cold_reads: replica.cold_reads(),
+            transaction: blocking_transaction(&self.deps().metadata.image(), replica),
+            readers: replica.readers.all().iter().map(|entry| reader(entry, now)).collect(),
+            ..Partition::default()
+        }
+    }
+}
+
+/// The open transaction that holds back the partition's last stable offset.
+fn blocking_transaction(image: &MetadataImage, replica: &Replica) -> Option<Transaction> {
+    let written = replica.open_transactions().into_iter().filter_map(|(_, open)| Some((open.first?, open)));
+    let (first, open) = written.min_by_key(|(first, _)| *first)?;
+    let mut unfinished = image.transactions.open().chain(image.transactions.ending());
+    let entry = unfinished.find(|(_, transaction)| transaction.state.number() == Some(open.number));
+    Some(Transaction {
+        id: entry
+            .map(|(id, _)| id)
+            .filter(|id| !id.starts_with(INTERNAL_ID_PREFIX))
+            .cloned()
+            .unwrap_or_default(),
+        number: open.number,
+        since_ms: open.opened_ms,
+        timeout_ms: entry.map(|(_, transaction)| transaction.timeout_ms.into()),
+        first,
+        blocked: replica.readable_end(Isolation::Uncommitted).0.saturating_sub(first),
+    })
+}
+
+fn partition_names(image: &MetadataImage, groups: &[RaftGroupId]) -> Vec<TopicPartition> {
+    let partitions = groups.iter().filter_map(|group| image.group(*group));
+    partitions.map(|(topic, partition)| brokers::topic_partition(topic, partition)).collect()
+}
+
+fn reader(reader: &ReaderStats, (now_ms, now): (i64, Instant)) -> why::Reader {
+    let ago = now.saturating_duration_since(reader.requested_at).as_millis();
+    why::Reader {
+        client: reader.client.to_string(),
+        host: reader.host.map(|host| host.to_canonical().to_string()).unwrap_or_default(),
+        read: reader.next_offset.0,
+        asked_ms: now_ms.saturating_sub(i64::try_from(ago).unwrap_or(i64::MAX)),
+        busy: reader.busy_percent(),
+        began: reader.start_offset.0,
+        again: reader.restarts.into(),
+    }
+}
+
+/// Samples records starting at `from` (by default the newest ones) and returns their most frequent keys.
+async fn sample_keys(replica: &Replica, from: Option<u64>) -> Vec<KeyShare> {
+    let (start, end) = (replica.log_start(), replica.high_watermark());
+    let newest = Offset(end.0.saturating_sub(1_000));
+    let from = from.map_or(newest, Offset).clamp(start.min(end), end);
+    let Ok(fetched) = replica.fetch_isolated(from, KEY_SAMPLE_BYTES, Isolation::Committed).await else {
+        return Vec::new();
+    };
+    let mut counts: BTreeMap<bytes::Bytes, u64> = BTreeMap::new();
+    let mut total = 0;
+    for batch in &fetched.batches {
+        for record in decode_records(batch, MAX_DECOMPRESSED_BYTES).unwrap_or_default() {
+            total += 1;
+            record.key.into_iter().for_each(|key| *counts.entry(key).or_default() += 1);
+        }
+    }
+    if total < MIN_SAMPLED_RECORDS {
+        return Vec::new();
+    }
+    let mut counts: Vec<_> = counts.into_iter().collect();
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let top_keys = counts.into_iter().take(MAX_REPORTED_KEYS).map(|(key, count)| KeyShare {
+        key: String::from_utf8_lossy(&key).chars().take(MAX_KEY_CHARS).collect(),
+        share: count * 100 / total,
+    });
+    top_keys.filter(|key| key.share > 0).collect()
+}

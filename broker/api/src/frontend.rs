@@ -1,0 +1,326 @@
+//! Accepts client connections for all protocol frontends. A frontend crate only defines how one connection is
+//! served.
+//!
+//! A binary lists its [`Frontend`]s. Each is bound, then opened on an [`Api`], and closed by shutting down
+//! its task scope:
+//!
+//! ```text
+//! accept loop → connection permit → (optional TLS handshake) → ConnectionHandler::serve, in its own task
+//!               no permit         → ConnectionHandler::rejection_response, then close
+//! ```
+
+use std::error::Error;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::runtime::{AcceptLoop, AcceptedConnection, BoxStream, Listener, Net, Tasks, Tls};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::Semaphore;
+use wire::api_error::ApiError;
+
+use crate::Api;
+use crate::access::connection_limits::{ConnectionLimiter, ConnectionPermit};
+
+/// Maximum number of rejection responses in progress per frontend. Further clients are disconnected without a
+/// response, so that rejecting stays cheap.
+const MAX_CONCURRENT_REJECTIONS: usize = 64;
+/// Time that a rejected client has to send its request and read the response.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The error returned when a frontend fails to start.
+pub type FrontendError = Box<dyn Error + Send + Sync>;
+
+/// Serves the client connections of a frontend. Extension point: each protocol has one implementation.
+pub trait ConnectionHandler: Send + Sync + 'static {
+    /// Serves a client until it disconnects. After the task scope is cancelled, only in-flight requests
+    /// continue.
+    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()>;
+
+    /// The ALPN protocol ID to negotiate in the TLS handshake.
+    fn alpn_protocol(&self) -> &'static str {
+        "http/1.1"
+    }
+
+    /// The response sent to a rejected client after its first bytes arrive. If it is empty, the connection is
+    /// closed immediately.
+    fn rejection_response(&self, _error: &ApiError) -> Bytes {
+        Bytes::new()
+    }
+}
+
+/// A client connection that was admitted under the connection limits.
+pub struct AcceptedClient {
+    /// The byte stream to and from the client.
+    pub stream: BoxStream,
+    /// The client's socket address.
+    pub peer_addr: SocketAddr,
+    /// Name of the listener that accepted the connection.
+    pub listener: &'static str,
+    /// The connection permit, which must be held until the connection closes.
+    pub admission: ConnectionPermit,
+    /// The frontend's task scope, in which all tasks for this client are spawned.
+    pub tasks: Tasks,
+    /// Whether the connection is encrypted, and the user that its client certificate identifies.
+    pub tls_info: TlsInfo,
+}
+
+/// The TLS properties of a connection.
+#[derive(Debug, Clone, Default)]
+pub struct TlsInfo {
+    /// True if third parties cannot read the connection.
+    pub is_private: bool,
+    /// The user named in the client certificate.
+    pub user: Option<Arc<str>>,
+}
+
+/// Builds the connection handler once the broker has started.
+type HandlerFactory =
+    Box<dyn FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send>;
+
+/// A protocol frontend that is configured but not yet listening.
+pub struct Frontend {
+    name: &'static str,
+    address: SocketAddr,
+    advertise: String,
+    is_optional: bool,
+    build: HandlerFactory,
+}
+
+impl Frontend {
+    /// Creates a frontend called `name` that will listen on `address`. `build` creates its connection
+    /// handler.
+    pub fn new(
+        name: &'static str,
+        address: SocketAddr,
+        build: impl FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send + 'static,
+    ) -> Self {
+        Self { name, address, advertise: String::new(), is_optional: false, build: Box::new(build) }
+    }
+
+    /// Sets the `host:port` advertised to clients, if it differs from the listen address.
+    #[must_use]
+    pub fn advertise(mut self, advertise: &str) -> Self {
+        advertise.clone_into(&mut self.advertise);
+        self
+    }
+
+    /// Allows the broker to start without this frontend if its address is already in use.
+    #[must_use]
+    pub fn optional(mut self, is_optional: bool) -> Self {
+        self.is_optional = is_optional;
+        self
+    }
+
+    /// True if the broker may start without this frontend.
+    pub fn is_optional(&self) -> bool {
+        self.is_optional
+    }
+
+    /// Name of the listener.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// The configured listen address. Port 0 selects a free port.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Binds the listen address. Clients can then connect, but are not served until the frontend is opened.
+    ///
+    /// # Errors
+    /// Returns the operating system's error, for example if the port is in use.
+    pub fn bind(self, net: &dyn Net) -> BoxFuture<'_, io::Result<BoundFrontend>> {
+        async move {
+            let listener = net.listen(self.address).await?;
+            let address = listener.local_addr()?;
+            Ok(BoundFrontend {
+                name: self.name,
+                address,
+                advertise: self.advertise,
+                listener,
+                build: self.build,
+            })
+        }
+        .boxed()
+    }
+}
+
+/// A frontend that has bound its address but is not serving clients yet.
+pub struct BoundFrontend {
+    name: &'static str,
+    address: SocketAddr,
+    advertise: String,
+    listener: Box<dyn Listener>,
+    build: HandlerFactory,
+}
+
+impl BoundFrontend {
+    /// Name of the listener.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// The bound listen address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The configured advertised address, or an empty string if there is none.
+    pub fn advertised(&self) -> &str {
+        &self.advertise
+    }
+
+    /// Starts serving clients with `api`. All tasks run in `tasks`, a scope that belongs to this frontend
+    /// alone.
+    ///
+    /// # Errors
+    /// Fails if the connection handler cannot be built or the listener's address cannot be read.
+    pub fn open(
+        self,
+        api: &Api,
+        tls: Option<Arc<Tls>>,
+        tasks: Tasks,
+    ) -> Result<RunningFrontend, FrontendError> {
+        let handler = (self.build)(api, &tasks)?;
+        Ok(RunningFrontend::start(
+            (self.name, self.listener),
+            (handler, tls),
+            api.connections().clone(),
+            tasks,
+        )?)
+    }
+}
+
+/// A frontend that is accepting clients.
+#[derive(Debug)]
+pub struct RunningFrontend {
+    name: &'static str,
+    address: SocketAddr,
+    tasks: Tasks,
+}
+
+impl RunningFrontend {
+    /// Starts accepting clients on a named listener, within the limits of `connections`.
+    ///
+    /// # Errors
+    /// Fails if the listener's local address cannot be read.
+    pub fn start(
+        (name, listener): (&'static str, Box<dyn Listener>),
+        (handler, tls): (Arc<dyn ConnectionHandler>, Option<Arc<Tls>>),
+        connections: ConnectionLimiter,
+        tasks: Tasks,
+    ) -> io::Result<Self> {
+        let address = listener.local_addr()?;
+        let accept_loop = AcceptLoop::new(listener, name, tasks.token(), connections.error_counter());
+        let rejection_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REJECTIONS));
+        let acceptor =
+            ClientAcceptor { name, handler, tls, connections, tasks: tasks.clone(), rejection_permits };
+        tasks.spawn("accept", 0, acceptor.run(accept_loop));
+        Ok(Self { name, address, tasks })
+    }
+
+    /// Name of the listener.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// The bound listen address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Stops accepting connections, lets in-flight requests finish, and aborts whatever remains at the
+    /// deadline.
+    pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, bool> {
+        self.tasks.shutdown(deadline).boxed()
+    }
+}
+
+/// Accepts connections from a listener, applies the connection limits and TLS, and passes them to the
+/// handler.
+struct ClientAcceptor {
+    name: &'static str,
+    handler: Arc<dyn ConnectionHandler>,
+    /// The TLS configuration, or `None` for plaintext.
+    tls: Option<Arc<Tls>>,
+    connections: ConnectionLimiter,
+    tasks: Tasks,
+    rejection_permits: Arc<Semaphore>,
+}
+
+impl ClientAcceptor {
+    async fn run(self, mut accept_loop: AcceptLoop) {
+        while let Some((stream, peer_addr)) = accept_loop.next().await {
+            match self.connections.admit(peer_addr.ip()) {
+                Ok(admission) => self.spawn_connection(stream, peer_addr, admission),
+                Err(error) => self.reject(stream, peer_addr, &error),
+            }
+        }
+    }
+
+    fn spawn_connection(&self, stream: BoxStream, peer_addr: SocketAddr, admission: ConnectionPermit) {
+        let (handler, tasks, listener) = (self.handler.clone(), self.tasks.clone(), self.name);
+        let (tls, stop) = (self.tls.clone(), self.tasks.token());
+        self.tasks.spawn("connection", 0, async move {
+            // The handshake runs in the connection's own task and under its permit, before the handler reads
+            // the first byte.
+            let (stream, tls_info) = match tls {
+                None => (stream, TlsInfo::default()),
+                Some(tls) => {
+                    let accepted = tokio::select! {
+                        () = stop.cancelled() => return,
+                        accepted = tls.accept(stream, handler.alpn_protocol()) => accepted,
+                    };
+                    match accepted {
+                        Ok(AcceptedConnection { stream, is_encrypted: is_private, user }) => (stream, TlsInfo { is_private, user }),
+                        Err(error) => {
+                            return tracing::debug!(listener, from = %peer_addr, %error, "TLS handshake failed");
+                        }
+                    }
+                }
+            };
+            let revoked = admission.connection().revocation_token();
+            tokio::select! {
+                () = handler.serve(AcceptedClient { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
+                () = revoked.cancelled() => {
+                    tracing::debug!(listener, from = %peer_addr, "closed connection because its credentials expired or were revoked");
+                }
+            }
+        });
+    }
+
+    fn reject(&self, stream: BoxStream, peer_addr: SocketAddr, error: &ApiError) {
+        tracing::debug!(listener = self.name, from = %peer_addr, error = %format_args!("{error:#}"), "rejected connection");
+        let response = self.handler.rejection_response(error);
+        if response.is_empty() {
+            return;
+        }
+        let Ok(permit) = self.rejection_permits.clone().try_acquire_owned() else { return };
+        self.tasks.spawn("refusal", 0, async move {
+            // Best effort: it does not matter whether the client receives the response.
+            let _ = tokio::time::timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await;
+            drop(permit);
+        });
+    }
+}
+
+/// Waits for the client's first bytes, sends `response` and closes the connection.
+async fn respond_and_close(mut stream: BoxStream, response: Bytes) -> io::Result<()> {
+    let mut buffer = [0; 1024];
+    // Most clients ignore a response that arrives before they have sent a request.
+    if stream.read(&mut buffer).await? == 0 {
+        return Ok(());
+    }
+    stream.write_all(&response).await?;
+    stream.shutdown().await?;
+    // Drain the socket: closing it with unread bytes resets the connection, and the client would lose the
+    // response.
+    while stream.read(&mut buffer).await? > 0 {}
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! Queries partition leaders for the log start offset, the high watermark, the age of a record and the offset
+//! for a timestamp.
+
+use std::collections::BTreeMap;
+
+use engine::metadata::image::MetadataImage;
+use engine::partition::{Isolation, OffsetSpec, Replica};
+use futures::future::join_all;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{BrokerId, Offset, TopicPartition};
+use wire::record::BatchHeader;
+
+use crate::groups::ConsumerGroups;
+use crate::routing::lookup;
+
+/// A query for the offset range of one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OffsetRangeQuery {
+    pub(crate) topic_partition: TopicPartition,
+    /// If set, also return the age of the record at this offset.
+    pub(crate) age_at_offset: Option<Offset>,
+    /// If set, also return the first offset at or after this timestamp.
+    pub(crate) timestamp_ms: Option<i64>,
+}
+
+/// The offset range of a partition, as reported by its leader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PartitionOffsetRange {
+    /// The log start offset.
+    pub(crate) log_start: Offset,
+    /// The offset after the last record. For a linearizable query, the first offset that is not readable yet.
+    pub(crate) high_watermark: Offset,
+    /// The age of the requested record, or `None` if there is no such record.
+    pub(crate) age_ms: Option<u64>,
+    /// The first offset at or after the requested timestamp, or `None` if there is no such record.
+    pub(crate) offset_at_time: Option<Offset>,
+}
+
+/// Maximum number of partitions in one request to a broker.
+const MAX_PARTITIONS_PER_RPC: usize = 2_000;
+/// Limits of the scan for the first unread record: the number of reads, and the size of each.
+const SKIP_READS_MAX: usize = 18;
+const SKIP_READ_BYTES: usize = 512 << 10;
+
+impl ConsumerGroups {
+    /// Sends each query to its partition's leader. Returns one result per query, in the same order.
+    pub(crate) async fn offset_ranges(
+        &self,
+        image: &MetadataImage,
+        queries: &[OffsetRangeQuery],
+        linearizable: bool,
+        deadline: Instant,
+    ) -> Vec<Result<PartitionOffsetRange, ApiError>> {
+        let mut results: Vec<Result<PartitionOffsetRange, ApiError>> = Vec::with_capacity(queries.len());
+        let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
+        for (index, query) in queries.iter().enumerate() {
+            results.push(Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")));
+            match find_leader(image, &query.topic_partition) {
+                Ok(leader) => by_leader.entry(leader).or_default().push(index),
+                Err(error) => results[index] = Err(error),
+            }
+        }
+        let requests = by_leader.iter().flat_map(|(leader, indexes)| {
+            indexes.chunks(MAX_PARTITIONS_PER_RPC).map(move |indexes| async move {
+                let chunk: Vec<OffsetRangeQuery> =
+                    indexes.iter().filter_map(|index| queries.get(*index).cloned()).collect();
+                let response = if *leader == self.broker_id {
+                    Ok(offset_ranges_local(self, &chunk, linearizable, deadline).await)
+                } else {
+                    self.request_offset_ranges(*leader, &chunk, linearizable, deadline).await
+                };
+                (indexes, response)
+            })
+        });
+        for (indexes, response) in join_all(requests).await {
+            match response {
+                Ok(ranges) => indexes.iter().zip(ranges).for_each(|(index, range)| results[*index] = range),
+                Err(error) => indexes.iter().for_each(|index| results[*index] = Err(error.clone())),
+            }
+        }
+        results
+    }
+}
+
+fn find_leader(image: &MetadataImage, topic_partition: &TopicPartition) -> Result<BrokerId, ApiError> {
+    let topic = lookup::topic(image, &topic_partition.topic)?;
+    let partition = lookup::partition(topic, topic_partition.partition)?;
+    partition.leader_broker().ok_or_else(|| lookup::redirect_to_leader(image, topic, partition))
+}
+
+/// Handles the queries for partitions that this broker leads.
+pub(crate) async fn offset_ranges_local(
+    api: &ConsumerGroups,
+    queries: &[OffsetRangeQuery],
+    linearizable: bool,
+    deadline: Instant,
+) -> Vec<Result<PartitionOffsetRange, ApiError>> {
+    let image = api.deps().metadata.image();
+    join_all(queries.iter().map(|query| partition_offset_range(api, &image, query, linearizable, deadline)))
+        .await
+}
+
+async fn partition_offset_range(
+    api: &ConsumerGroups,
+    image: &MetadataImage,
+    query: &OffsetRangeQuery,
+    linearizable: bool,
+    deadline: Instant,
+) -> Result<PartitionOffsetRange, ApiError> {
+    let topic = lookup::topic(image, &query.topic_partition.topic)?;
+    let replica = api.replica(image, topic, query.topic_partition.partition)?;
+    if !replica.is_leader() {
+        return Err(replica.not_leader_error());
+    }
+    let high_watermark = match linearizable {
+        true => replica.read_index(deadline).await?,
+        // Records after the start of an open transaction also count as unread.
+        false => replica.readable_end(Isolation::Uncommitted),
+    };
+    let age_ms = match query.age_at_offset {
+        Some(offset) => {
+            oldest_unread_age_ms(api, &replica, offset.max(replica.log_start()), high_watermark).await?
+        }
+        None => None,
+    };
+    let offset_at_time = match query.timestamp_ms {
+        Some(ms) => replica.list_offset(OffsetSpec::Timestamp(ms), deadline).await?.offset,
+        None => None,
+    };
+    Ok(PartitionOffsetRange { log_start: replica.log_start(), high_watermark, age_ms, offset_at_time })
+}
+
+/// Age of the first batch at or after `offset` that holds records for a consumer; `None` if there is none below `high_watermark`.
+pub(crate) async fn oldest_unread_age_ms(
+    api: &ConsumerGroups,
+    replica: &Replica,
+    offset: Offset,
+    high_watermark: Offset,
+) -> Result<Option<u64>, ApiError> {
+    let Some((offset, header)) = first_unread_batch(replica, offset, high_watermark).await? else {
+        return Ok(None);
+    };
+    let age_ms = api.now_ms().saturating_sub(replica.append_time_ms(offset, header.base_timestamp));
+    // The recorded append time is an upper bound and can be in the future.
+    Ok(Some(u64::try_from(age_ms).unwrap_or(0)))
+}
+
+/// Skips transaction markers, aborted batches and the gaps left by compaction. Records of an open transaction count as unread. After
+/// `SKIP_READS_MAX` reads the scan stops and returns the batch that it has reached.
+async fn first_unread_batch(
+    replica: &Replica,
+    mut offset: Offset,
+    end: Offset,
+) -> Result<Option<(Offset, BatchHeader)>, ApiError> {
+    for attempt in 0..=SKIP_READS_MAX {
+        if offset >= end {
+            break;
+        }
+        // Only a read below the last stable offset reports aborted transactions.
+        let is_stable = offset < replica.readable_end(Isolation::Stable);
+        let isolation = if is_stable { Isolation::Stable } else { Isolation::Uncommitted };
+        // The first batch usually holds a record, or else is a single marker.
+        let max_bytes = if attempt < 2 { 1 } else { SKIP_READ_BYTES };
+        let fetched = replica.fetch_isolated(offset, max_bytes, isolation).await?;
+        if fetched.batches.is_empty() {
+            break;
+        }
+        for batch in &fetched.batches {
+            let header = BatchHeader::parse(batch)?;
+            let has_records = !header.is_control() && !fetched.is_aborted(&header) && header.record_count > 0;
+            if has_records || attempt == SKIP_READS_MAX {
+                return Ok((offset < end).then_some((offset, header)));
+            }
+            offset = header.next_offset();
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,515 @@
+//! Receive and settle requests. Any broker accepts them and forwards them to the partition leaders.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::mutant::{self, Mutant};
+use engine::metadata::image::MetadataImage;
+use engine::queue::{Queue, QueueId, QueueMode};
+use engine::security::{QuotaMetric, ResourceKind};
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::BrokerId;
+use wire::record::OwnedRecord;
+
+use crate::access::buffer::AuditTicket;
+use crate::access::spans::{SpanAttributes, SpanOperation, trace_from_headers};
+use crate::queues::command::{PendingReceive, QueueCommand};
+use crate::queues::lease::Lease;
+use crate::queues::partition::not_leader_error;
+use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
+use crate::queues::{Queues, validate};
+use crate::routing::lookup;
+use crate::{Operation, RequestContext};
+
+/// How long a broker keeps trying to reach a partition leader. A failover takes less than a second.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Backoff between two attempts to reach a leader.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// Default and maximum number of records and bytes in a receive response.
+const DEFAULT_RECORDS: usize = 1;
+const MAX_RECORDS: usize = 10_000;
+const DEFAULT_BYTES: usize = 4 << 20;
+const MAX_BYTES: usize = 8 << 20;
+/// Maximum number of settlements in one request, and of records that they cover in total.
+const MAX_SETTLEMENTS: usize = 10_000;
+const MAX_SETTLED_RECORDS: u64 = 100_000;
+/// Maximum long-poll time of a receive request.
+const MAX_WAIT: Duration = Duration::from_secs(60);
+/// Timeout for requests that should return without waiting: a receive without long polling, or a metadata
+/// refresh.
+const NO_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Duration of one readiness poll on a remote leader. It is short because that leader cannot detect that the
+/// worker has disconnected.
+const READY_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Queues {
+    /// Leases records to a worker from any partition leader. Returns no records if none become available
+    /// within the wait time.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`, or the last error if a leader is unavailable and no records were
+    /// received.
+    ///
+    /// # Cancel safety
+    /// Records that were already leased are redelivered when their lease expires.
+    pub fn receive(
+        &self,
+        context: &RequestContext,
+        request: ReceiveRequest,
+    ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
+        let context = context.clone();
+        let admitted = self.admit(&context, Operation::Receive, &[&request.queue]);
+        let admitted = admitted
+            .and_then(|audit| self.charge_quota(&context, QuotaMetric::Fetched, None, 0).map(|()| audit));
+        if mutant::is_active(Mutant::DisconnectedWorkersServed)
+            && let Some(tasks) = self.registry.tasks()
+        {
+            let (api, (sender, response)) = (self.clone(), oneshot::channel());
+            tasks.spawn("gone", 0, async move {
+                drop(sender.send(api.poll_leaders(admitted, context, request).await))
+            });
+            return Box::pin(async move { response.await.unwrap_or_else(|_| Err(not_leader_error())) });
+        }
+        self.poll_leaders(admitted, context, request)
+    }
+
+    fn poll_leaders(
+        &self,
+        admitted: Result<AuditTicket, ApiError>,
+        context: RequestContext,
+        request: ReceiveRequest,
+    ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
+        let deadline = context.deadline;
+        self.run_admitted(admitted, async move {
+            let queue = self.find_user_queue(&request.queue, deadline).await?;
+            for topic in &queue.settings.topics.topics {
+                self.charge_quota(&context, QuotaMetric::Fetched, Some(topic), 0)?;
+            }
+            let request = validate_receive(request)?;
+            let until = deadline.min(Instant::now() + request.wait.min(MAX_WAIT));
+            // Subscribe before the first check, so that no metadata change is missed.
+            let mut images = self.deps().metadata.watch();
+            loop {
+                let image = images.borrow_and_update().clone();
+                if image.queues.get(&queue.name).is_none_or(|current| current.id != queue.id) {
+                    return Err(validate::queue_not_found(&request.queue));
+                }
+                let mut leaders = self.leaders_of_queue(&image, &queue);
+                // Rotate the leaders, so that a different one is polled first each time.
+                let count = leaders.len().max(1);
+                leaders.rotate_left(self.registry.next_round_robin() % count);
+                // A partition without a leader may still have records, so an empty result is reported as an
+                // error.
+                let mut failure = leaderless_error(&image, &queue);
+                for leader in &leaders {
+                    match self.receive_from(*leader, &queue, &request).await {
+                        Ok(records) if records.is_empty() => {}
+                        Ok(records) => {
+                            for leased in &records {
+                                self.trace_delivery(&queue, leased);
+                                self.charge_quota_after_read(
+                                    &context,
+                                    QuotaMetric::Fetched,
+                                    &leased.topic,
+                                    record_size(&leased.record),
+                                );
+                            }
+                            return Ok(records);
+                        }
+                        Err(error) => failure = Some(error),
+                    }
+                }
+                if Instant::now() >= until {
+                    return failure.map_or(Ok(Vec::new()), Err);
+                }
+                if failure.is_some() || leaders.is_empty() {
+                    tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
+                }
+                self.wait_ready_any((&leaders, &mut images), &queue, until).await;
+                if self.is_stopping() {
+                    return Ok(Vec::new());
+                }
+            }
+        })
+    }
+
+    /// Records a span for the delivery in the record's trace.
+    fn trace_delivery(&self, queue: &Queue, leased: &LeasedRecord) {
+        if let Some(span) = self.spans().begin(|| trace_from_headers(&leased.record.headers)) {
+            let facts = SpanAttributes {
+                operation: SpanOperation::Deliver,
+                ..SpanAttributes::from_leased(leased, &queue.name.0)
+            };
+            self.spans().end(span, facts);
+        }
+    }
+
+    /// Leases the records that a leader has ready, without waiting.
+    async fn receive_from(
+        &self,
+        leader: BrokerId,
+        queue: &Arc<Queue>,
+        request: &ReceiveRequest,
+    ) -> Result<Vec<LeasedRecord>, ApiError> {
+        let request = ReceiveRequest { wait: Duration::ZERO, ..request.clone() };
+        if leader == self.broker_id {
+            return self.receive_local(queue.id, &request).await;
+        }
+        let Some(tasks) = self.registry.tasks() else { return Err(not_leader_error()) };
+        // Use a separate task, so that records in flight to a worker that disconnects are released
+        // immediately.
+        let (api, queue) = (self.clone(), queue.clone());
+        let (sender, response) = oneshot::channel();
+        tasks.spawn("receive", 0, async move {
+            let received = api.receive_remote(leader, &request, Instant::now() + NO_WAIT_TIMEOUT).await;
+            if let Err(Ok(records)) = sender.send(received) {
+                api.release_undelivered(&queue, records).await;
+            }
+        });
+        response.await.unwrap_or_else(|_| Err(not_leader_error()))
+    }
+
+    /// Releases leased records that never reached a worker.
+    async fn release_undelivered(&self, queue: &Queue, records: Vec<LeasedRecord>) {
+        let release = |record: LeasedRecord| Settlement {
+            lease: record.lease,
+            outcome: SettleOutcome::Release(Duration::ZERO),
+        };
+        let settlements: Vec<Settlement> = records.into_iter().map(release).collect();
+        let indexes: Vec<usize> = (0..settlements.len()).collect();
+        // If the release fails, the records are redelivered when their leases expire.
+        let mut results = vec![Err(not_leader_error()); settlements.len()];
+        self.settle_at_leaders(queue, (&settlements, &indexes), &mut results).await;
+    }
+
+    /// Waits until any leader has records ready, or until the metadata changes.
+    async fn wait_ready_any(
+        &self,
+        (leaders, images): (&[BrokerId], &mut watch::Receiver<Arc<MetadataImage>>),
+        queue: &Queue,
+        until: Instant,
+    ) {
+        let mut waits: FuturesUnordered<_> = leaders
+            .iter()
+            .map(|leader| async move {
+                if *leader == self.broker_id {
+                    return self.wait_ready_local(queue.id, until).await;
+                }
+                loop {
+                    let poll_until = until.min(Instant::now() + READY_POLL_TIMEOUT);
+                    if self.wait_ready_remote(*leader, &queue.name.0, poll_until).await.is_err() {
+                        return tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
+                    }
+                    // A return before `poll_until` means that records are ready. Otherwise poll again until
+                    // the overall deadline.
+                    if Instant::now() < poll_until || poll_until >= until {
+                        return;
+                    }
+                }
+            })
+            .collect();
+        tokio::select! {
+            _ = waits.next(), if !waits.is_empty() => {}
+            // Partition leaders may have changed, or the queue may have been deleted.
+            _ = timeout_at(until, images.changed()) => {}
+            () = self.stopping() => {}
+        }
+    }
+
+    /// Leases records from the partitions that this broker leads. With a zero wait, returns as soon as it is
+    /// known whether any are ready.
+    ///
+    /// # Errors
+    /// `NotLeader` if this broker leads no partition of the queue.
+    pub fn receive_local(
+        &self,
+        queue: QueueId,
+        request: &ReceiveRequest,
+    ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
+        let request = request.clone();
+        Box::pin(async move {
+            let task = self.registry.task_handle(queue).ok_or_else(not_leader_error)?;
+            let (reply, response) = oneshot::channel();
+            let no_wait = request.wait.is_zero();
+            let waiter = PendingReceive {
+                max_records: request.max_records.max(1),
+                max_bytes: request.max_bytes.max(1),
+                lease_ms: request.lease.map(|lease| u32::try_from(lease.as_millis()).unwrap_or(u32::MAX)),
+                in_order: request.in_order,
+                no_wait,
+                reply,
+            };
+            if !task.send(QueueCommand::Receive(waiter)).await {
+                return Err(not_leader_error());
+            }
+            let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
+            Ok(timeout_at(Instant::now() + wait, response)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or_default())
+        })
+    }
+
+    /// Waits until this broker has records of the queue ready for delivery.
+    pub(crate) async fn wait_ready_local(&self, queue: QueueId, until: Instant) {
+        let Some(task) = self.registry.task_handle(queue) else {
+            return tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
+        };
+        let (reply, ready) = oneshot::channel();
+        if task.send(QueueCommand::NotifyReady(reply)).await {
+            drop(timeout_at(until, ready).await);
+        }
+    }
+
+    /// Settles leased records and returns one result per settlement, in order. An accepted settlement is on
+    /// the disks of a quorum.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`. Errors of individual settlements are reported in their results.
+    ///
+    /// # Cancel safety
+    /// Settlements that were already submitted are still applied.
+    pub fn settle(
+        &self,
+        context: &RequestContext,
+        request: SettleRequest,
+    ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
+        let (deadline, caller) = (context.deadline, context.clone());
+        self.run_admitted(self.admit(context, Operation::Settle, &[&request.queue]), async move {
+            let queue = self.find_user_queue(&request.queue, deadline).await?;
+            let count = request.settlements.len();
+            check_size(&request.settlements)?;
+            for settlement in &request.settlements {
+                if let SettleOutcome::Extend(duration) = settlement.outcome {
+                    validate::lease_duration(duration)?;
+                }
+            }
+            let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
+            let mut results: Vec<Result<(), ApiError>> = vec![Err(not_leader_error()); count];
+            let mut pending: Vec<usize> = (0..count).collect();
+            loop {
+                self.settle_at_leaders(&queue, (&request.settlements, &pending), &mut results).await;
+                // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
+                // settlement has an unknown outcome, since that one may be for an earlier record with the
+                // same key.
+                let is_ack = |index: &usize| request.settlements[*index].outcome == SettleOutcome::Done;
+                let is_uncertain =
+                    |index: &usize| results[*index].as_ref().is_err_and(|error| !error.definite());
+                let may_repeat = queue.settings.mode != QueueMode::KeyedQueue
+                    || !pending.iter().any(|index| is_uncertain(index) && !is_ack(index));
+                let needs_retry = |index: &usize| {
+                    let is_ack = is_ack(index) && may_repeat;
+                    let is_retriable =
+                        |error: &ApiError| if error.definite() { is_leader_change(error) } else { is_ack };
+                    results[*index].as_ref().is_err_and(is_retriable)
+                };
+                pending.retain(needs_retry);
+                if pending.is_empty() || Instant::now() + RETRY_BACKOFF >= retry_until {
+                    let errors = results.iter().filter_map(|result| result.as_ref().err());
+                    errors.for_each(|error| {
+                        self.record_rejection(&caller, (ResourceKind::Group, &request.queue), error)
+                    });
+                    return Ok(results);
+                }
+                tokio::time::sleep(RETRY_BACKOFF).await;
+            }
+        })
+    }
+
+    async fn settle_at_leaders(
+        &self,
+        queue: &Queue,
+        (settlements, pending): (&[Settlement], &[usize]),
+        results: &mut [Result<(), ApiError>],
+    ) {
+        let image = self.deps().metadata.image();
+        let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
+        for index in pending {
+            match lease_leader(&image, queue, &settlements[*index].lease) {
+                Ok(leader) => by_leader.entry(leader).or_default().push(*index),
+                Err(error) => merge_result(&mut results[*index], Err(error)),
+            }
+        }
+        let requests = by_leader.into_iter().map(|(leader, indexes)| async move {
+            let part: Vec<Settlement> = indexes.iter().map(|index| settlements[*index].clone()).collect();
+            let replies = if leader == self.broker_id {
+                self.settle_local(queue.id, part).await
+            } else {
+                self.settle_remote(leader, &queue.name.0, part, Instant::now() + LEADER_TIMEOUT).await
+            };
+            (indexes, replies)
+        });
+        for (indexes, replies) in join_all(requests).await {
+            indexes
+                .into_iter()
+                .zip(replies)
+                .for_each(|(index, result)| merge_result(&mut results[index], result));
+        }
+    }
+
+    /// Like [`Queues::settle`], for records in partitions that this broker leads.
+    pub fn settle_local(
+        &self,
+        queue: QueueId,
+        settlements: Vec<Settlement>,
+    ) -> BoxFuture<'_, Vec<Result<(), ApiError>>> {
+        Box::pin(async move {
+            let mut results = vec![Err(not_leader_error()); settlements.len()];
+            let (mut parsed, mut indexes) = (Vec::with_capacity(settlements.len()), Vec::new());
+            for (index, settlement) in settlements.into_iter().enumerate() {
+                match settlement.lease.parse::<Lease>() {
+                    Ok(lease) => {
+                        parsed.push((lease, settlement));
+                        indexes.push(index);
+                    }
+                    Err(error) => results[index] = Err(error),
+                }
+            }
+            let Some(task) = self.registry.task_handle(queue).filter(|_| !parsed.is_empty()) else {
+                return results;
+            };
+            let (reply, response) = oneshot::channel();
+            if task.send(QueueCommand::Settle(parsed, reply)).await
+                && let Ok(replies) = response.await
+            {
+                indexes.into_iter().zip(replies).for_each(|(index, result)| results[index] = result);
+            }
+            results
+        })
+    }
+
+    /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
+    /// created the queue.
+    pub(super) async fn resolve_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
+        let metadata = &self.deps().metadata;
+        if let Some(queue) = self.find_queue(&metadata.image(), name) {
+            return Ok(queue);
+        }
+        let group = validate::queue_name(name)?;
+        let is_current = metadata.refresh(deadline.min(Instant::now() + NO_WAIT_TIMEOUT)).await.is_ok();
+        let image = metadata.image();
+        match self.find_queue(&image, name) {
+            Some(queue) => Ok(queue),
+            None if image.consumer_groups.get(&group).is_some() => Err(validate::not_a_queue(name)),
+            None if is_current => Err(self.not_ready_if_stale(validate::queue_not_found(name))),
+            None => Err(self.stale_metadata_error(&validate::queue_not_found(name))),
+        }
+    }
+}
+
+/// Limits the size of a settle request, because the queue task handles no other request while it processes
+/// these records.
+fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
+    let count = settlements.len();
+    if count > MAX_SETTLEMENTS {
+        let message = format!("a request can contain at most {MAX_SETTLEMENTS} settlements, got {count}");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+    let leases = settlements.iter().filter_map(|settlement| settlement.lease.parse::<Lease>().ok());
+    let records: u64 = leases.map(|lease| lease.last - lease.first + 1).sum();
+    if records > MAX_SETTLED_RECORDS {
+        let message = format!("a request can settle at most {MAX_SETTLED_RECORDS} records, got {records}");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message)
+            .reason("every record in each lease range counts, even if ranges overlap")
+            .hint("include each record only once, or split the request"));
+    }
+    Ok(())
+}
+
+/// Total size of a record's key, value and headers, in bytes.
+fn record_size(record: &OwnedRecord) -> usize {
+    let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
+    let headers = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+    length(&record.key) + length(&record.value) + headers
+}
+
+/// The error for the first partition of a queue that has no leader, if there is one.
+fn leaderless_error(image: &MetadataImage, queue: &Queue) -> Option<ApiError> {
+    image.covered_topics(&queue.settings.topics).into_iter().find_map(|topic| {
+        let leaderless = topic.partitions.iter().find(|partition| partition.leader_broker().is_none())?;
+        Some(lookup::redirect_to_leader(image, topic, leaderless))
+    })
+}
+
+fn validate_receive(request: ReceiveRequest) -> Result<ReceiveRequest, ApiError> {
+    let or_default = |given: usize, default: usize| if given == 0 { default } else { given };
+    let max_records = or_default(request.max_records, DEFAULT_RECORDS);
+    if max_records > MAX_RECORDS {
+        let message = format!("a worker gets at most {MAX_RECORDS} records at once, not {max_records}");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+    let lease = request.lease.map(validate::lease_duration).transpose()?;
+    Ok(ReceiveRequest {
+        max_records,
+        max_bytes: or_default(request.max_bytes, DEFAULT_BYTES).min(MAX_BYTES),
+        lease,
+        ..request
+    })
+}
+
+/// The broker that leads the partition named in a lease.
+fn lease_leader(image: &MetadataImage, queue: &Queue, lease: &str) -> Result<BrokerId, ApiError> {
+    let lease: Lease = lease.parse()?;
+    let name = &lease.topic_partition.topic;
+    let topic = image.topic(name).filter(|topic| queue.settings.topics.covers(&topic.name));
+    let partition = topic.and_then(|topic| topic.partition(lease.topic_partition.partition));
+    let partition = partition.ok_or_else(|| {
+        ApiError::new(
+            ErrorCode::UnknownLease,
+            format!("queue {:?} does not read partition {}", queue.name.0, lease.topic_partition),
+        )
+    })?;
+    partition.leader_broker().ok_or_else(|| {
+        ApiError::new(ErrorCode::NoLeader, format!("partition {} has no leader", lease.topic_partition))
+            .retry_after_ms(50)
+    })
+}
+
+/// Merges the result of a retry into the current result. If an earlier attempt may have been applied, a later
+/// error does not prove otherwise, so the outcome stays unknown.
+fn merge_result(current: &mut Result<(), ApiError>, result: Result<(), ApiError>) {
+    let is_uncertain = current.as_ref().is_err_and(|error| !error.definite());
+    if result.is_ok() || !is_uncertain {
+        *current = result;
+    }
+}
+
+/// True if the error indicates a leader change that has happened or is in progress.
+fn is_leader_change(error: &ApiError) -> bool {
+    use ErrorCode::{NoLeader, NotLeader, NotReady, NotReplica, ShuttingDown, Unavailable};
+    matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settle_request_size_is_limited() {
+        let ack = |lease: &str| Settlement { lease: lease.to_owned(), outcome: SettleOutcome::Done };
+        let ranges = |count: usize| vec![ack("orders/3@0-9999:1f000000025e6c1a2b"); count];
+        assert_eq!(check_size(&ranges(10)), Ok(()));
+        assert_eq!(check_size(&ranges(11)).unwrap_err().code, ErrorCode::InvalidRequest);
+        assert!(check_size(&vec![ack("no lease"); MAX_SETTLEMENTS + 1]).is_err());
+    }
+
+    #[test]
+    fn unknown_outcome_is_kept_after_a_later_error() {
+        let unknown = || Err(ApiError::new(ErrorCode::OutcomeUnknown, "outcome unknown"));
+        let mut current = Err(not_leader_error());
+        merge_result(&mut current, unknown());
+        merge_result(&mut current, Err(not_leader_error()));
+        assert!(!current.as_ref().unwrap_err().definite());
+        merge_result(&mut current, Ok(()));
+        assert_eq!(current, Ok(()));
+    }
+}

@@ -1,0 +1,450 @@
+//! Peer RPCs that forward queue requests to partition leaders, and their protobuf conversions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::queue::OffsetRanges;
+use prost::Message as _;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
+use wire::record::OwnedRecord;
+use wire::{internal, pb};
+
+use crate::queues::{AckUpdate, DelayedEntry, LeaderQueueReport, QueueReportQuery, Queues};
+use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
+use crate::{
+    EndpointReport, LeasedRecord, Queue, QueuePartitionStatus, ReceiveRequest, SettleOutcome, Settlement,
+    WebhookAttempt,
+};
+
+pub(crate) const RECEIVE: u8 = 10;
+pub(crate) const WAIT_READY: u8 = 11;
+pub(crate) const SETTLE: u8 = 12;
+pub(crate) const STATUS: u8 = 13;
+pub(crate) const LIST_DELAYED: u8 = 14;
+pub(crate) const UPDATE_ACKS: u8 = 15;
+
+/// Handles a queue RPC from another broker.
+pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<Bytes, String> {
+    let decode_error = |error: prost::DecodeError| error.to_string();
+    Ok(match method {
+        RECEIVE => {
+            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
+            let received = match find_queue(api, &request.queue) {
+                Ok(queue) => api.receive_local(queue.id, &receive_from_proto(request)).await,
+                Err(error) => Err(error),
+            };
+            encode(received.map(|records| pb::ReceiveResponse {
+                records: records.into_iter().map(pb::LeasedRecord::from).collect(),
+            }))
+        }
+        WAIT_READY => {
+            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
+            let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
+            match find_queue(api, &request.queue) {
+                Ok(queue) => {
+                    api.wait_ready_local(queue.id, until).await;
+                    encode(Ok(pb::ReceiveResponse::default()))
+                }
+                Err(error) => encode::<pb::ReceiveResponse>(Err(error)),
+            }
+        }
+        SETTLE => {
+            let request = pb::SettleRequest::decode(body).map_err(decode_error)?;
+            encode(match find_queue(api, &request.queue) {
+                Ok(queue) => {
+                    let settlements = request.settlements.into_iter().map(Settlement::try_from);
+                    let settlements =
+                        settlements.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+                    Ok(settled_to_proto(api.settle_local(queue.id, settlements).await))
+                }
+                Err(error) => Err(error),
+            })
+        }
+        STATUS => {
+            let request = internal::QueueStandingRequest::decode(body).map_err(decode_error)?;
+            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+            let record = request.offset.map(|offset| (tp, Offset(offset)));
+            let query = QueueReportQuery { record, with_acked: request.with_done };
+            encode(match find_queue(api, &request.queue) {
+                Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
+                Err(error) => Err(error),
+            })
+        }
+        LIST_DELAYED => {
+            let request = internal::QueueSoonRequest::decode(body).map_err(decode_error)?;
+            encode(list_delayed(api, request).await)
+        }
+        _ => {
+            let request = internal::QueueMarkRequest::decode(body).map_err(decode_error)?;
+            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+            let update = request.seek.map_or(AckUpdate::Ack(request.done), AckUpdate::Seek);
+            encode(
+                api.update_acks_local(&request.queue, &tp, update)
+                    .await
+                    .map(|()| internal::QueueMarkResponse {}),
+            )
+        }
+    })
+}
+
+async fn list_delayed(
+    api: &Queues,
+    request: internal::QueueSoonRequest,
+) -> Result<internal::QueueSoonResponse, ApiError> {
+    let queue = find_queue(api, &request.queue)?;
+    let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
+    let entries = match request.failed_only {
+        true => api.failed_scheduled_local(limit),
+        false => api.list_delayed_local(queue.id, (request.from_ms, request.offset), limit).await,
+    };
+    let record = |(due_ms, partition, offset): DelayedEntry| internal::SoonRecord {
+        due_ms,
+        partition: partition.0,
+        offset,
+    };
+    Ok(internal::QueueSoonResponse { records: entries.into_iter().map(record).collect() })
+}
+
+/// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
+fn find_queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
+    let queue = api.find_queue(&api.deps().metadata.image(), name);
+    queue.ok_or_else(|| {
+        ApiError::new(ErrorCode::NotReady, "the queue is not in this broker's metadata yet")
+            .retry_after_ms(50)
+    })
+}
+
+impl Queues {
+    pub(crate) async fn receive_remote(
+        &self,
+        broker: BrokerId,
+        request: &ReceiveRequest,
+        deadline: Instant,
+    ) -> Result<Vec<LeasedRecord>, ApiError> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let rpc_request = receive_to_proto(request);
+        let response: pb::ReceiveResponse =
+            self.call_peer_bulk(broker, RECEIVE, &rpc_request, timeout).await?;
+        response
+            .records
+            .into_iter()
+            .map(|record| leased_from_proto(record).ok_or_else(malformed_response))
+            .collect()
+    }
+
+    pub(crate) async fn wait_ready_remote(
+        &self,
+        broker: BrokerId,
+        queue: &str,
+        until: Instant,
+    ) -> Result<(), ApiError> {
+        let wait = until.saturating_duration_since(Instant::now());
+        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        let rpc_request =
+            pb::ReceiveRequest { queue: queue.to_owned(), wait_ms, ..pb::ReceiveRequest::default() };
+        let response = self.call_peer_bulk::<pb::ReceiveResponse>(
+            broker,
+            WAIT_READY,
+            &rpc_request,
+            wait + PEER_RPC_TIMEOUT,
+        );
+        response.await.map(drop)
+    }
+
+    pub(crate) async fn settle_remote(
+        &self,
+        broker: BrokerId,
+        queue: &str,
+        settlements: Vec<Settlement>,
+        deadline: Instant,
+    ) -> Vec<Result<(), ApiError>> {
+        let count = settlements.len();
+        let settlements = settlements.into_iter().map(pb::Settlement::from).collect();
+        let rpc_request = pb::SettleRequest { queue: queue.to_owned(), settlements };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        match self.call_peer_bulk::<pb::SettleResponse>(broker, SETTLE, &rpc_request, timeout).await {
+            Err(error) => vec![Err(error); count],
+            Ok(response) => {
+                let mut results = vec![Ok(()); count];
+                for rejected in response.refused {
+                    let index = usize::try_from(rejected.at).unwrap_or(usize::MAX);
+                    let error = rejected.error.map_or_else(malformed_response, ApiError::from);
+                    results.get_mut(index).into_iter().for_each(|result| *result = Err(error.clone()));
+                }
+                results
+            }
+        }
+    }
+
+    pub(crate) async fn remote_queue_report(
+        &self,
+        broker: BrokerId,
+        queue: &str,
+        query: &QueueReportQuery,
+        deadline: Instant,
+    ) -> Result<LeaderQueueReport, ApiError> {
+        let (tp, offset) = query.record.clone().unzip();
+        let tp = tp.unwrap_or(TopicPartition { topic: String::new(), partition: PartitionIndex(0) });
+        let rpc_request = internal::QueueStandingRequest {
+            queue: queue.to_owned(),
+            topic: tp.topic,
+            partition: tp.partition.0,
+            offset: offset.map(|offset| offset.0),
+            with_done: query.with_acked,
+        };
+        self.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
+    }
+
+    pub(crate) async fn list_delayed_remote(
+        &self,
+        broker: BrokerId,
+        queue: &str,
+        ((from_ms, offset), limit): ((i64, u64), usize),
+        failed_only: bool,
+        deadline: Instant,
+    ) -> Result<Vec<DelayedEntry>, ApiError> {
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let rpc_request =
+            internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
+        let response: internal::QueueSoonResponse =
+            self.call_peer(broker, LIST_DELAYED, &rpc_request, deadline).await?;
+        let to_entry =
+            |record: internal::SoonRecord| (record.due_ms, PartitionIndex(record.partition), record.offset);
+        Ok(response.records.into_iter().map(to_entry).collect())
+    }
+
+    pub(crate) async fn update_acks_remote(
+        &self,
+        broker: BrokerId,
+        (queue, tp): (&str, &TopicPartition),
+        update: AckUpdate,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        let (seek, done) = match update {
+            AckUpdate::Seek(offset) => (Some(offset), Vec::new()),
+            AckUpdate::Ack(offsets) => (None, offsets),
+        };
+        let (queue, topic) = (queue.to_owned(), tp.topic.clone());
+        let rpc_request = internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done };
+        self.call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
+            .await
+            .map(drop)
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn millis_u32(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+fn receive_to_proto(request: &ReceiveRequest) -> pb::ReceiveRequest {
+    pb::ReceiveRequest {
+        queue: request.queue.clone(),
+        max_records: u32::try_from(request.max_records).unwrap_or(u32::MAX),
+        max_bytes: u32::try_from(request.max_bytes).unwrap_or(u32::MAX),
+        lease_ms: request.lease.map_or(0, millis_u32),
+        wait_ms: millis_u32(request.wait),
+        in_order: request.in_order,
+    }
+}
+
+fn receive_from_proto(request: pb::ReceiveRequest) -> ReceiveRequest {
+    let duration = |ms: u32| Duration::from_millis(u64::from(ms));
+    ReceiveRequest {
+        queue: request.queue,
+        max_records: usize::try_from(request.max_records).unwrap_or(usize::MAX),
+        max_bytes: usize::try_from(request.max_bytes).unwrap_or(usize::MAX),
+        lease: (request.lease_ms > 0).then(|| duration(request.lease_ms)),
+        wait: duration(request.wait_ms),
+        in_order: request.in_order,
+    }
+}
+
+impl From<LeasedRecord> for pb::LeasedRecord {
+    fn from(leased: LeasedRecord) -> Self {
+        let OwnedRecord { offset, timestamp_ms, key, value, headers } = Arc::unwrap_or_clone(leased.record);
+        let record = pb::Record { key, value, timestamp_ms, ..pb::Record::default() }.with_headers(headers);
+        Self {
+            topic: leased.topic,
+            partition: leased.partition.0,
+            record: Some(pb::StoredRecord { offset: offset.0, record: Some(record) }),
+            lease: leased.lease,
+            attempt: leased.attempt,
+            lease_until_ms: leased.lease_until_ms,
+        }
+    }
+}
+
+fn leased_from_proto(leased: pb::LeasedRecord) -> Option<LeasedRecord> {
+    let stored = leased.record?;
+    let mut record = stored.record?;
+    let headers = record.take_headers();
+    let pb::Record { key, value, timestamp_ms, .. } = record;
+    let record = OwnedRecord { offset: Offset(stored.offset), timestamp_ms, key, value, headers };
+    Some(LeasedRecord {
+        topic: leased.topic,
+        partition: PartitionIndex(leased.partition),
+        record: Arc::new(record),
+        lease: leased.lease,
+        failures: 0,
+        attempt: leased.attempt,
+        lease_until_ms: leased.lease_until_ms,
+    })
+}
+
+impl From<Settlement> for pb::Settlement {
+    fn from(settlement: Settlement) -> Self {
+        use pb::settlement::Outcome as Out;
+        let outcome = match settlement.outcome {
+            SettleOutcome::Done => Out::Done(true),
+            SettleOutcome::Release(after) => Out::ReleaseAfterMs(millis(after)),
+            SettleOutcome::Failed(reason) => Out::Failed(reason),
+            SettleOutcome::Extend(extension) => Out::ExtendMs(millis_u32(extension)),
+            SettleOutcome::Rejected(reason) => Out::Rejected(reason),
+        };
+        Self { lease: settlement.lease, outcome: Some(outcome) }
+    }
+}
+
+impl TryFrom<pb::Settlement> for Settlement {
+    type Error = ApiError;
+
+    fn try_from(settlement: pb::Settlement) -> Result<Self, ApiError> {
+        use pb::settlement::Outcome as Out;
+        let outcome = match settlement.outcome {
+            Some(Out::Done(true)) => SettleOutcome::Done,
+            Some(Out::ReleaseAfterMs(ms)) => SettleOutcome::Release(Duration::from_millis(ms)),
+            Some(Out::Failed(reason)) => SettleOutcome::Failed(reason),
+            Some(Out::ExtendMs(ms)) => SettleOutcome::Extend(Duration::from_millis(u64::from(ms))),
+            Some(Out::Rejected(reason)) => SettleOutcome::Rejected(reason),
+            Some(Out::Done(false)) | None => {
+                return Err(ApiError::new(ErrorCode::InvalidRequest, "the settlement has no outcome")
+                    .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));
+            }
+        };
+        Ok(Self { lease: settlement.lease, outcome })
+    }
+}
+
+/// Converts settlement results to a response, which lists only the rejected settlements.
+fn settled_to_proto(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
+    let rejected = (0..).zip(results).filter_map(|(index, result)| {
+        result.err().map(|error| pb::SettleError { at: index, error: Some(error.into()) })
+    });
+    pb::SettleResponse { refused: rejected.collect() }
+}
+
+impl From<EndpointReport> for pb::EndpointState {
+    fn from(report: EndpointReport) -> Self {
+        Self {
+            circuit: if report.is_circuit_open { "open" } else { "closed" }.to_owned(),
+            in_flight: report.in_flight,
+            window: report.window,
+            attempts: report.attempts.into_iter().map(pb::DeliveryAttempt::from).collect(),
+            delivered: report.delivered,
+            failed: report.failed,
+            pause_ms: report.pause_ms,
+            open_since_ms: report.open_since_ms.unwrap_or_default(),
+            last_fault: report.last_fault,
+            silent_since_ms: report.unreachable_since_ms.unwrap_or_default(),
+        }
+    }
+}
+
+impl From<WebhookAttempt> for pb::DeliveryAttempt {
+    fn from(attempt: WebhookAttempt) -> Self {
+        let WebhookAttempt { time_ms, id, status, took_ms, error, fault, response_body: response } = attempt;
+        Self { time_ms, id, status: u32::from(status), took_ms, error, fault, answer: response }
+    }
+}
+
+fn endpoint_from_proto(state: pb::EndpointState) -> EndpointReport {
+    let attempt = |attempt: pb::DeliveryAttempt| WebhookAttempt {
+        time_ms: attempt.time_ms,
+        id: attempt.id,
+        status: u16::try_from(attempt.status).unwrap_or(u16::MAX),
+        took_ms: attempt.took_ms,
+        error: attempt.error,
+        fault: attempt.fault,
+        response_body: attempt.answer,
+    };
+    EndpointReport {
+        is_circuit_open: state.circuit == "open",
+        in_flight: state.in_flight,
+        window: state.window,
+        attempts: state.attempts.into_iter().map(attempt).collect(),
+        delivered: state.delivered,
+        failed: state.failed,
+        pause_ms: state.pause_ms,
+        open_since_ms: Some(state.open_since_ms).filter(|ms| *ms != 0),
+        last_fault: state.last_fault,
+        unreachable_since_ms: Some(state.silent_since_ms).filter(|ms| *ms != 0),
+    }
+}
+
+fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse {
+    let partition = |(tp, (status, done)): (TopicPartition, (QueuePartitionStatus, OffsetRanges))| {
+        internal::QueueStanding {
+            topic: tp.topic,
+            partition: tp.partition.0,
+            floor: status.floor,
+            high_watermark: status.high_watermark,
+            open: status.backlog,
+            leased: status.leased,
+            waiting: status.waiting,
+            has_begun: status.is_initialized,
+            lost: status.lost,
+            lost_ms: status.lost_ms,
+            done: done.iter().flat_map(|(first, end)| [first, end]).collect(),
+        }
+    };
+    let (attempts, text, until_ms) = report.record.unwrap_or_default();
+    internal::QueueStandingResponse {
+        partitions: report.partitions.into_iter().map(partition).collect(),
+        endpoint: report
+            .endpoint
+            .map(|report| pb::EndpointState::from(report).encode_to_vec().into())
+            .unwrap_or_default(),
+        dead: report.dead_lettered,
+        attempts,
+        word: text,
+        until_ms: until_ms.unwrap_or_default(),
+    }
+}
+
+fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueReport {
+    let partition = |partition: internal::QueueStanding| {
+        let status = QueuePartitionStatus {
+            floor: partition.floor,
+            high_watermark: partition.high_watermark,
+            backlog: partition.open,
+            leased: partition.leased,
+            waiting: partition.waiting,
+            oldest_ms: 0,
+            lost: partition.lost,
+            lost_ms: partition.lost_ms,
+            is_initialized: partition.has_begun,
+        };
+        let (pairs, _) = partition.done.as_chunks::<2>();
+        let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
+        let tp = TopicPartition { topic: partition.topic, partition: PartitionIndex(partition.partition) };
+        (tp, (status, done))
+    };
+    let endpoint =
+        (!response.endpoint.is_empty()).then(|| pb::EndpointState::decode(response.endpoint).ok()).flatten();
+    let until_ms = (response.until_ms != 0).then_some(response.until_ms);
+    LeaderQueueReport {
+        partitions: response.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
+        endpoint: endpoint.map(endpoint_from_proto),
+        dead_lettered: response.dead,
+        record: (!response.word.is_empty()).then_some((response.attempts, response.word, until_ms)),
+    }
+}

@@ -1,0 +1,54 @@
+//! The metadata request, which clients use to discover brokers, topics and partition leaders.
+
+use engine::security::ResourceKind;
+use uuid::Uuid;
+use wire::api_error::ApiError;
+use wire::ids::BrokerId;
+
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::records::Records;
+use crate::{BrokerDescription, DescribeTopicResult, Operation, RequestContext};
+
+/// The brokers, topics and partition leaders of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterMetadata {
+    /// The cluster id.
+    pub cluster_id: Uuid,
+    /// The cluster name.
+    pub cluster_name: String,
+    /// The metadata version, which increases with every change.
+    pub version: u64,
+    /// All brokers.
+    pub brokers: Vec<BrokerDescription>,
+    /// The requested topics.
+    pub topics: Vec<DescribeTopicResult>,
+    /// The broker that leads the metadata group, if one is known.
+    pub controller: Option<BrokerId>,
+}
+
+impl Records {
+    /// Returns the brokers and the given topics with their partitions and leaders. Returns all topics if
+    /// `topics` is empty.
+    ///
+    /// # Errors
+    /// Only the errors common to all requests.
+    pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMetadata, ApiError> {
+        self.admit(context, Operation::GetMetadata, &[])?;
+        let image = self.deps().metadata.image();
+        let mut brokers = self.all_brokers(&image);
+        if !self.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
+            // A client without cluster permissions needs only the brokers' addresses.
+            for broker in &mut brokers {
+                (broker.rack, broker.version) = (String::new(), String::new());
+            }
+        }
+        Ok(ClusterMetadata {
+            cluster_id: image.cluster_id,
+            cluster_name: image.cluster_name.clone(),
+            version: image.version,
+            brokers,
+            topics: self.visible_topics(context, &image, topics),
+            controller: self.controller(),
+        })
+    }
+}

@@ -1,0 +1,420 @@
+//! The inter-broker RPCs for produce, fetch and offset requests, and their protobuf conversions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::partition::{ProduceBatches, ReadBatches};
+use prost::Message as _;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftIndex, TopicPartition};
+use wire::pb;
+use wire::record::split_batches;
+
+use crate::records::Records;
+use crate::records::fetch_filter::parse_filter;
+use crate::records::topics::data_loss::{CountExpiredRequest, CountExpiredResponse};
+use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
+use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
+use crate::{
+    Acks, FetchItem, FetchRequest, FetchResult, FetchedItem, FoundOffset, Isolation, ListOffsetsRequest,
+    OffsetQuery, OffsetQueryResult, OffsetSpec, Receipt,
+};
+
+const PRODUCE_RPC: u8 = 5;
+const FETCH_RPC: u8 = 6;
+const LIST_OFFSETS_RPC: u8 = 7;
+const COUNT_EXPIRED_RPC: u8 = 22;
+/// How long a produce waits for forwarding capacity before it is rejected.
+const FORWARD_PERMIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The remote broker's timeout is shorter by this margin, so that its response arrives before the local
+/// timeout.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+
+/// Handles an RPC from another broker. Returns `None` if `rpc_kind` does not belong to this layer.
+pub(crate) async fn handle_rpc(api: &Records, rpc_kind: u8, body: Bytes) -> Option<Result<Bytes, String>> {
+    Some(match rpc_kind {
+        PRODUCE_RPC => handle_produce(api, body).await,
+        FETCH_RPC => handle_fetch(api, body).await,
+        LIST_OFFSETS_RPC => handle_list_offsets(api, body).await,
+        COUNT_EXPIRED_RPC => CountExpiredRequest::decode(body)
+            .map(|request| encode(api.count_expired_local(&request)))
+            .map_err(|error| error.to_string()),
+        _ => return None,
+    })
+}
+
+async fn handle_produce(api: &Records, body: Bytes) -> Result<Bytes, String> {
+    let request = pb::ProduceRequest::decode(body).map_err(|error| error.to_string())?;
+    let (topic_partition, produce) = produce_from_proto(request)?;
+    let image = api.deps().metadata.image();
+    let result = api.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await;
+    Ok(encode(result.map(|receipt| receipt_to_proto(&receipt))))
+}
+
+async fn handle_fetch(api: &Records, body: Bytes) -> Result<Bytes, String> {
+    let request = fetch_from_proto(pb::FetchRequest::decode(body).map_err(|error| error.to_string())?)?;
+    let fetched = api.fetch_local_leaders(&request, Instant::now() + request.wait).await;
+    Ok(encode(Ok(fetch_response_to_proto(fetched))))
+}
+
+async fn handle_list_offsets(api: &Records, body: Bytes) -> Result<Bytes, String> {
+    let request =
+        list_offsets_from_proto(pb::ListOffsetsRequest::decode(body).map_err(|error| error.to_string())?)?;
+    let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
+    Ok(encode(Ok(offsets_response_to_proto(results))))
+}
+
+impl Records {
+    /// Forwards batches to the broker that leads their partition.
+    pub(crate) async fn forward_produce(
+        &self,
+        broker: BrokerId,
+        topic: &str,
+        partition: PartitionIndex,
+        produce: &ProduceBatches,
+    ) -> Result<Receipt, ApiError> {
+        let permits =
+            produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
+        let acquired =
+            tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.forward_permits.acquire_many(permits)).await;
+        let Ok(Ok(_permit)) = acquired else {
+            let message = "the broker is forwarding too many records to other brokers";
+            return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
+        };
+        let timeout = produce.deadline.saturating_duration_since(Instant::now());
+        let request = produce_to_proto(topic, partition, produce, timeout.saturating_sub(RESPONSE_MARGIN));
+        self.call_peer_bulk(broker, PRODUCE_RPC, &request, timeout)
+            .await
+            .map(|receipt| receipt_from_proto(&receipt))
+    }
+
+    /// Forwards a fetch to the broker that leads the partitions. Returns one result per item, in request
+    /// order.
+    pub(crate) async fn forward_fetch(
+        &self,
+        broker: BrokerId,
+        request: &FetchRequest,
+        until: Instant,
+    ) -> Result<Vec<Result<FetchResult, ApiError>>, ApiError> {
+        let wait = until.saturating_duration_since(Instant::now());
+        let message = fetch_to_proto(request, wait);
+        let reply = self.call_peer_bulk(broker, FETCH_RPC, &message, wait + PEER_RPC_TIMEOUT).await;
+        let response: pb::FetchResponse = reply.map_err(map_read_error)?;
+        let results: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
+        if results.len() == request.items.len() { Ok(results) } else { Err(malformed_response()) }
+    }
+
+    /// Counts the records that exceed retention limits, at the broker that leads the partitions.
+    pub(crate) async fn request_expired_count(
+        &self,
+        broker: BrokerId,
+        request: &CountExpiredRequest,
+        deadline: Instant,
+    ) -> Result<CountExpiredResponse, ApiError> {
+        self.call_peer(broker, COUNT_EXPIRED_RPC, request, deadline).await
+    }
+
+    /// Forwards an offset lookup to the broker that leads the partitions. Returns one result per query, in
+    /// request order.
+    pub(crate) async fn forward_list_offsets(
+        &self,
+        broker: BrokerId,
+        request: &ListOffsetsRequest,
+        deadline: Instant,
+    ) -> Result<Vec<Result<FoundOffset, ApiError>>, ApiError> {
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
+        let reply =
+            self.call_peer_bulk(broker, LIST_OFFSETS_RPC, &list_offsets_to_proto(request), timeout).await;
+        let response: pb::ListOffsetsResponse = reply.map_err(map_read_error)?;
+        let results: Vec<_> = response.partitions.into_iter().map(found_offset_from_proto).collect();
+        if results.len() == request.queries.len() { Ok(results) } else { Err(malformed_response()) }
+    }
+}
+
+fn saturating_millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+fn saturating_u32(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+fn saturating_usize(bytes: u32) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+pub(crate) fn produce_to_proto(
+    topic: &str,
+    partition: PartitionIndex,
+    produce: &ProduceBatches,
+    timeout: Duration,
+) -> pb::ProduceRequest {
+    let batches: Vec<_> = produce.batches.iter().map(|(_, batch)| batch.clone()).collect();
+    let item = pb::PartitionProduce {
+        topic: topic.to_owned(),
+        partition: Some(partition.0),
+        batches: ReadBatches::from(batches).to_contiguous(),
+        records: Vec::new(),
+    };
+    pb::ProduceRequest {
+        correlation_id: 0,
+        acks: acks_to_proto(produce.acks).into(),
+        timeout_ms: saturating_millis(timeout),
+        partitions: vec![item],
+    }
+}
+
+pub(crate) fn produce_from_proto(
+    request: pb::ProduceRequest,
+) -> Result<(TopicPartition, ProduceBatches), String> {
+    let [item] = <[_; 1]>::try_from(request.partitions)
+        .map_err(|_| "a forwarded produce must contain exactly one partition")?;
+    let acks = acks_from_proto(request.acks).ok_or("unknown acks value")?;
+    let batches: Vec<_> =
+        split_batches(item.batches).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    let partition = PartitionIndex(item.partition.ok_or("the partition is missing")?);
+    if batches.is_empty() {
+        return Err("the request contains no records".to_owned());
+    }
+    let deadline = Instant::now() + Duration::from_millis(u64::from(request.timeout_ms));
+    Ok((TopicPartition { topic: item.topic, partition }, ProduceBatches { batches, acks, deadline }))
+}
+
+fn acks_to_proto(acks: Acks) -> pb::Acks {
+    match acks {
+        Acks::None => pb::Acks::None,
+        Acks::Leader => pb::Acks::Leader,
+        Acks::All => pb::Acks::All,
+    }
+}
+
+fn acks_from_proto(acks: i32) -> Option<Acks> {
+    match pb::Acks::try_from(acks).ok()? {
+        pb::Acks::None => Some(Acks::None),
+        pb::Acks::Leader => Some(Acks::Leader),
+        pb::Acks::All => Some(Acks::All),
+        pb::Acks::Unspecified => None,
+    }
+}
+
+/// Converts a receipt to its protobuf form. The topic and partition fields are left unset.
+#[must_use]
+pub fn receipt_to_proto(receipt: &Receipt) -> pb::ProduceResult {
+    pb::ProduceResult {
+        level: acks_to_proto(receipt.level).into(),
+        base_offset: receipt.base_offset.map(|offset| offset.0),
+        record_count: u32::try_from(receipt.record_count).unwrap_or(u32::MAX),
+        leader_epoch: receipt.leader_epoch.map_or(0, |epoch| epoch.0),
+        raft_index: receipt.raft_index.map_or(0, |index| index.0),
+        provisional: receipt.provisional,
+        duplicate: receipt.duplicate,
+        on_disk_brokers: receipt.on_disk.iter().map(|broker| broker.0).collect(),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> Receipt {
+    let level = acks_from_proto(response.level).unwrap_or_default();
+    // With `Acks::None`, the batch has no known position in the Raft log, so the term and index fields are
+    // unset.
+    let has_log_position = level != Acks::None;
+    Receipt {
+        level,
+        base_offset: response.base_offset.map(Offset),
+        record_count: response.record_count.into(),
+        leader_epoch: has_log_position.then_some(LeaderEpoch(response.leader_epoch)),
+        raft_index: has_log_position.then_some(RaftIndex(response.raft_index)),
+        provisional: response.provisional,
+        duplicate: response.duplicate,
+        on_disk: response.on_disk_brokers.iter().copied().map(BrokerId).collect(),
+    }
+}
+
+pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::FetchRequest {
+    let partitions = request.items.iter().map(|item| pb::PartitionFetch {
+        topic: item.topic.clone(),
+        partition: item.partition.0,
+        offset: item.offset.0,
+        max_bytes: saturating_u32(item.max_bytes),
+        leader_epoch: item.leader_epoch.map_or(0, |epoch| epoch.0),
+    });
+    pb::FetchRequest {
+        partitions: partitions.collect(),
+        min_bytes: saturating_u32(request.min_bytes),
+        max_bytes: saturating_u32(request.max_bytes),
+        max_wait_ms: saturating_millis(wait),
+        plain: false,
+        gaps: true,
+        filter: request.filter.as_ref().map(|filter| filter.text().to_owned()).unwrap_or_default(),
+    }
+}
+
+pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest, String> {
+    let items = request.partitions.into_iter().map(|item| FetchItem {
+        topic: item.topic,
+        partition: PartitionIndex(item.partition),
+        offset: Offset(item.offset),
+        max_bytes: saturating_usize(item.max_bytes),
+        leader_epoch: (item.leader_epoch != 0).then_some(LeaderEpoch(item.leader_epoch)),
+    });
+    Ok(FetchRequest {
+        items: items.collect(),
+        min_bytes: saturating_usize(request.min_bytes),
+        max_bytes: saturating_usize(request.max_bytes),
+        wait: Duration::from_millis(u64::from(request.max_wait_ms)),
+        isolation: Isolation::Committed,
+        filter: parse_filter(&request.filter).map_err(|error| error.to_string())?,
+    })
+}
+
+pub(crate) fn fetch_response_to_proto(fetched: Vec<FetchedItem>) -> pb::FetchResponse {
+    let to_proto = |item: FetchedItem| {
+        let base = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
+        match item.result {
+            Ok(fetched) => pb::PartitionFetched {
+                high_watermark: fetched.high_watermark.0,
+                log_start_offset: fetched.log_start.0,
+                leader_epoch: fetched.leader_epoch.0,
+                batches: fetched.batches.to_contiguous(),
+                ..base
+            },
+            Err(error) => pb::PartitionFetched { error: Some(error.into()), ..base },
+        }
+    };
+    pb::FetchResponse { partitions: fetched.into_iter().map(to_proto).collect() }
+}
+
+pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<FetchResult, ApiError> {
+    if let Some(error) = response.error {
+        return Err(error.into());
+    }
+    let batches = split_batches(response.batches.clone()).map(|split| split.map(|(_, batch)| batch));
+    Ok(FetchResult {
+        batches: ReadBatches::from_buffer(response.batches, batches.collect::<Result<_, _>>()?),
+        aborted: Vec::new(),
+        high_watermark: Offset(response.high_watermark),
+        end: Offset(response.high_watermark),
+        log_start: Offset(response.log_start_offset),
+        leader_epoch: LeaderEpoch(response.leader_epoch),
+    })
+}
+
+pub(crate) fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest {
+    use pb::partition_offset_query::At;
+    let partitions = request.queries.iter().map(|query| pb::PartitionOffsetQuery {
+        topic: query.topic.clone(),
+        partition: query.partition.0,
+        at: Some(match query.spec {
+            OffsetSpec::Earliest => At::Earliest(true),
+            // `End` is only requested by frontends that query their own broker, so it is never forwarded.
+            OffsetSpec::Latest | OffsetSpec::End => At::Latest(true),
+            OffsetSpec::Timestamp(ms) | OffsetSpec::UncommittedTimestamp(ms) => At::TimestampMs(ms),
+        }),
+    });
+    pb::ListOffsetsRequest { partitions: partitions.collect(), linearizable: request.linearizable }
+}
+
+pub(crate) fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
+    use pb::partition_offset_query::At;
+    let query = |item: pb::PartitionOffsetQuery| {
+        let spec = match item.at.ok_or("the offset query has no position")? {
+            At::Earliest(_) => OffsetSpec::Earliest,
+            At::Latest(_) => OffsetSpec::Latest,
+            At::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
+        };
+        Ok(OffsetQuery { topic: item.topic, partition: PartitionIndex(item.partition), spec })
+    };
+    let queries = request.partitions.into_iter().map(query).collect::<Result<_, &str>>()?;
+    Ok(ListOffsetsRequest { queries, linearizable: request.linearizable })
+}
+
+pub(crate) fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::ListOffsetsResponse {
+    let to_proto = |item: OffsetQueryResult| {
+        let base = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
+        match item.result {
+            Ok(found_offset) => pb::PartitionOffset {
+                offset: found_offset.offset.0,
+                // 0 means that there is no timestamp.
+                timestamp_ms: found_offset.timestamp_ms.unwrap_or(0),
+                leader_epoch: found_offset.leader_epoch.0,
+                ..base
+            },
+            Err(error) => pb::PartitionOffset { error: Some(error.into()), ..base },
+        }
+    };
+    pb::ListOffsetsResponse { partitions: items.into_iter().map(to_proto).collect() }
+}
+
+pub(crate) fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {
+    match response.error {
+        Some(error) => Err(error.into()),
+        None => Ok(FoundOffset {
+            offset: Offset(response.offset),
+            timestamp_ms: Some(response.timestamp_ms).filter(|ms| *ms != 0),
+            leader_epoch: LeaderEpoch(response.leader_epoch),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::error_code::ErrorCode;
+    use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
+
+    use super::*;
+
+    fn batch(value: &str) -> Bytes {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.push(1, None, Some(value.as_bytes()), &[]);
+        builder.build().unwrap()
+    }
+
+    #[test]
+    fn produce_and_fetch_messages_round_trip() {
+        let batches: Vec<_> =
+            ["a", "b"].map(batch).into_iter().map(|b| (BatchHeader::parse(&b).unwrap(), b)).collect();
+        let produce = ProduceBatches { batches, acks: Acks::Leader, deadline: Instant::now() };
+        let message = produce_to_proto("orders", PartitionIndex(3), &produce, Duration::from_secs(1));
+        let (topic_partition, decoded) = produce_from_proto(message.clone()).unwrap();
+        assert_eq!(
+            (topic_partition.to_string().as_str(), decoded.acks, &decoded.batches),
+            ("orders/3", Acks::Leader, &produce.batches)
+        );
+        let mut empty = message.clone();
+        empty.partitions[0].batches = Bytes::new();
+        assert!(produce_from_proto(empty).is_err(), "a request without batches is rejected");
+        let mut truncated = message;
+        truncated.partitions[0].batches.truncate(70);
+        assert!(produce_from_proto(truncated).is_err());
+
+        let receipt = Receipt {
+            level: Acks::All,
+            base_offset: Some(Offset(7)),
+            record_count: 2,
+            leader_epoch: Some(LeaderEpoch(3)),
+            raft_index: Some(RaftIndex(9)),
+            provisional: false,
+            duplicate: true,
+            on_disk: vec![BrokerId(1), BrokerId(3)],
+        };
+        assert_eq!(receipt_from_proto(&receipt_to_proto(&receipt)), receipt);
+
+        let fetched = FetchResult {
+            batches: vec![batch("a"), batch("bc")].into(),
+            aborted: Vec::new(),
+            high_watermark: Offset(9),
+            end: Offset(9),
+            log_start: Offset(2),
+            leader_epoch: LeaderEpoch(4),
+        };
+        let item =
+            |result| FetchedItem { topic: "t".into(), partition: PartitionIndex(0), shape: None, result };
+        let error = ApiError::new(ErrorCode::OffsetOutOfRange, "gone");
+        let response = fetch_response_to_proto(vec![item(Ok(fetched.clone())), item(Err(error.clone()))]);
+        let decoded: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
+        assert_eq!(decoded, [Ok(fetched), Err(error)]);
+    }
+}

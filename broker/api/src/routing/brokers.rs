@@ -1,0 +1,208 @@
+//! Listing and describing brokers and the replicas that they host.
+
+use std::collections::BTreeMap;
+
+use engine::metadata::image::{BrokerEntry, BrokerState, MetadataImage, Partition, Topic};
+use engine::raft::{AdvertisedListeners, PeerLiveness};
+use uuid::Uuid;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{BrokerId, TopicPartition};
+
+use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::routing::Routing;
+use crate::{Operation, RequestContext};
+
+/// A broker's registration, state and replica counts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerDescription {
+    /// The broker's `node.id`.
+    pub id: BrokerId,
+    /// The advertised addresses, by listener name.
+    pub listeners: AdvertisedListeners,
+    /// The rack (failure domain), or empty if none is configured.
+    pub rack: String,
+    /// The broker's state in the cluster.
+    pub state: BrokerState,
+    /// Identifies the broker's data directory.
+    pub incarnation: Uuid,
+    /// The broker's software version.
+    pub version: String,
+    /// Number of replicas that the broker hosts.
+    pub replicas: u32,
+    /// Number of partitions that the broker leads.
+    pub leaders: u32,
+    /// The broker's role in the metadata Raft group.
+    pub metadata_role: MetadataRole,
+}
+
+/// A broker's role in the metadata Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetadataRole {
+    /// A voting member.
+    Voter,
+    /// A non-voting member that replicates the log and may be promoted to voter.
+    Learner,
+    /// Not a member.
+    None,
+}
+
+impl MetadataRole {
+    /// The name shown to users.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Voter => "voter",
+            Self::Learner => "learner",
+            Self::None => "none",
+        }
+    }
+}
+
+/// A broker and the partitions of which it hosts a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerPartitions {
+    /// The broker.
+    pub broker: BrokerDescription,
+    /// The partitions that the broker leads.
+    pub leads: Vec<TopicPartition>,
+    /// The partitions for which the broker is a follower.
+    pub follows: Vec<TopicPartition>,
+}
+
+impl Routing {
+    /// All brokers in `image`, ordered by ID. A broker that the failure detector considers dead is reported
+    /// as fenced, even if the metadata does not say so yet.
+    pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
+        let counts = BrokerReplicaCounts::from_image(image);
+        image.brokers.values().map(|entry| self.describe_with_liveness(image, &counts, entry)).collect()
+    }
+
+    fn describe_with_liveness(
+        &self,
+        image: &MetadataImage,
+        counts: &BrokerReplicaCounts,
+        entry: &BrokerEntry,
+    ) -> BrokerDescription {
+        let mut description = describe_entry(image, counts, entry);
+        if self.deps().groups.peers().liveness(entry.id) == PeerLiveness::Dead {
+            description.state = BrokerState::Fenced;
+        }
+        description
+    }
+
+    /// True if any broker advertises this host name to clients.
+    pub fn is_advertised(&self, host: &str) -> bool {
+        let image = self.deps().metadata.image();
+        let mut advertised = image.brokers.values().flat_map(|broker| broker.listeners.iter());
+        advertised.any(|(_, address)| {
+            address
+                .rsplit_once(':')
+                .is_some_and(|(advertised_host, _)| advertised_host.eq_ignore_ascii_case(host))
+        })
+    }
+
+    /// Lists all brokers.
+    ///
+    /// # Errors
+    /// Only the errors common to all requests.
+    pub fn list_brokers(&self, context: &RequestContext) -> Result<Vec<BrokerDescription>, ApiError> {
+        self.admit(context, Operation::ListBrokers, &[CLUSTER_RESOURCE])?;
+        Ok(self.all_brokers(&self.deps().metadata.image()))
+    }
+
+    /// Describes one broker and the partitions that it leads and follows.
+    ///
+    /// # Errors
+    /// `UnknownBroker`.
+    pub fn describe_broker(
+        &self,
+        context: &RequestContext,
+        id: BrokerId,
+    ) -> Result<BrokerPartitions, ApiError> {
+        self.admit(context, Operation::DescribeBroker, &[CLUSTER_RESOURCE])?;
+        let image = self.deps().metadata.image();
+        let Some(entry) = image.broker(id) else {
+            return Err(self.not_ready_if_stale(unknown_broker(id)));
+        };
+        let (mut leads, mut follows) = (Vec::new(), Vec::new());
+        for topic in image.live_topics() {
+            for partition in &topic.partitions {
+                if partition.leader_broker() == Some(id) {
+                    leads.push(topic_partition(topic, partition));
+                } else if partition.replica_on(id).is_some() {
+                    follows.push(topic_partition(topic, partition));
+                }
+            }
+        }
+        Ok(BrokerPartitions {
+            broker: self.describe_with_liveness(&image, &BrokerReplicaCounts::from_image(&image), entry),
+            leads,
+            follows,
+        })
+    }
+}
+
+/// The error for a broker ID that does not exist.
+pub(crate) fn unknown_broker(id: BrokerId) -> ApiError {
+    ApiError::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist"))
+}
+
+/// Identifies a partition by topic name and index.
+pub(crate) fn topic_partition(topic: &Topic, partition: &Partition) -> TopicPartition {
+    TopicPartition { topic: topic.name.clone(), partition: partition.index }
+}
+
+/// True if the partition has fewer in-sync replicas than it should, including when replicas were removed and
+/// not yet replaced.
+pub(crate) fn is_under_replicated(topic: &Topic, partition: &Partition) -> bool {
+    let replication_factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
+    partition.isr.len() < partition.replicas.len().max(replication_factor)
+}
+
+fn describe_entry(
+    image: &MetadataImage,
+    counts: &BrokerReplicaCounts,
+    broker: &BrokerEntry,
+) -> BrokerDescription {
+    let (replicas, leaders) = counts.0.get(&broker.id).copied().unwrap_or_default();
+    BrokerDescription {
+        id: broker.id,
+        listeners: broker.listeners.clone(),
+        rack: broker.rack.clone(),
+        state: broker.state(),
+        incarnation: broker.incarnation,
+        version: broker.version.clone(),
+        replicas,
+        leaders,
+        metadata_role: metadata_role(image, broker.id),
+    }
+}
+
+fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
+    if image.metadata_voters.iter().any(|member| member.broker == broker) {
+        MetadataRole::Voter
+    } else if image.metadata_learners.iter().any(|member| member.broker == broker) {
+        MetadataRole::Learner
+    } else {
+        MetadataRole::None
+    }
+}
+
+/// The number of replicas and of partition leaders on each broker.
+struct BrokerReplicaCounts(BTreeMap<BrokerId, (u32, u32)>);
+
+impl BrokerReplicaCounts {
+    fn from_image(image: &MetadataImage) -> Self {
+        let mut counts = BTreeMap::new();
+        for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
+            for broker in partition.brokers() {
+                counts.entry(broker).or_insert((0, 0)).0 += 1;
+            }
+            if let Some(leader) = partition.leader_broker() {
+                counts.entry(leader).or_insert((0, 0)).1 += 1;
+            }
+        }
+        Self(counts)
+    }
+}

@@ -1,0 +1,48 @@
+//! Goal: a cluster uses new features only after every broker supports them and the operator raises the
+//! feature level. A broker that does not support the cluster's level is rejected. Method: brokers that report
+//! the feature level of an older build.
+
+use super::*;
+use crate::metadata::feature_level::{FIRST, NEWEST};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_registers_tagged_fields_after_the_feature_level_is_raised() {
+    let (_dir, roots) = data_dirs(1);
+    let broker =
+        start_broker(&roots[0], BrokerOptions { level: FIRST, ..BrokerOptions::new(1, &[], 1) }).await;
+    broker.wait_joined().await;
+    broker.create_topic(1, "orders", 1).await.unwrap();
+    broker.kill().await;
+
+    let broker = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
+    broker.wait_joined().await;
+    let has_tagged_fields =
+        || broker.metadata.image().broker(BrokerId(1)).is_some_and(|broker| !broker.tagged_fields.is_empty());
+    assert_eq!(
+        broker.metadata.image().feature_level,
+        FIRST,
+        "the level must not rise automatically, so that a downgrade stays possible"
+    );
+    assert!(!has_tagged_fields());
+    broker.metadata.propose(Command::RaiseLevel { level: NEWEST }, TEST_TIMEOUT).await.unwrap();
+    wait_until("the broker has registered its tagged fields", has_tagged_fields).await;
+    let unsupported = Command::RaiseLevel { level: NEWEST + 1 };
+    assert_eq!(
+        broker.metadata.propose(unsupported, TEST_TIMEOUT).await.unwrap_err().code,
+        ErrorCode::Conflict
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_below_the_cluster_feature_level_is_rejected_with_a_reason() {
+    let (_dir, roots) = data_dirs(2);
+    let seed = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
+    seed.wait_joined().await;
+    assert_eq!(seed.metadata.image().feature_level, NEWEST, "a new cluster starts at the newest level");
+    let options =
+        BrokerOptions { level: NEWEST - 1, ..BrokerOptions::new(2, std::slice::from_ref(&seed.addr), 2) };
+    let old = start_broker(&roots[1], options).await;
+    let reason = tokio::time::timeout(TEST_TIMEOUT, old.fatal.stopped()).await.unwrap();
+    assert!(reason.contains("broker 2 knows") && reason.contains("a newer version"), "{reason}");
+    assert_eq!(seed.metadata.image().brokers.len(), 1);
+}

@@ -1,0 +1,268 @@
+//! State shared by the partition manager's background tasks: the open replicas and broker-wide resources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use disk::locked;
+use futures::StreamExt as _;
+use partition_log::{LogConfig, SegmentCache, TailCacheBudget, WalUsage};
+use raft_store::{RecoveredGroup, Wal};
+use tokio::sync::{Notify, OnceCell, Semaphore, watch};
+use tokio::time::Instant;
+use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
+
+use super::disk_guard::{DiskGuard, DiskWatermarks, WatchedVolume};
+use super::isr::{self, LagLimits};
+use super::replica::Replica;
+use super::replica_map::ReplicaMap;
+use super::throttle::CopyThrottle;
+use crate::config::{ReplicaConfig, StorageConfig};
+use crate::metadata::Metadata;
+use crate::raft::RaftGroups;
+use crate::runtime::{Env, Tasks, memory_limit, open_files_max};
+
+/// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
+/// two maximum-size messages.
+const BROKER_BYTES_MAX: usize = 256 << 20;
+const BROKER_BYTES_MIN: usize = 32 << 20;
+/// Index size of a full segment that is open for reading, and the limits for the number of open segments.
+const SEGMENT_INDEX_BYTES: usize = 2 << 20;
+const SEGMENTS_OPEN_MAX: usize = 256;
+const SEGMENTS_OPEN_MIN: usize = 16;
+/// Maximum size of the recent batches that one partition caches in memory. Larger than the usual lag of a
+/// tailing consumer.
+const TAIL_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of concurrent maintenance writes. High enough that replicas stuck on a not yet detected
+/// loss of majority do not block the rest.
+const MAX_CONCURRENT_LEADER_TASKS: usize = 256;
+
+/// Dependencies and configuration for starting the partition manager.
+pub struct PartitionManagerArgs {
+    /// Injected dependencies, such as the disk, the clock and the task spawner.
+    pub env: Env,
+    /// The shared WAL.
+    pub wal: Wal,
+    /// Groups found by WAL recovery, by group id. The metadata group is ignored.
+    pub recovered: BTreeMap<u64, RecoveredGroup>,
+    /// Raft groups and peers.
+    pub groups: RaftGroups,
+    /// The metadata group.
+    pub metadata: Metadata,
+    /// This broker's id.
+    pub broker: BrokerId,
+    /// Storage settings.
+    pub storage: StorageConfig,
+    /// Settings for in-sync replicas.
+    pub replica: ReplicaConfig,
+    /// Memory in bytes for caching the newest records of all partitions. 0 means a tenth of the broker's
+    /// memory limit.
+    pub tail_cache_bytes: u64,
+    /// The data directory.
+    pub root: PathBuf,
+}
+
+/// State shared by the partition manager's background tasks.
+pub(crate) struct SharedContext {
+    args: PartitionManagerArgs,
+    pub(super) tasks: Tasks,
+    pub(super) disk_guard: DiskGuard,
+    pub(super) produce_budget: Arc<Semaphore>,
+    pub(super) copy_throttle: Arc<CopyThrottle>,
+    pub(super) cache: SegmentCache,
+    /// Memory budget for caching the newest records of all partitions.
+    pub(super) tail_budget: TailCacheBudget,
+    /// Segment data that is stored in WAL files.
+    pub(super) wal_usage: WalUsage,
+    pub(super) replicas: ReplicaMap,
+    pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
+    /// Replicas that were deleted from the WAL but still have files on disk.
+    pub(crate) retired: Mutex<Vec<RetiredReplica>>,
+    /// Why a replica could not be opened, for operators.
+    pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
+    /// Set once the image contains everything that was committed before this broker started.
+    pub(super) image_refreshed: OnceCell<()>,
+    pub(super) leadership_changed: Notify,
+    /// Groups whose leadership may have changed since the last report.
+    changed_leaders: Mutex<BTreeSet<RaftGroupId>>,
+    /// Notified when a replica's stored records turn out to be corrupt.
+    pub(super) corruption_found: Arc<Notify>,
+    /// Notified when a compaction round is requested.
+    pub(super) compaction_requested: Arc<Notify>,
+    /// Bytes applied since the last flush.
+    pub(super) dirty: Arc<AtomicU64>,
+    /// When the last non-empty flush finished.
+    pub(crate) last_flush: Mutex<Option<Instant>>,
+    /// False if the filesystem does not support hard links.
+    has_hard_links: AtomicBool,
+    /// True once every replica of the first image has been opened or has failed to open.
+    pub(super) ready: watch::Sender<bool>,
+}
+
+/// A replica that will never run again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RetiredReplica {
+    pub topic: TopicId,
+    pub group: RaftGroupId,
+    pub replica: ReplicaId,
+}
+
+impl std::ops::Deref for SharedContext {
+    type Target = PartitionManagerArgs;
+    fn deref(&self) -> &PartitionManagerArgs {
+        &self.args
+    }
+}
+
+impl SharedContext {
+    pub(super) fn new(args: PartitionManagerArgs, tasks: Tasks) -> Self {
+        let mut recovered = args.recovered.clone();
+        recovered.remove(&RaftGroupId::METADATA.0);
+        let memory = memory_limit();
+        let tail_bytes = match args.tail_cache_bytes {
+            0 => memory.fraction(10, usize::MAX),
+            bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+        };
+        let segments = memory.fraction(16, SEGMENTS_OPEN_MAX * SEGMENT_INDEX_BYTES) / SEGMENT_INDEX_BYTES;
+        let broker_bytes = memory.fraction(8, BROKER_BYTES_MAX).max(BROKER_BYTES_MIN);
+        Self {
+            image_refreshed: OnceCell::new(),
+            tasks,
+            disk_guard: DiskGuard::new(),
+            produce_budget: Arc::new(Semaphore::new(broker_bytes)),
+            copy_throttle: Arc::new(CopyThrottle::new(args.replica.copy_bytes_per_second)),
+            cache: SegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
+            tail_budget: TailCacheBudget::new(tail_bytes),
+            wal_usage: WalUsage::default(),
+            replicas: ReplicaMap::new(),
+            recovered: Mutex::new(recovered),
+            retired: Mutex::default(),
+            failures: Mutex::default(),
+            leadership_changed: Notify::new(),
+            changed_leaders: Mutex::default(),
+            corruption_found: Arc::default(),
+            compaction_requested: Arc::default(),
+            dirty: Arc::default(),
+            last_flush: Mutex::default(),
+            has_hard_links: AtomicBool::new(true),
+            ready: watch::Sender::new(false),
+            args,
+        }
+    }
+
+    /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
+    pub(crate) fn rejection_reason(&self) -> Option<String> {
+        let reason = "the write-ahead log cannot allocate more files, and all existing files are in use";
+        self.disk_guard.problem().or_else(|| self.is_wal_full().then(|| reason.to_owned()))
+    }
+
+    /// Returns true if the write-ahead log is full and cannot grow.
+    pub(crate) fn is_wal_full(&self) -> bool {
+        let budget = self.wal.budget();
+        budget.is_reduced() && budget.available() == 0
+    }
+
+    /// Log settings that do not depend on a topic.
+    pub(crate) fn base_log_config(&self) -> LogConfig {
+        let storage = &self.storage;
+        // Segments can reference data in WAL files only if it is durable there.
+        let shares_wal_files = storage.fsync && self.has_hard_links.load(Ordering::Relaxed);
+        let write_once_bytes = if shares_wal_files { storage.write_once_bytes } else { u64::MAX };
+        LogConfig {
+            cache: self.cache.clone(),
+            wal_usage: self.wal_usage.clone(),
+            write_once_bytes: usize::try_from(write_once_bytes).unwrap_or(usize::MAX),
+            tail_cache_bytes: TAIL_BYTES_MAX,
+            tail_budget: self.tail_budget.clone(),
+            ..LogConfig::default()
+        }
+    }
+
+    pub(crate) fn lag_limits(&self) -> LagLimits {
+        isr::lag_limits(&self.replica)
+    }
+
+    /// Runs `task` concurrently for every local leader replica. Leaders without a majority are skipped,
+    /// because they cannot commit and would delay the others.
+    pub(crate) async fn for_each_leader<F>(&self, task: impl Fn(Arc<Replica>) -> F)
+    where
+        F: Future<Output = ()>,
+    {
+        let can_write = |replica: &Arc<Replica>| replica.is_leader() && !replica.core().lacks_majority();
+        let leaders = self.replicas.all_by_group().into_iter().filter(can_write);
+        futures::stream::iter(leaders).for_each_concurrent(MAX_CONCURRENT_LEADER_TASKS, task).await;
+    }
+
+    /// Reports that the leadership of a replica may have changed.
+    pub(crate) fn notify_leadership_change(&self, group: RaftGroupId) {
+        locked(&self.changed_leaders).insert(group);
+        self.leadership_changed.notify_one();
+    }
+
+    /// Groups whose leadership may have changed since the last call.
+    pub(crate) fn take_changed_leaders(&self) -> BTreeSet<RaftGroupId> {
+        std::mem::take(&mut *locked(&self.changed_leaders))
+    }
+
+    /// Records why a replica cannot serve, and logs it once.
+    pub(crate) fn record_failure(&self, group: RaftGroupId, reason: &str) {
+        let new = locked(&self.failures).insert(group, reason.to_owned()).as_deref() != Some(reason);
+        if new {
+            tracing::error!(raft_group = %group, reason, "replica is unavailable");
+        }
+    }
+
+    /// Closes an open replica.
+    pub(crate) async fn close(&self, replica: &Replica) {
+        self.replicas.remove(replica);
+        replica.core().stop.cancel();
+        self.groups.close(replica.group()).await;
+        // After this no flush of the replica runs or starts, so its files may be removed.
+        drop(replica.core().log.files.lock().await);
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        *self.ready.borrow()
+    }
+
+    /// Returns true until the replica is closed by [`SharedContext::close`].
+    pub(crate) fn is_open(&self, replica: &Arc<Replica>) -> bool {
+        self.replicas.get_by_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
+    }
+
+    /// Detects whether the filesystem supports hard links. Without them, segments cannot share files with the
+    /// WAL.
+    pub(super) async fn detect_hard_links(&self) {
+        let (disk, root) = (self.env.disk.clone(), self.root.clone());
+        let found = self.env.io.run(move || disk::supports_hard_links(disk.as_ref(), &root)).await;
+        let has_hard_links = found.unwrap_or(true);
+        if !has_hard_links {
+            let data_dir = self.root.display();
+            tracing::warn!(%data_dir, "filesystem does not support hard links: large batches are written twice");
+        }
+        self.has_hard_links.store(has_hard_links, Ordering::Relaxed);
+    }
+
+    pub(super) fn watch_disk(&self) {
+        let storage = &self.storage;
+        let watermarks = DiskWatermarks {
+            reject_bytes: storage.reject_free_bytes,
+            reject_percent: u64::from(storage.reject_free_percent),
+        };
+        let volume =
+            WatchedVolume { disk: self.env.disk.clone(), io: self.env.io.clone(), path: self.root.clone() };
+        self.disk_guard.set_volume(volume, watermarks);
+        self.disk_guard.spawn_monitor(&self.tasks);
+    }
+
+    /// Signals that every replica of the first image has been opened or has failed to open.
+    pub(crate) fn mark_ready(&self) {
+        self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
+    }
+}
+
+/// Maximum number of old segments kept open for readers: each may also hold a few WAL files open.
+fn max_open_segments() -> usize {
+    usize::try_from(open_files_max() / 32).unwrap_or(usize::MAX).max(1)
+}

@@ -1,0 +1,194 @@
+//! The partition manager: runs the maintenance tasks for this broker's replicas and looks replicas up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use disk::locked;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use partition_log::TailCacheBudget;
+use tokio::time::Instant;
+use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
+
+use super::context::{PartitionManagerArgs, SharedContext};
+use super::disk_guard::DiskGuard;
+use super::flush::FlushScope;
+use super::replica::Replica;
+use super::status::ReplicaStatus;
+use super::{
+    compaction, flush, isr_report, leader_report, markers, producer_expiry, reassignment, reconcile,
+    retention,
+};
+
+/// Maximum number of concurrent leadership transfers during shutdown.
+const MAX_CONCURRENT_TRANSFERS: usize = 32;
+
+/// Manages the partition replicas on this broker. Cheap to clone.
+#[derive(Clone)]
+pub struct PartitionManager(Arc<SharedContext>);
+
+impl PartitionManager {
+    /// Starts to run the replicas that the metadata image assigns to this broker.
+    #[must_use]
+    pub fn start(args: PartitionManagerArgs) -> Self {
+        let tasks = args.env.tasks.child("partitions");
+        let shared = Arc::new(SharedContext::new(args, tasks.clone()));
+        shared.watch_disk();
+        let stop = tasks.token();
+        tasks.spawn("partition-registry", 0, reconcile::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-flush", 0, flush::run(shared.clone(), stop.clone()));
+        tasks.spawn("leader-report", 0, leader_report::run(shared.clone(), stop.clone()));
+        tasks.spawn("isr-report", 0, isr_report::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-moves", 0, reassignment::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-compaction", 0, compaction::run(shared.clone(), stop.clone()));
+        tasks.spawn("transaction-ends", 0, markers::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
+        tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
+        Self(shared)
+    }
+
+    /// This broker's replica of a partition.
+    #[must_use]
+    pub fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Arc<Replica>> {
+        self.0.replicas.get(topic, partition)
+    }
+
+    /// This broker's replica of a Raft group.
+    #[must_use]
+    pub fn by_group(&self, group: RaftGroupId) -> Option<Arc<Replica>> {
+        self.0.replicas.get_by_group(group)
+    }
+
+    /// All open replicas, by topic and partition.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<Replica>> {
+        self.0.replicas.all_by_partition()
+    }
+
+    /// State of all open replicas.
+    #[must_use]
+    pub fn statuses(&self) -> Vec<ReplicaStatus> {
+        self.all().iter().map(|replica| replica.status()).collect()
+    }
+
+    /// Replicas that could not be opened, and why.
+    #[must_use]
+    pub fn failures(&self) -> BTreeMap<RaftGroupId, String> {
+        locked(&self.0.failures).clone()
+    }
+
+    /// Why a replica could not be opened.
+    pub fn failure(&self, group: RaftGroupId) -> Option<String> {
+        locked(&self.0.failures).get(&group).cloned()
+    }
+
+    /// When segments were last flushed; `None` if there has been no flush since startup.
+    #[must_use]
+    pub fn last_flush(&self) -> Option<Instant> {
+        *locked(&self.0.last_flush)
+    }
+
+    /// Bytes of segment data that are stored in WAL files.
+    #[must_use]
+    pub fn wal_bytes(&self) -> u64 {
+        self.0.wal_usage.total()
+    }
+
+    /// The memory budget for caching the newest records of all partitions.
+    #[must_use]
+    pub fn tail_cache_budget(&self) -> &TailCacheBudget {
+        &self.0.tail_budget
+    }
+
+    /// Number of segments that are open for reading.
+    #[must_use]
+    pub fn open_segments(&self) -> usize {
+        self.0.cache.len()
+    }
+
+    /// The guard that rejects produce requests when the disk is almost full.
+    #[must_use]
+    pub fn disk_guard(&self) -> &DiskGuard {
+        &self.0.disk_guard
+    }
+
+    /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
+    #[must_use]
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.0.rejection_reason()
+    }
+
+    /// True once every replica of the first image has been opened or has failed to open.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.0.is_ready()
+    }
+
+    /// Waits until [`PartitionManager::is_ready`] returns true.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn ready(&self) {
+        // Cannot fail: the sender lives as long as `self`.
+        drop(self.0.ready.subscribe().wait_for(|ready| *ready).await);
+    }
+
+    /// Transfers leadership of all partitions to eligible replicas, until `deadline`. Returns the number of
+    /// partitions that this broker still leads. Used for graceful shutdown and draining.
+    pub fn transfer_leaderships(&self, deadline: Instant) -> BoxFuture<'_, usize> {
+        self.step_down_all(deadline).boxed()
+    }
+
+    async fn step_down_all(&self, deadline: Instant) -> usize {
+        let shared = &self.0;
+        let work = async {
+            futures::stream::iter(self.active_leaders())
+                .for_each_concurrent(MAX_CONCURRENT_TRANSFERS, |replica| async move {
+                    reassignment::step_down(shared, &replica).await
+                })
+                .await;
+        };
+        drop(tokio::time::timeout_at(deadline, work).await);
+        self.active_leaders().len()
+    }
+
+    /// Returns the leader replicas, except those of deleted topics, which need no leader.
+    fn active_leaders(&self) -> Vec<Arc<Replica>> {
+        let is_needed =
+            |replica: &Arc<Replica>| replica.is_leader() && !replica.core().deleted.load(Ordering::Relaxed);
+        self.all().into_iter().filter(is_needed).collect()
+    }
+
+    /// Flushes immediately. With `purge_all`, Raft may also purge all flushed entries, even if followers
+    /// still need them.
+    ///
+    /// # Errors
+    /// A description of the failure, which is fatal to the broker (I3).
+    pub async fn flush_now(&self, purge_all: bool) -> Result<(), String> {
+        let scope = if purge_all { FlushScope::Everything } else { FlushScope::Dirty };
+        flush::flush(&self.0, scope).await
+    }
+
+    /// Stops all replicas and flushes them, so that a restart has nothing to replay.
+    ///
+    /// # Errors
+    /// Fails if the flush fails. The data is still safe in the WAL.
+    pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, Result<(), String>> {
+        self.close(deadline).boxed()
+    }
+
+    async fn close(&self, deadline: Duration) -> Result<(), String> {
+        // A replica that is waiting for disk space fails when it is stopped. Close its Raft group at the same
+        // time, so that this is not reported as a fault.
+        let stalled = self.all().into_iter().filter(|replica| replica.core().disk_wait.is_stalled());
+        let closed = stalled.map(|replica| self.0.groups.close(replica.group()));
+        tokio::join!(futures::future::join_all(closed), self.0.tasks.shutdown(deadline));
+        let flushed = flush::flush(&self.0, FlushScope::Dirty).await;
+        for replica in self.all() {
+            self.0.groups.close(replica.group()).await;
+        }
+        flushed
+    }
+}

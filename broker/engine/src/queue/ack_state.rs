@@ -1,0 +1,223 @@
+//! The replicated acknowledgement state of the queues that read a partition.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use disk::mutant::{self, Mutant};
+use raft_store::codec::{self, CodecError};
+use serde::{Deserialize, Serialize};
+
+use super::ack_change::{AckChange, RetryState};
+use super::ranges::OffsetRanges;
+use super::settings::QueueId;
+
+/// Envelope kind of an ack state in a replica's state file.
+const ENVELOPE_KIND: u8 = 21;
+/// Format version of the envelope's payload.
+const FORMAT_VERSION: u8 = 1;
+
+/// The acknowledgement state of one queue in one partition. Field order is part of the storage format.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AckState {
+    /// A metadata version in which the queue exists. A broker with older metadata must not treat the queue as
+    /// deleted.
+    pub metadata_version: u64,
+    /// Number of seeks on this queue. After a seek, a record can be dead-lettered a second time.
+    pub seeks: u32,
+    /// The ack floor: all records below this offset are acknowledged.
+    pub floor: u64,
+    /// Acknowledged offsets above the ack floor.
+    pub done: OffsetRanges,
+    /// Retry state of delivered but unacknowledged records, by offset.
+    pub retries: BTreeMap<u64, RetryState>,
+}
+
+impl AckState {
+    /// True if the record is acknowledged.
+    #[must_use]
+    pub fn is_acked(&self, offset: u64) -> bool {
+        offset < self.floor || self.done.contains(offset)
+    }
+
+    /// Number of unacknowledged records in a partition whose end offset is `end`.
+    #[must_use]
+    pub fn backlog_until(&self, end: u64) -> u64 {
+        end.saturating_sub(self.floor).saturating_sub(self.done.count())
+    }
+
+    fn acknowledge(&mut self, ranges: &[(u64, u64)]) {
+        for &(first, end) in ranges {
+            let end = end + u64::from(mutant::is_active(Mutant::AckOneTooFar));
+            self.done.add(first.max(self.floor), end);
+            // Iterate over the retry entries rather than the range: retries are few, and a range may be long.
+            while let Some(offset) =
+                self.retries.range(first..end.max(first)).next().map(|(offset, _)| *offset)
+            {
+                self.retries.remove(&offset);
+            }
+        }
+        self.raise_floor(self.floor);
+    }
+
+    /// Treats all offsets below `floor` as acknowledged, and advances the floor past any acknowledged range
+    /// that follows.
+    fn raise_floor(&mut self, floor: u64) {
+        let floor = self.floor.max(floor);
+        self.floor = self.done.range_end(floor).unwrap_or(floor);
+        self.done.remove_below(self.floor);
+        self.retries = self.retries.split_off(&self.floor);
+    }
+}
+
+/// Size budget for ack states in a peer message, which is limited to 16 MiB and also carries other data.
+const MAX_MESSAGE_BYTES: usize = 8 << 20;
+/// Maximum number of ranges, and of retry entries, in one envelope. Keeps an envelope below its limit of 16
+/// MiB.
+const MAX_CHUNK_ENTRIES: usize = 250_000;
+
+impl AckState {
+    fn split_into_chunks(&self) -> Vec<Self> {
+        if self.done.len() <= MAX_CHUNK_ENTRIES && self.retries.len() <= MAX_CHUNK_ENTRIES {
+            return vec![self.clone()];
+        }
+        let empty = Self {
+            metadata_version: self.metadata_version,
+            seeks: self.seeks,
+            floor: self.floor,
+            ..Self::default()
+        };
+        let ranges: Vec<_> = self.done.iter().collect();
+        let retries: Vec<_> = self.retries.iter().map(|(offset, retries)| (*offset, *retries)).collect();
+        let done = ranges
+            .chunks(MAX_CHUNK_ENTRIES)
+            .map(|part| Self { done: part.iter().copied().collect(), ..empty.clone() });
+        let retries = retries
+            .chunks(MAX_CHUNK_ENTRIES)
+            .map(|part| Self { retries: part.iter().copied().collect(), ..empty.clone() });
+        done.chain(retries).collect()
+    }
+
+    /// Merges another chunk of the same ack state into this one.
+    fn merge_chunk(&mut self, chunk: Self) {
+        chunk.done.iter().for_each(|(first, end)| self.done.add(first, end));
+        self.retries.extend(chunk.retries);
+    }
+}
+
+/// The ack states of all queues that read one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct QueueAckStates(BTreeMap<QueueId, AckState>);
+
+impl QueueAckStates {
+    /// The ack state of a queue, or `None` if it has not been initialized in this partition.
+    #[must_use]
+    pub fn get(&self, queue: QueueId) -> Option<&AckState> {
+        self.0.get(&queue)
+    }
+
+    /// Iterates over the ack states of all queues.
+    pub fn iter(&self) -> impl Iterator<Item = (QueueId, &AckState)> {
+        self.0.iter().map(|(id, state)| (*id, state))
+    }
+
+    /// True if no queue reads the partition.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Applies a change. A duplicate change, or a change for a queue without an ack state, has no effect.
+    pub fn apply(&mut self, queue: QueueId, change: &AckChange) {
+        if let AckChange::Open { metadata_version, start_offset } = change {
+            let initial = || AckState {
+                metadata_version: *metadata_version,
+                floor: *start_offset,
+                ..AckState::default()
+            };
+            self.0.entry(queue).or_insert_with(initial);
+            return;
+        }
+        let Some(state) = self.0.get_mut(&queue) else { return };
+        match change {
+            AckChange::Open { .. } => {}
+            AckChange::Done(ranges) => state.acknowledge(ranges),
+            AckChange::Retry(records) => {
+                for (offset, retry) in records {
+                    if !state.is_acked(*offset) {
+                        state.retries.insert(*offset, *retry);
+                    }
+                }
+            }
+            AckChange::Seek(start_offset) => {
+                let seeks = state.seeks.saturating_add(1);
+                *state = AckState {
+                    metadata_version: state.metadata_version,
+                    seeks,
+                    floor: *start_offset,
+                    ..AckState::default()
+                };
+            }
+            AckChange::Close => {
+                self.0.remove(&queue);
+            }
+        }
+    }
+
+    /// Raises every ack floor to at least `log_start`, the new log start offset.
+    pub fn truncate_before(&mut self, log_start: u64) {
+        self.0.values_mut().for_each(|state| state.raise_floor(log_start));
+    }
+
+    /// The lowest offset that some queue still needs; `None` without queues.
+    #[must_use]
+    pub fn floor(&self) -> Option<u64> {
+        self.0.values().map(|state| state.floor).min()
+    }
+
+    /// Encodes the ack states for a state file. Each takes one envelope, or several if it is large.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (queue, state) in &self.0 {
+            for chunk in state.split_into_chunks() {
+                let chunk = codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &(queue, chunk));
+                assert!(chunk.is_ok(), "an ack state chunk must fit into one envelope");
+                out.extend(chunk.unwrap_or_default());
+            }
+        }
+        out
+    }
+
+    /// Encodes the ack states for transfer to a replica in a single message. If they are too large, the retry
+    /// state is omitted; the only effect is that the receiver treats those records as never delivered.
+    #[must_use]
+    pub fn encode_for_message(&self) -> Vec<u8> {
+        let encoded = self.encode();
+        if encoded.len() <= MAX_MESSAGE_BYTES {
+            return encoded;
+        }
+        let without_retries = |state: &AckState| AckState { retries: BTreeMap::new(), ..state.clone() };
+        Self(self.0.iter().map(|(queue, state)| (*queue, without_retries(state))).collect()).encode()
+    }
+
+    /// Decodes the ack states from a state file.
+    ///
+    /// # Errors
+    /// Fails if the bytes are corrupt or were written by a newer version.
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut states = BTreeMap::new();
+        while !bytes.is_empty() {
+            let (envelope, rest) = codec::split_first(bytes)?;
+            let (queue, state): (QueueId, AckState) =
+                codec::open(envelope, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()?;
+            match states.entry(queue) {
+                Entry::Vacant(slot) => {
+                    slot.insert(state);
+                }
+                Entry::Occupied(mut existing) => existing.get_mut().merge_chunk(state),
+            }
+            bytes = rest;
+        }
+        Ok(Self(states))
+    }
+}

@@ -1,0 +1,786 @@
+//! The queue dispatcher: the partition leader's in-memory delivery state for one queue.
+//!
+//! ```text
+//!            ┌──────────────── nack ───────────────┐
+//!            ▼                                     │
+//! log ─► blocked ─► ready ─► leased ─► completing ─► acknowledged in the ack state
+//!  (its key is busy)  ▲                   ▲
+//!             delayed ┘                   └─ dead-lettered: the dead letter is being written
+//! ```
+//!
+//! All times are cluster time, in Unix milliseconds.
+
+mod parked;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use disk::mutant::{self, Mutant};
+use wire::ids::TopicId;
+use wire::record::OwnedRecord;
+
+use super::ack_change::RetryState;
+use super::ack_state::AckState;
+use super::key_order::KeyQueues;
+use super::ranges::OffsetRanges;
+use super::types::{
+    DeadLetterReason, DeliveryPolicy, DispatchedRecord, IncomingRecord, LeaseError, LeaseOptions,
+    PendingDeadLetter,
+};
+
+/// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
+/// reading.
+const MAX_PENDING_RECORDS: usize = 100_000;
+/// Maximum number of delayed records. The limit is higher because a record that was never delivered needs far
+/// less memory.
+const MAX_DELAYED_RECORDS: usize = 4_000_000;
+/// Number of recently completed records whose final lease is remembered.
+const MAX_FINAL_LEASES: usize = 4_096;
+/// The dispatcher stops reading ahead while this many records are ready for delivery.
+const MAX_READY_RECORDS: usize = 2_000;
+/// Flag bit in the lease number of a keyed queue, set if the lease covers at most one record per key. It is
+/// part of the number because a later dispatcher knows nothing else about the lease. Older brokers never set
+/// it.
+const ONE_PER_KEY_FLAG: u64 = 1 << 31;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum RecordState {
+    #[default]
+    Ready,
+    /// Blocked by an earlier record with the same key, and not due before this time.
+    Blocked(i64),
+    Delayed(i64),
+    Leased {
+        lease: u64,
+        until_ms: i64,
+    },
+    /// The record's acknowledgement or dead letter is being written.
+    Completing,
+}
+
+#[derive(Debug, Clone)]
+struct PendingRecord {
+    state: RecordState,
+    attempts: u32,
+    failures: u32,
+    rejected: bool,
+    key: Option<u64>,
+    expires_ms: i64,
+    bytes: usize,
+    record: Option<Arc<OwnedRecord>>,
+    error: Option<Arc<str>>,
+    /// Whether the record was acknowledged before it reached the head of its key queue.
+    early_ack: EarlyAck,
+    /// The lease that was revoked when an earlier record with the same key was requeued.
+    revoked_lease: u64,
+}
+
+/// Progress of an acknowledgement for a record that is still blocked. Its worker received it from an earlier
+/// dispatcher.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum EarlyAck {
+    #[default]
+    NotAcked,
+    Received,
+    Committed,
+}
+
+impl Default for PendingRecord {
+    fn default() -> Self {
+        Self {
+            state: RecordState::Ready,
+            attempts: 0,
+            failures: 0,
+            rejected: false,
+            key: None,
+            expires_ms: i64::MAX,
+            bytes: IncomingRecord::OVERHEAD_BYTES,
+            record: None,
+            error: None,
+            early_ack: EarlyAck::NotAcked,
+            revoked_lease: 0,
+        }
+    }
+}
+
+/// Tracks the unacknowledged records of one queue in one partition and leases them to workers.
+#[derive(Debug)]
+pub struct Dispatcher {
+    policy: DeliveryPolicy,
+    /// Lease numbers up to and including this one were issued by earlier dispatchers.
+    inherited_lease: u64,
+    /// True if the queue has ever had a seek. A lease from an earlier dispatcher may then predate the seek.
+    had_seek: bool,
+    last_lease: u64,
+    /// The first offset that has not been read from the log.
+    next_offset: u64,
+    /// Acknowledged offsets at or above `next_offset`.
+    done: OffsetRanges,
+    /// Retry state of records at or above `next_offset` that earlier dispatchers delivered.
+    retries: BTreeMap<u64, RetryState>,
+    /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
+    /// in `delayed`.
+    pending: BTreeMap<u64, PendingRecord>,
+    ready: BTreeSet<u64>,
+    delayed: BTreeSet<(i64, u64)>,
+    /// Offsets in `delayed` that are parked until a deleted topic is restored or purged, by topic.
+    parked: BTreeMap<TopicId, Vec<u64>>,
+    leased: BTreeSet<(i64, u64)>,
+    key_queues: KeyQueues,
+    dead_letters: Vec<PendingDeadLetter>,
+    /// Number of records that were removed from the log before they were acknowledged.
+    lost: u64,
+    lost_ms: i64,
+    /// Offsets at or above `next_offset` that workers acknowledged with a lease from an earlier dispatcher.
+    acked_unread: BTreeSet<u64>,
+    /// The final lease of each recently completed record, so that only its holder can repeat the
+    /// acknowledgement.
+    final_leases: BTreeMap<u64, u64>,
+    /// The offsets in `final_leases`, in order of completion, for eviction.
+    final_lease_order: VecDeque<u64>,
+    /// Delayed records that were cancelled before their first delivery.
+    cancelled: BTreeSet<u64>,
+    /// Total size of the records cached in memory.
+    cached_bytes: usize,
+}
+
+impl Dispatcher {
+    /// Creates a dispatcher from an ack state that includes everything that earlier dispatchers confirmed.
+    /// `last_lease` must be at least as high as every lease they issued; its upper 32 bits hold the leader
+    /// epoch.
+    #[must_use]
+    pub fn new(ack_state: &AckState, policy: DeliveryPolicy, last_lease: u64) -> Self {
+        Self {
+            policy,
+            inherited_lease: last_lease,
+            had_seek: ack_state.seeks > 0,
+            last_lease,
+            next_offset: ack_state.floor,
+            done: ack_state.done.clone(),
+            retries: ack_state.retries.clone(),
+            pending: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            delayed: BTreeSet::new(),
+            parked: BTreeMap::new(),
+            leased: BTreeSet::new(),
+            key_queues: KeyQueues::default(),
+            dead_letters: Vec::new(),
+            lost: 0,
+            lost_ms: 0,
+            acked_unread: BTreeSet::new(),
+            final_leases: BTreeMap::new(),
+            final_lease_order: VecDeque::new(),
+            cancelled: BTreeSet::new(),
+            cached_bytes: 0,
+        }
+    }
+
+    /// Changes the number of failed deliveries after which a record is dead-lettered.
+    pub fn set_max_attempts(&mut self, max_attempts: u32) {
+        self.policy.max_attempts = max_attempts;
+    }
+
+    /// The offset to read from next, or `None` while enough records are buffered.
+    #[must_use]
+    pub fn next_read_offset(&self) -> Option<u64> {
+        let has_enough = self.ready.len() >= MAX_READY_RECORDS
+            || self.is_full()
+            || self.delayed.len() >= MAX_DELAYED_RECORDS;
+        (!has_enough).then(|| self.done.range_end(self.next_offset).unwrap_or(self.next_offset))
+    }
+
+    /// True if the limit on pending records is reached, so the queue stops reading.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.pending.len() >= MAX_PENDING_RECORDS
+    }
+
+    /// The first offset that has not been read from the log.
+    #[must_use]
+    pub fn next_offset(&self) -> u64 {
+        self.next_offset
+    }
+
+    /// True if the record has not been read yet and is not acknowledged.
+    #[must_use]
+    pub fn needs_record(&self, offset: u64) -> bool {
+        offset >= self.next_offset && !self.done.contains(offset)
+    }
+
+    /// Marks all offsets below `next_offset` as read.
+    pub fn advance_to(&mut self, next_offset: u64) {
+        self.next_offset = self.next_offset.max(next_offset);
+        self.done.remove_below(self.next_offset);
+        self.retries = self.retries.split_off(&self.next_offset);
+        self.acked_unread = self.acked_unread.split_off(&self.next_offset);
+    }
+
+    /// Offsets from [`Dispatcher::next_offset`] up to `end` that an earlier dispatcher chose to dead-letter
+    /// but did not acknowledge.
+    #[must_use]
+    pub fn pending_dead_letters(&self, end: u64) -> Vec<u64> {
+        let max_attempts = self.policy.max_attempts;
+        let is_dead =
+            |retry: &RetryState| retry.rejected || (max_attempts > 0 && retry.failures >= max_attempts);
+        self.retries.range(..end).filter(|(_, retry)| is_dead(retry)).map(|(offset, _)| *offset).collect()
+    }
+
+    /// Adds a record read from the log. Records must be added in offset order.
+    pub fn add_record(&mut self, incoming: IncomingRecord, now_ms: i64) {
+        let IncomingRecord { offset, key, due_ms, expires_ms, bytes, record } = incoming;
+        if !self.needs_record(offset) {
+            return;
+        }
+        let retry = self.retries.remove(&offset).unwrap_or_default();
+        let is_acked = self.acked_unread.contains(&offset);
+        self.advance_to(offset + 1);
+        let due_ms = due_ms.max(retry.due_ms);
+        let key = key.filter(|_| self.policy.keyed && !mutant::is_active(Mutant::KeyOrderIgnored));
+        if due_ms > now_ms && retry.attempts == 0 && key.is_none() && expires_ms == i64::MAX && !is_acked {
+            self.delayed.insert((due_ms, offset));
+            return;
+        }
+        self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
+        let early_ack = if is_acked { EarlyAck::Received } else { EarlyAck::NotAcked };
+        let RetryState { attempts, failures, rejected, .. } = retry;
+        let entry = PendingRecord {
+            attempts,
+            failures,
+            rejected,
+            key,
+            expires_ms,
+            bytes,
+            record,
+            early_ack,
+            ..PendingRecord::default()
+        };
+        self.pending.insert(offset, PendingRecord { state: RecordState::Blocked(due_ms), ..entry });
+        if key.is_none_or(|key| self.key_queues.push(key, offset)) {
+            self.unblock(offset, due_ms, now_ms);
+        }
+    }
+
+    /// Drops all records below `log_start`, the new log start offset, and counts the unacknowledged ones as
+    /// lost.
+    pub fn truncate_before(&mut self, log_start: u64, now_ms: i64) {
+        let lost_before = self.lost;
+        if log_start > self.next_offset {
+            let (unread, acked_before) = (log_start - self.next_offset, self.done.count());
+            self.advance_to(log_start);
+            self.lost += unread.saturating_sub(acked_before - self.done.count());
+        }
+        let is_lost = |entry: &PendingRecord| {
+            entry.state != RecordState::Completing && entry.early_ack == EarlyAck::NotAcked
+        };
+        self.lost += self.pending.range(..log_start).filter(|(_, entry)| is_lost(entry)).count() as u64;
+        if self.lost > lost_before {
+            self.lost_ms = now_ms;
+        }
+        let removed: Vec<u64> = self.pending.range(..log_start).map(|(offset, _)| *offset).collect();
+        for offset in removed {
+            self.remove_from_index(offset);
+            self.on_ack_committed(offset, now_ms);
+        }
+        self.dead_letters.retain(|dead| dead.offset >= log_start);
+    }
+
+    /// Schedules a record that no earlier record with the same key blocks. Returns false if its
+    /// acknowledgement is already committed.
+    fn unblock(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> bool {
+        let Some(entry) = self.pending.get_mut(&offset) else { return false };
+        match entry.early_ack {
+            EarlyAck::NotAcked => self.schedule(offset, due_ms, now_ms),
+            EarlyAck::Received => entry.state = RecordState::Completing,
+            EarlyAck::Committed => {
+                self.remove_pending(offset);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn remove_pending(&mut self, offset: u64) -> Option<u64> {
+        let entry = self.pending.remove(&offset)?;
+        self.cached_bytes -= entry.record.map_or(0, |_| entry.bytes);
+        entry.key
+    }
+
+    /// Makes due records ready and expires leases. Returns the retry state of the expired records, to be
+    /// written to the ack state.
+    pub fn tick(&mut self, now_ms: i64) -> Vec<(u64, RetryState)> {
+        let take_due = |set: &mut BTreeSet<(i64, u64)>| {
+            let not_due = set.split_off(&(now_ms.saturating_add(1), 0));
+            std::mem::replace(set, not_due)
+        };
+        for (_, offset) in take_due(&mut self.delayed) {
+            if self.cancelled.remove(&offset) {
+                continue;
+            }
+            self.pending.entry(offset).or_default().state = RecordState::Ready;
+            self.ready.insert(offset);
+        }
+        if mutant::is_active(Mutant::LeasesNeverEnd) {
+            return Vec::new();
+        }
+        let (expired, mut retries) = (take_due(&mut self.leased), Vec::new());
+        for (_, offset) in expired {
+            let Some(entry) = self.pending.get(&offset) else { continue };
+            // An earlier record with the same key also expired, which revoked this lease.
+            if !matches!(entry.state, RecordState::Leased { .. }) {
+                continue;
+            }
+            // Only the first record of a key counts as failed: the worker cannot have started on those after
+            // it.
+            let is_first = self.key_queues.active(entry.key).next().is_none_or(|first| first == offset);
+            let retry = if is_first {
+                self.record_failure(offset, now_ms, now_ms)
+            } else {
+                self.requeue(offset, now_ms, now_ms)
+            };
+            retries.push((offset, retry));
+        }
+        retries
+    }
+
+    /// The most recently issued lease number.
+    #[must_use]
+    pub fn last_lease(&self) -> u64 {
+        self.last_lease
+    }
+
+    /// The next time at which [`Dispatcher::tick`] has work to do.
+    #[must_use]
+    pub fn next_event_ms(&self) -> Option<i64> {
+        let first = |set: &BTreeSet<(i64, u64)>| set.first().map(|(time_ms, _)| *time_ms);
+        [first(&self.delayed), first(&self.leased)].into_iter().flatten().min()
+    }
+
+    /// True if at least one record is ready for delivery.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Leases the next ready records to a worker.
+    pub fn lease_records(&mut self, request: LeaseOptions, now_ms: i64) -> Vec<DispatchedRecord> {
+        let LeaseOptions { max_records, max_bytes, lease_ms, in_order } = request;
+        let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
+        while chosen.len() < max_records && total_bytes < max_bytes {
+            let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
+            let entry = self.pending.entry(offset).or_default();
+            assert!(
+                matches!(entry.state, RecordState::Ready | RecordState::Blocked(_)),
+                "a record selected for delivery must be ready or next in its key queue"
+            );
+            if entry.expires_ms <= now_ms {
+                self.dead_letter(offset, DeadLetterReason::Expired, None);
+                continue;
+            }
+            total_bytes += entry.bytes;
+            chosen.push(offset);
+            if in_order && chosen.len() < max_records && total_bytes < max_bytes {
+                follower = self.admit_follower(offset, now_ms);
+                has_followers |= follower.is_some();
+            }
+        }
+        self.last_lease += 1;
+        // Skip the numbers that have the flag bit set.
+        self.last_lease += self.last_lease & ONE_PER_KEY_FLAG;
+        let lease = self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 };
+        let until_ms = now_ms.saturating_add(i64::from(lease_ms));
+        chosen.into_iter().map(|offset| self.new_lease(offset, lease, until_ms)).collect()
+    }
+
+    fn new_lease(&mut self, offset: u64, new_lease: u64, until_ms: i64) -> DispatchedRecord {
+        let entry = self.pending.entry(offset).or_default();
+        entry.attempts = entry.attempts.saturating_add(1);
+        entry.state = RecordState::Leased { lease: new_lease, until_ms };
+        let (attempt, failures, bytes) = (entry.attempts, entry.failures, entry.bytes);
+        let record = entry.record.take();
+        self.cached_bytes -= record.as_ref().map_or(0, |_| bytes);
+        self.leased.insert((until_ms, offset));
+        DispatchedRecord { offset, attempt, failures, lease: new_lease, until_ms, bytes, record }
+    }
+
+    /// Admits the next record with the same key as `offset` if it can be delivered in the same lease. A
+    /// record that has failed before is delivered alone, so that a poison record cannot affect others.
+    fn admit_follower(&mut self, offset: u64, now_ms: i64) -> Option<u64> {
+        let previous = self.pending.get(&offset).filter(|entry| entry.failures == 0)?;
+        let key = previous.key?;
+        let next_offset = self.key_queues.first_blocked(key)?;
+        let entry = self.pending.get(&next_offset)?;
+        let is_due = matches!(entry.state, RecordState::Blocked(due_ms) if due_ms <= now_ms);
+        let is_fresh = entry.failures == 0 && !entry.rejected && entry.early_ack == EarlyAck::NotAcked;
+        if !is_due || !is_fresh || entry.expires_ms <= now_ms {
+            return None;
+        }
+        self.key_queues.admit_next(key);
+        Some(next_offset)
+    }
+
+    /// Checks that this lease still holds for the record.
+    ///
+    /// A lease from an earlier dispatcher stays valid while no other worker holds the record, unless it
+    /// covers several records of one key. No dispatcher can know whether another one redelivered the first of
+    /// those records, in which case the others must be processed again after it.
+    ///
+    /// # Errors
+    /// A [`LeaseError`] that says why the lease does not hold.
+    pub fn check_lease(&self, offset: u64, lease: u64) -> Result<(), LeaseError> {
+        let (sequence, is_one_per_key) = (lease & !ONE_PER_KEY_FLAG, lease & ONE_PER_KEY_FLAG != 0);
+        let is_inherited = sequence <= self.inherited_lease;
+        let survives_failover = is_inherited && !self.had_seek && (is_one_per_key || !self.policy.keyed);
+        if offset >= self.next_offset {
+            return match self.done.contains(offset) || self.acked_unread.contains(&offset) {
+                true => Err(LeaseError::AlreadyAcked),
+                false if survives_failover => Ok(()),
+                false if is_inherited => Err(LeaseError::Expired),
+                false => Err(LeaseError::Unknown),
+            };
+        }
+        let entry = self
+            .pending
+            .get(&offset)
+            .filter(|entry| entry.state != RecordState::Completing && entry.early_ack == EarlyAck::NotAcked);
+        let Some(entry) = entry else {
+            return Err(match self.final_leases.get(&offset) {
+                Some(final_lease) if *final_lease != lease => LeaseError::Expired,
+                _ => LeaseError::AlreadyAcked,
+            });
+        };
+        match entry.state {
+            RecordState::Leased { lease: held, .. } if held == lease => Ok(()),
+            RecordState::Ready | RecordState::Delayed(_) if survives_failover => Ok(()),
+            RecordState::Blocked(_) if entry.revoked_lease == lease => Err(LeaseError::Revoked),
+            _ if sequence > self.last_lease => Err(LeaseError::Unknown),
+            _ => Err(LeaseError::Expired),
+        }
+    }
+
+    /// True if this desk delivered the record with this lease, and the lease still holds.
+    #[must_use]
+    pub fn is_leased(&self, offset: u64, lease: u64) -> bool {
+        let state = self.pending.get(&offset).map(|entry| entry.state);
+        matches!(state, Some(RecordState::Leased { lease: held, .. }) if held == lease)
+    }
+
+    /// Acknowledges a record whose lease the caller has checked. The record is not deliverable while the
+    /// acknowledgement is being committed.
+    pub fn acknowledge(&mut self, offset: u64, lease: u64) {
+        self.remember_final_lease(offset, lease);
+        self.mark_acked(offset);
+    }
+
+    fn remember_final_lease(&mut self, offset: u64, lease: u64) {
+        if self.final_leases.insert(offset, lease).is_none() {
+            self.final_lease_order.push_back(offset);
+        }
+        if self.final_lease_order.len() > MAX_FINAL_LEASES
+            && let Some(oldest) = self.final_lease_order.pop_front()
+        {
+            self.final_leases.remove(&oldest);
+        }
+    }
+
+    fn mark_acked(&mut self, offset: u64) {
+        if offset >= self.next_offset {
+            self.acked_unread.insert(offset);
+            return;
+        }
+        self.remove_from_index(offset);
+        if let Some(entry) = self.pending.get_mut(&offset) {
+            match entry.state {
+                // The record completes when it reaches the head of its key queue.
+                RecordState::Blocked(_) => entry.early_ack = EarlyAck::Received,
+                _ => entry.state = RecordState::Completing,
+            }
+        }
+    }
+
+    /// Number of failed deliveries of the record that this dispatcher knows of.
+    #[must_use]
+    pub fn failures(&self, offset: u64) -> u32 {
+        self.pending.get(&offset).map_or(0, |entry| entry.failures)
+    }
+
+    /// True if the record is still delayed and has no failed delivery. `None` until the dispatcher has read
+    /// it.
+    #[must_use]
+    pub fn is_cancellable(&self, offset: u64) -> Option<bool> {
+        if offset >= self.next_offset {
+            // At the limit on delayed records the dispatcher stops reading, so the record cannot have been
+            // delivered.
+            return (self.delayed.len() >= MAX_DELAYED_RECORDS).then_some(true);
+        }
+        let is_cancellable =
+            |entry: &PendingRecord| matches!(entry.state, RecordState::Delayed(_)) && entry.failures == 0;
+        Some(self.pending.get(&offset).is_none_or(is_cancellable))
+    }
+
+    /// Acknowledges a record without a lease, even if a worker holds it or it has never been delivered.
+    pub fn cancel(&mut self, offset: u64) {
+        if offset < self.next_offset && !self.pending.contains_key(&offset) {
+            self.cancelled.insert(offset);
+        } else {
+            self.mark_acked(offset);
+        }
+    }
+
+    /// Delayed records as (due time, offset) in ascending order, starting at `from`.
+    pub fn delayed_from(&self, from: (i64, u64)) -> impl Iterator<Item = (i64, u64)> + '_ {
+        let delayed = self.delayed.range(from..).copied();
+        delayed.filter(|(_, offset)| !self.cancelled.contains(offset))
+    }
+
+    /// Removes a record whose acknowledgement is committed, and unblocks the next record with the same key.
+    pub fn on_ack_committed(&mut self, offset: u64, now_ms: i64) {
+        if offset >= self.next_offset {
+            self.acked_unread.remove(&offset);
+            self.done.add(offset, offset + 1);
+            return;
+        }
+        let Some(entry) = self.pending.get_mut(&offset) else { return };
+        if let RecordState::Blocked(_) = entry.state {
+            // Keep the record in its key queue, because later records must still wait for the earlier ones.
+            entry.early_ack = EarlyAck::Committed;
+            return;
+        }
+        if let Some(key) = self.remove_pending(offset)
+            && self.key_queues.deactivate(key, offset, false)
+        {
+            self.advance_key(key, now_ms);
+        }
+    }
+
+    /// Unblocks the next record with this key.
+    fn advance_key(&mut self, key: u64, now_ms: i64) {
+        while let Some(next_offset) = self.key_queues.first_blocked(key) {
+            self.key_queues.admit_next(key);
+            let state = self.pending.get(&next_offset).map(|entry| entry.state);
+            assert!(
+                matches!(state, Some(RecordState::Blocked(_))),
+                "a record waiting in a key queue must be blocked"
+            );
+            let due_ms = if let Some(RecordState::Blocked(due_ms)) = state { due_ms } else { now_ms };
+            if self.unblock(next_offset, due_ms, now_ms)
+                || !self.key_queues.deactivate(key, next_offset, false)
+            {
+                return;
+            }
+        }
+    }
+
+    /// Records a failed delivery and schedules a retry at `due_ms`. Returns the retry state to write to the
+    /// ack state.
+    pub fn nack(&mut self, offset: u64, due_ms: i64, error: Option<Arc<str>>, now_ms: i64) -> RetryState {
+        if let Some(entry) = self.pending.get_mut(&offset) {
+            entry.error = error.or(entry.error.take());
+        }
+        self.remove_from_index(offset);
+        self.record_failure(offset, due_ms, now_ms)
+    }
+
+    /// Releases a leased record for redelivery at `due_ms` without counting a failure. Returns the retry
+    /// state to write to the ack state.
+    pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+        self.remove_from_index(offset);
+        self.requeue(offset, due_ms, now_ms)
+    }
+
+    /// Requeues a leased record that never reached its worker. The delivery does not count as an attempt.
+    pub fn undo_delivery(&mut self, offset: u64, lease: u64, now_ms: i64) {
+        let Some(entry) = self.pending.get_mut(&offset) else { return };
+        if let RecordState::Leased { lease: held, until_ms } = entry.state
+            && held == lease
+        {
+            entry.attempts = entry.attempts.saturating_sub(1);
+            self.leased.remove(&(until_ms, offset));
+            self.requeue(offset, now_ms, now_ms);
+        }
+    }
+
+    /// Extends the lease until `until_ms`. Returns false if the record is not leased, because the lease came
+    /// from an earlier dispatcher.
+    pub fn extend(&mut self, offset: u64, until_ms: i64) -> bool {
+        let Some(entry) = self.pending.get_mut(&offset) else { return false };
+        let RecordState::Leased { lease, until_ms: old_until_ms } = entry.state else { return false };
+        entry.state = RecordState::Leased { lease, until_ms };
+        self.leased.remove(&(old_until_ms, offset));
+        self.leased.insert((until_ms, offset))
+    }
+
+    /// Marks a record as permanently rejected by its worker. Returns the retry state to write to the ack
+    /// state.
+    pub fn reject(&mut self, offset: u64, error: Option<Arc<str>>) -> RetryState {
+        let entry = self.pending.entry(offset).or_default();
+        entry.rejected = true;
+        let retry =
+            RetryState { attempts: entry.attempts, failures: entry.failures, due_ms: 0, rejected: true };
+        if let RecordState::Blocked(_) = entry.state {
+            // The record is dead-lettered when it reaches the head of its key queue.
+            entry.error = error;
+        } else {
+            self.dead_letter(offset, DeadLetterReason::Rejected, error);
+        }
+        retry
+    }
+
+    /// Stops delivering the record and queues its dead letter for writing.
+    fn dead_letter(&mut self, offset: u64, cause: DeadLetterReason, error: Option<Arc<str>>) {
+        self.remove_from_index(offset);
+        // Lease 0 matches no lease, so a late settlement from the last holder is rejected.
+        self.remember_final_lease(offset, 0);
+        let entry = self.pending.entry(offset).or_default();
+        entry.state = RecordState::Completing;
+        let error = error.or(entry.error.take());
+        self.dead_letters.push(PendingDeadLetter { offset, attempts: entry.attempts, cause, error });
+    }
+
+    /// Returns the records that were selected for dead-lettering since the last call.
+    pub fn take_dead_letters(&mut self) -> Vec<PendingDeadLetter> {
+        std::mem::take(&mut self.dead_letters)
+    }
+
+    /// Total size of the records cached in memory.
+    #[must_use]
+    pub fn cached_bytes(&self) -> usize {
+        self.cached_bytes
+    }
+
+    /// Frees all cached records. They are read from the log again when they are delivered.
+    pub fn clear_cache(&mut self) {
+        if self.cached_bytes == 0 {
+            return;
+        }
+        self.pending.values_mut().for_each(|entry| entry.record = None);
+        self.cached_bytes = 0;
+    }
+
+    /// Makes all records that await a retry due immediately.
+    pub fn retry_now(&mut self, now_ms: i64) {
+        let delayed: Vec<(i64, u64)> = self.delayed.range((now_ms, 0)..).copied().collect();
+        for (due_ms, offset) in delayed {
+            let Some(entry) = self.pending.get_mut(&offset).filter(|entry| entry.attempts > 0) else {
+                continue;
+            };
+            entry.state = RecordState::Delayed(now_ms);
+            self.delayed.remove(&(due_ms, offset));
+            self.delayed.insert((now_ms, offset));
+        }
+    }
+
+    /// Number of records currently leased to workers.
+    #[must_use]
+    pub fn leased_count(&self) -> usize {
+        self.leased.len()
+    }
+
+    /// Number of records that were removed from the log unacknowledged since this dispatcher was created.
+    #[must_use]
+    pub fn lost_count(&self) -> u64 {
+        self.lost
+    }
+
+    /// When records were last lost, in Unix milliseconds.
+    #[must_use]
+    pub fn lost_ms(&self) -> i64 {
+        self.lost_ms
+    }
+
+    /// Number of records that are delayed or await a retry.
+    #[must_use]
+    pub fn delayed_count(&self) -> usize {
+        self.delayed.len()
+    }
+
+    /// The record's attempt count, state description, and due or lease expiry time. `None` if it is
+    /// acknowledged or has not been read.
+    #[must_use]
+    pub fn record_status(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
+        let entry = self.pending.get(&offset)?;
+        Some(match entry.state {
+            RecordState::Ready => (entry.attempts, "ready", None),
+            RecordState::Blocked(_) => {
+                (entry.attempts, "blocked by an earlier record with the same key", None)
+            }
+            RecordState::Delayed(due_ms) => (entry.attempts, "waiting for its next delivery", Some(due_ms)),
+            RecordState::Leased { until_ms, .. } => (entry.attempts, "leased to a worker", Some(until_ms)),
+            RecordState::Completing => (entry.attempts, "settled, commit pending", None),
+        })
+    }
+
+    fn record_failure(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+        if let Some(entry) = self.pending.get_mut(&offset) {
+            entry.failures = entry.failures.saturating_add(1);
+        }
+        self.requeue(offset, due_ms, now_ms)
+    }
+
+    /// Schedules the record for redelivery at `due_ms`, or dead-letters it if it was rejected or has no
+    /// attempts left.
+    fn requeue(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+        let Some(entry) = self.pending.get_mut(&offset) else {
+            return RetryState { due_ms, ..RetryState::default() };
+        };
+        let (attempts, failures, key) = (entry.attempts, entry.failures, entry.key);
+        let was_blocked = matches!(entry.state, RecordState::Blocked(_));
+        if let Some(key) = key {
+            entry.state = RecordState::Blocked(due_ms);
+            if !was_blocked {
+                self.revoke_later_leases(key, offset, now_ms);
+                if self.key_queues.deactivate(key, offset, true) {
+                    self.advance_key(key, now_ms);
+                }
+            }
+        } else {
+            self.schedule(offset, due_ms, now_ms);
+        }
+        RetryState { attempts, failures, due_ms, rejected: false }
+    }
+
+    /// Revokes the leases of later records with the same key, so that they are redelivered after the requeued
+    /// record at `offset`.
+    fn revoke_later_leases(&mut self, key: u64, offset: u64, now_ms: i64) {
+        let later_offsets: Vec<u64> =
+            self.key_queues.active(Some(key)).rev().take_while(|other| *other > offset).collect();
+        for later_offset in later_offsets {
+            let Some(entry) = self.pending.get_mut(&later_offset) else { continue };
+            if let RecordState::Leased { lease, until_ms } = entry.state {
+                (entry.revoked_lease, entry.state) = (lease, RecordState::Blocked(now_ms));
+                self.leased.remove(&(until_ms, later_offset));
+                self.key_queues.deactivate(key, later_offset, true);
+            }
+        }
+    }
+
+    fn schedule(&mut self, offset: u64, due_ms: i64, now_ms: i64) {
+        let Some(entry) = self.pending.get_mut(&offset) else { return };
+        if entry.rejected {
+            self.dead_letter(offset, DeadLetterReason::Rejected, None);
+        } else if self.policy.max_attempts > 0 && entry.failures >= self.policy.max_attempts {
+            self.dead_letter(offset, DeadLetterReason::Attempts, None);
+        } else if due_ms > now_ms {
+            entry.state = RecordState::Delayed(due_ms);
+            self.delayed.insert((due_ms, offset));
+        } else {
+            entry.state = RecordState::Ready;
+            self.ready.insert(offset);
+        }
+    }
+
+    /// Removes a record from the `ready`, `delayed` or `leased` set, according to its state.
+    fn remove_from_index(&mut self, offset: u64) {
+        match self.pending.get(&offset).map(|entry| entry.state) {
+            Some(RecordState::Ready) => {
+                self.ready.remove(&offset);
+            }
+            Some(RecordState::Delayed(due_ms)) => {
+                self.delayed.remove(&(due_ms, offset));
+            }
+            Some(RecordState::Leased { until_ms, .. }) => {
+                self.leased.remove(&(until_ms, offset));
+            }
+            Some(RecordState::Blocked(_) | RecordState::Completing) | None => {}
+        }
+    }
+}

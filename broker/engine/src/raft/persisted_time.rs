@@ -1,0 +1,62 @@
+//! Persists the last trusted cluster time in the data directory's `last-time` file. After a restart, it shows
+//! whether the clock advanced normally or jumped. The file is framed, and its payload is Unix time in
+//! milliseconds as a little-endian `i64`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::frame::{FrameError, read_framed, write_framed};
+use disk::{Disk, DiskError};
+use raft_store::layout::last_time_file;
+use tokio_util::sync::CancellationToken;
+
+use super::cluster_time::ClusterTime;
+use crate::runtime::{Env, format_error_chain};
+
+const MAGIC: [u8; 8] = *b"ALTRTIME";
+const VERSION: u16 = 1;
+/// Interval between writes. A restarted broker trusts its clock if it is close to the persisted time; see
+/// `MAX_JUMP_MS` in `cluster_time.rs`.
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Reads the persisted time. Returns 0, meaning unknown, if the file is missing or corrupt.
+///
+/// # Errors
+/// [`DiskError`] if the file cannot be read.
+pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
+    match read_framed(disk, &last_time_file(root), MAGIC) {
+        Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |ms| i64::from_le_bytes(*ms))),
+        Err(FrameError::Missing { .. } | FrameError::Corrupt { .. }) => Ok(0),
+        Err(FrameError::Disk(error)) => Err(error),
+    }
+}
+
+/// Persists the cluster time periodically until `stop` is cancelled. Skips the write while the time is
+/// uncertain.
+pub(crate) async fn persist_periodically(
+    time: ClusterTime,
+    env: Env,
+    root: PathBuf,
+    stop: CancellationToken,
+) {
+    let root: Arc<Path> = root.into();
+    loop {
+        if let Ok(ms) = time.for_removal() {
+            let (disk, root) = (env.disk.clone(), root.clone());
+            let write =
+                move || write_framed(&*disk, &last_time_file(&root), MAGIC, VERSION, &ms.to_le_bytes());
+            match env.io.run(write).await {
+                Ok(()) => {}
+                Err(error) if error.is_failed_sync() => return env.fatal.stop(format_error_chain(&error)),
+                // A failed write only delays deletions after the next restart, so the broker keeps running.
+                Err(error) => tracing::warn!(error = %error, "failed to persist the cluster time"),
+            }
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(WRITE_INTERVAL) => {}
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! Mapping between Kafka topic configs and Altair's native topic settings.
+
+use api::TopicDescription;
+use engine::metadata::cleanup_policy::MAX_COMPACTION_LAG_MS;
+use engine::metadata::config::kafka;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+// A config entry in a `DescribeConfigs` response.
+messages! {
+    struct ConfigEntry {
+        name: String = ..;
+        value: Option<String> = ..;
+        read_only: bool = ..;
+        config_source: i8 = .. => -1;
+        is_sensitive: bool = ..;
+        synonyms: Vec<ConfigSynonym> = ..;
+        config_type: i8 = 3..;
+        documentation: Option<String> = 3..;
+    }
+
+    struct ConfigSynonym {
+        name: String = ..;
+        value: Option<String> = ..;
+        source: i8 = ..;
+    }
+}
+
+/// Kafka's `ConfigSource` codes, which identify where a value was set.
+pub(crate) const SOURCE_TOPIC: i8 = 1;
+pub(crate) const SOURCE_BROKER: i8 = 4;
+pub(crate) const SOURCE_DEFAULT: i8 = 5;
+
+/// Kafka's code for the data type of a config value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(i8)]
+pub(crate) enum ConfigType {
+    Boolean = 1,
+    String = 2,
+    Int = 3,
+    Long = 5,
+    Double = 6,
+    List = 7,
+}
+
+/// Definition of a Kafka topic config that the broker reports.
+#[derive(Debug)]
+struct ConfigDef {
+    /// The config's name in Kafka.
+    name: &'static str,
+    config_type: ConfigType,
+    mapping: ConfigMapping,
+    /// Describes the config's effect in Altair.
+    documentation: &'static str,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum ConfigMapping {
+    /// Backed by a native setting: its key and a description of the valid values.
+    Native(&'static str, &'static str),
+    /// Has this fixed value.
+    Fixed(&'static str),
+}
+
+const fn native_config(
+    name: &'static str,
+    config_type: ConfigType,
+    (native_key, valid_values): (&'static str, &'static str),
+    documentation: &'static str,
+) -> ConfigDef {
+    ConfigDef { name, config_type, mapping: ConfigMapping::Native(native_key, valid_values), documentation }
+}
+
+const fn fixed_config(
+    name: &'static str,
+    config_type: ConfigType,
+    value: &'static str,
+    documentation: &'static str,
+) -> ConfigDef {
+    ConfigDef { name, config_type, mapping: ConfigMapping::Fixed(value), documentation }
+}
+
+/// The configs that are reported for every topic.
+const TOPIC_CONFIGS: [ConfigDef; 14] = [
+    native_config(
+        "cleanup.policy",
+        ConfigType::List,
+        ("cleanup_policy", "delete, compact, or compact,delete"),
+        "whether to delete old records, or to compact the log to the latest record per key",
+    ),
+    fixed_config(
+        "compression.type",
+        ConfigType::String,
+        "producer",
+        "batches are stored with the producer's compression",
+    ),
+    native_config(
+        "delete.retention.ms",
+        ConfigType::Long,
+        ("delete_retention_ms", "0 or more milliseconds"),
+        "how long tombstones are retained in a compacted topic",
+    ),
+    native_config(
+        kafka::MAX_COMPACTION_LAG,
+        ConfigType::Long,
+        (MAX_COMPACTION_LAG_MS, "1 or more milliseconds"),
+        "age at which a record is compacted regardless of the dirty ratio",
+    ),
+    native_config(
+        "max.message.bytes",
+        ConfigType::Int,
+        ("max_batch_bytes", "1024 to 8388608 bytes"),
+        "maximum size of a record batch",
+    ),
+    native_config(
+        "message.timestamp.type",
+        ConfigType::String,
+        ("timestamp_type", "CreateTime or LogAppendTime"),
+        "whether record timestamps are set by the producer or by the broker",
+    ),
+    native_config(
+        "min.cleanable.dirty.ratio",
+        ConfigType::Double,
+        ("min_cleanable_dirty_ratio", "a number from 0 to 1"),
+        "minimum fraction of a partition that must be uncompacted before compaction runs",
+    ),
+    native_config(
+        "min.compaction.lag.ms",
+        ConfigType::Long,
+        ("min_compaction_lag_ms", "0 or more milliseconds"),
+        "minimum age of a record before it can be compacted",
+    ),
+    native_config(
+        "min.insync.replicas",
+        ConfigType::Int,
+        ("min_insync_replicas", "a number from 1 to 7"),
+        "minimum number of in-sync replicas required to accept a write",
+    ),
+    fixed_config(
+        "remote.storage.enable",
+        ConfigType::Boolean,
+        "false",
+        "all records are stored on the brokers' local disks",
+    ),
+    native_config(
+        "retention.bytes",
+        ConfigType::Long,
+        ("retention_bytes", "1 or more bytes, or -1 for unlimited"),
+        "partition size above which the oldest segments are deleted",
+    ),
+    native_config(
+        "retention.ms",
+        ConfigType::Long,
+        ("retention_ms", "1 or more milliseconds, or -1 for unlimited"),
+        "age after which records can be deleted",
+    ),
+    native_config(
+        "segment.bytes",
+        ConfigType::Int,
+        ("segment_bytes", "65536 to 2147483647 bytes"),
+        "size at which a new segment is rolled",
+    ),
+    fixed_config(
+        "unclean.leader.election.enable",
+        ConfigType::Boolean,
+        "false",
+        "only a replica that has all committed records can become leader",
+    ),
+];
+
+/// Maximum number of characters of an unknown config name that an error message quotes.
+const MAX_QUOTED_NAME_CHARS: usize = 60;
+/// Minimum similarity for a known config name to be suggested as the correction of a typo.
+const MIN_SUGGESTION_SIMILARITY: f64 = 0.7;
+/// Kafka's value for "no limit".
+const UNLIMITED: &str = "-1";
+/// [`kafka::UNLIMITED_LAG_MS`] as a string.
+const UNLIMITED_LAG: &str = "9223372036854775807";
+/// Native setting values and their Kafka equivalents.
+const KAFKA_VALUE_NAMES: [(&str, &str); 3] =
+    [("none", UNLIMITED), ("create", "CreateTime"), ("append", "LogAppendTime")];
+
+/// Translates a Kafka config entry to the key and value of a native setting. Returns `None` if the config is
+/// valid but has no native setting.
+///
+/// # Errors
+/// `InvalidConfig` if the config is unknown or its value is not supported.
+pub(crate) fn translate_config(
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<(String, Option<String>)>, ApiError> {
+    if kafka::canonical_name(name) == Some(name) {
+        return value.map_or(Ok(()), |value| kafka::validate_setting(name, value)).map(|()| None);
+    }
+    match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
+    {
+        Some(ConfigMapping::Native(native_key, _)) => Ok(Some((
+            native_key.to_owned(),
+            value.map(|value| if value.trim() == UNLIMITED { "none" } else { value }.to_owned()),
+        ))),
+        Some(ConfigMapping::Fixed(_)) | None => Err(unknown_config_error(name)),
+    }
+}
+
+fn unknown_config_error(name: &str) -> ApiError {
+    let truncated: String = name.chars().take(MAX_QUOTED_NAME_CHARS).collect();
+    let similarity =
+        |definition: &ConfigDef| strsim::normalized_damerau_levenshtein(definition.name, &truncated);
+    let nearest = TOPIC_CONFIGS.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    let hint = match nearest.filter(|definition| similarity(definition) >= MIN_SUGGESTION_SIMILARITY) {
+        Some(definition) => format!("{}, the most similar config name", definition.name),
+        None => TOPIC_CONFIGS.map(|definition| definition.name).join(", "),
+    };
+    ApiError::new(ErrorCode::InvalidConfig, format!("unknown topic config {truncated:?}")).hint(hint)
+}
+
+/// Rewrites an error about a native setting so that it uses the Kafka config name and values.
+pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
+    for definition in &TOPIC_CONFIGS {
+        let ConfigMapping::Native(native_key, valid_values) = definition.mapping else { continue };
+        let details =
+            error.message.strip_prefix(native_key).and_then(|rest| rest.strip_prefix(" cannot be "));
+        if let Some((value, _)) = details.and_then(|rest| rest.rsplit_once("\": ")) {
+            let message = format!("{} cannot be {value}\"", definition.name);
+            return ApiError { message, ..error }.hint(valid_values);
+        }
+        error.message = error.message.replace(native_key, definition.name);
+        error.hint = error.hint.replace(native_key, definition.name);
+    }
+    error
+}
+
+/// Returns true if the native setting `key` has a Kafka equivalent.
+pub(crate) fn has_kafka_equivalent(key: &str) -> bool {
+    TOPIC_CONFIGS.iter().any(
+        |definition| matches!(definition.mapping, ConfigMapping::Native(native_key, _) if native_key == key),
+    )
+}
+
+/// Returns true if the config's value is a comma-separated list.
+pub(crate) fn is_list_config(name: &str) -> bool {
+    TOPIC_CONFIGS
+        .iter()
+        .any(|definition| definition.name == name && definition.config_type == ConfigType::List)
+}
+
+/// Returns the topic's configs as `DescribeConfigs` reports them.
+pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntry> {
+    let is_listed = |name: &str| TOPIC_CONFIGS.iter().any(|definition| definition.name == name);
+    let ignored =
+        kafka::settings_in_labels(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
+            config_entry(
+                (name, ConfigType::String),
+                value.to_owned(),
+                (SOURCE_TOPIC, false),
+                "accepted for compatibility; has no effect",
+            )
+        });
+    TOPIC_CONFIGS.iter().map(|definition| effective_config(definition, topic)).chain(ignored).collect()
+}
+
+fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigEntry {
+    let ConfigDef { name, config_type, mapping, documentation } = *definition;
+    let label_value = kafka::settings_in_labels(&topic.labels)
+        .find(|(label_value, _)| *label_value == name)
+        .map(|(_, value)| value);
+    let (value, is_overridden, read_only) = match mapping {
+        ConfigMapping::Fixed(fixed) => {
+            (label_value.unwrap_or(fixed), label_value.is_some(), label_value.is_none())
+        }
+        ConfigMapping::Native(MAX_COMPACTION_LAG_MS, _) => {
+            (label_value.unwrap_or(UNLIMITED_LAG), label_value.is_some(), false)
+        }
+        ConfigMapping::Native(key, _) => {
+            let value = topic.config.get(key).map_or(UNLIMITED, String::as_str);
+            let value = KAFKA_VALUE_NAMES
+                .iter()
+                .find(|(native, _)| *native == value)
+                .map_or(value, |(_, kafka_value)| kafka_value);
+            (value, label_value.is_some() || topic.overridden.iter().any(|native| native == key), false)
+        }
+    };
+    let source = if is_overridden { SOURCE_TOPIC } else { SOURCE_DEFAULT };
+    config_entry((name, config_type), value.to_owned(), (source, read_only), documentation)
+}
+
+pub(crate) fn config_entry(
+    (name, config_type): (&str, ConfigType),
+    value: String,
+    (source, read_only): (i8, bool),
+    documentation: &str,
+) -> ConfigEntry {
+    let synonym = ConfigSynonym { name: name.to_owned(), value: Some(value.clone()), source };
+    ConfigEntry {
+        name: name.to_owned(),
+        value: Some(value),
+        read_only,
+        config_source: source,
+        is_sensitive: false,
+        synonyms: vec![synonym],
+        config_type: config_type as i8,
+        documentation: Some(documentation.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::config::parse_setting;
+
+    use super::*;
+
+    #[test]
+    fn effective_values_are_reported_in_kafka_format() {
+        let topic = TopicDescription {
+            config: [("retention_ms", "none"), ("cleanup_policy", "delete")]
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            overridden: vec!["retention_ms".to_owned()],
+            ..Default::default()
+        };
+        let configs = describe_topic_configs(&topic);
+        let find = |name: &str| configs.iter().find(|configs| configs.name == name).unwrap();
+        let value_and_source = |name: &str| (find(name).value.as_deref(), find(name).config_source);
+        assert_eq!(value_and_source("retention.ms"), (Some("-1"), SOURCE_TOPIC));
+        assert_eq!(value_and_source("cleanup.policy"), (Some("delete"), SOURCE_DEFAULT));
+        assert_eq!(
+            value_and_source("max.compaction.lag.ms"),
+            (Some(i64::MAX.to_string().as_str()), SOURCE_DEFAULT)
+        );
+        assert_eq!(
+            configs.len(),
+            TOPIC_CONFIGS.len(),
+            "ignored configs must be listed only for topics that set them"
+        );
+    }
+
+    #[test]
+    fn unsupported_config_is_rejected_with_a_hint() {
+        let error = translate_config("remote.storage.enable", Some("true")).unwrap_err();
+        assert_eq!(error.code, ErrorCode::InvalidConfig);
+        assert!(error.hint.contains("false"), "{error}");
+        assert_eq!(translate_config("remote.storage.enable", None), Ok(None));
+        assert!(translate_config("retention.mss", Some("1")).unwrap_err().hint.starts_with("retention.ms,"));
+        let unrelated = translate_config("restoring", Some("true")).unwrap_err();
+        assert!(
+            unrelated.hint.starts_with("cleanup.policy, "),
+            "an internal setting must be reported as unknown: {unrelated:?}"
+        );
+    }
+
+    #[test]
+    fn invalid_value_error_uses_the_kafka_config_name() {
+        for (native_key, name, value) in
+            [("retention_ms", "retention.ms", "0"), ("timestamp_type", "message.timestamp.type", "x: \"y")]
+        {
+            let native_error = parse_setting(native_key, value).unwrap_err();
+            let kafka_error = translate_config_error(
+                ApiError::new(ErrorCode::InvalidConfig, native_error.to_string()).hint(native_error.hint()),
+            );
+            assert_eq!(kafka_error.message, format!("{name} cannot be {value:?}"));
+            assert!(
+                kafka_error.hint.contains("-1") || kafka_error.hint.contains("CreateTime"),
+                "{kafka_error:?}"
+            );
+        }
+    }
+}

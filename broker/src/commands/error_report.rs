@@ -1,0 +1,41 @@
+//! Prints the error that ends a command, with the same error code that clients, logs and docs/errors.md use.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use broker::config::ConfigError;
+use broker::node::StartError;
+use wire::error_code::ErrorCode;
+
+/// Prints an error and its causes to standard error. On a terminal, the text is sanitized so that untrusted
+/// content, such as a server's response, cannot control the terminal.
+pub(super) fn print_error(error: &anyhow::Error) {
+    let text = match error_code(error) {
+        Some(code) => format!("error[{code}]: {error:#}"),
+        None => format!("error: {error:#}"),
+    };
+    let mut err = std::io::stderr();
+    let text = if err.is_terminal() { cli::sanitize::escape_text(&text) } else { text.as_str().into() };
+    // Ignore the error: there is nowhere to report it if standard error is closed.
+    let _ = writeln!(err, "{text}");
+}
+
+/// Returns the code of an error, or `None` for a local failure that has no entry in the error table.
+fn error_code(error: &anyhow::Error) -> Option<ErrorCode> {
+    if error.is::<ConfigError>() {
+        return Some(ErrorCode::InvalidConfig);
+    }
+    error.downcast_ref::<StartError>()?.code
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_code_survives_added_context() {
+        let locked = || anyhow::Error::from(StartError::new(Some(ErrorCode::DirectoryLocked), "locked"));
+        assert_eq!(error_code(&locked()), Some(ErrorCode::DirectoryLocked));
+        assert_eq!(error_code(&locked().context("starting")), Some(ErrorCode::DirectoryLocked));
+        assert_eq!(error_code(&anyhow::anyhow!("no port")), None);
+    }
+}

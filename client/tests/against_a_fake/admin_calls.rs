@@ -1,0 +1,69 @@
+//! Tests of requests that any broker can serve, while some brokers are down, slow or unresponsive.
+
+use std::time::Duration;
+
+use altair_client::{Client, ProducerConfig, ProducerRecord};
+use tokio::time::{Instant, timeout};
+use wire::pb;
+
+use crate::fake_cluster::Cluster;
+
+#[tokio::test]
+async fn unresponsive_broker_delays_first_calls_but_fails_none() {
+    let cluster = Cluster::start(3, "t", 1);
+    let client = Client::connect(cluster.config()).await.unwrap();
+    cluster.freeze(2);
+    let started = Instant::now();
+    for _ in 0..30 {
+        client.admin().metadata(vec!["t".into()]).await.unwrap();
+        client.groups().list_groups(pb::ListGroupsRequest::default()).await.unwrap();
+        // This request modifies state, so it must not be sent to a broker that may be down.
+        client.groups().delete_group(pb::DeleteGroupRequest::default()).await.unwrap();
+    }
+    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn one_reachable_bootstrap_address_is_enough() {
+    let cluster = Cluster::start(3, "t", 1);
+    cluster.kill(1);
+    cluster.kill(2);
+    for seed in 0..60 {
+        let config = altair_client::ClientConfig { random_seed: Some(seed), ..cluster.config() };
+        let client = Client::connect(config).await.unwrap();
+        let result = timeout(Duration::from_secs(2), client.admin().metadata(Vec::new())).await;
+        result.unwrap_or_else(|_| panic!("seed {seed}")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn client_sees_its_added_partitions_immediately() {
+    let cluster = Cluster::start(1, "t", 1);
+    let client = Client::connect(cluster.config()).await.unwrap();
+    assert_eq!(client.partitions("t").await.unwrap(), 1);
+    let update = |partitions, dry_run| pb::UpdateTopicRequest {
+        name: "t".into(),
+        partitions,
+        dry_run,
+        ..Default::default()
+    };
+    client.admin().update_topic(update(9, true)).await.unwrap();
+    assert_eq!(client.partitions("t").await.unwrap(), 1, "a dry run should not add partitions");
+    client.admin().update_topic(update(4, false)).await.unwrap();
+    assert_eq!(client.partitions("t").await.unwrap(), 4);
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let sent = producer.send(ProducerRecord::new("t", "x").partition(3)).await.unwrap();
+    assert_eq!(sent.await.unwrap().partition, 3);
+}
+
+/// If the request were hedged, the second broker would respond first and report that there is nothing left to
+/// finalize.
+#[tokio::test]
+async fn slow_finalize_upgrade_is_sent_to_only_one_broker() {
+    let cluster = Cluster::start(3, "t", 1);
+    cluster.state.lock().unwrap().feature_level = 1;
+    let client = Client::connect(cluster.config()).await.unwrap();
+    let request = pb::FinalizeUpgradeRequest { dry_run: false };
+    let finalized = client.admin().finalize_upgrade(request).await.unwrap();
+    assert_eq!(finalized, pb::FinalizeUpgradeResponse { before: 1, after: 2 });
+}

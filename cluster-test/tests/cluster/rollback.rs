@@ -1,0 +1,180 @@
+//! Upgrade rollback: the brokers of a cluster on a released version are upgraded to the current build one at
+//! a time and then downgraded again. A workload runs throughout, and its history is checked at the end.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use client::{Client, ClientConfig, NewQueue};
+use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use verify::check::check;
+use verify::history::Recorder;
+use verify::workload::{
+    FinalReadSpec, GroupDrainSpec, MemberSpec, Progress, ProgressHandle, RawWriterSpec, TopicTarget,
+    Workload, WorkloadSpec, drain_group, final_read,
+};
+use wire::error_code::ErrorCode;
+use wire::pb;
+
+use crate::upgrade::{OLDEST_RELEASE, unpack_release};
+
+const TOPIC: &str = "orders";
+const PARTITIONS: u32 = 3;
+const BROKERS: u32 = 3;
+/// Generous, so that only a hang exceeds it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
+    let clients = Arc::new(move |worker| ClientConfig {
+        random_seed: Some(u64::from(worker)),
+        ..ClientConfig::new(bootstrap.clone())
+    });
+    let member = MemberSpec { session_timeout_ms: 10_000, ..MemberSpec::default() };
+    let mut spec = WorkloadSpec::new(5, clients, topics);
+    (spec.members, spec.raw_writers) = (vec![member; 2], vec![RawWriterSpec::default()]);
+    spec
+}
+
+/// Waits until every worker and every partition has made progress.
+async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
+    let before = progress.snapshot();
+    let has_progressed = |current: &Progress| {
+        current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
+    };
+    eventually("progress of every worker and partition", TIMEOUT, || async {
+        has_progressed(&progress.snapshot()).then_some(())
+    })
+    .await
+}
+
+/// Waits until all replicas are in sync. Only then may the next broker be stopped.
+async fn wait_for_full_isr(cluster: &TestCluster, client: &Client) -> Result<()> {
+    eventually("replicas in sync on every broker", TIMEOUT, || async {
+        for partition in 0..PARTITIONS {
+            let current = cluster.describe_partition(client, TOPIC, partition).await?;
+            current.leader.filter(|_| current.isr.len() == 3)?;
+        }
+        Some(())
+    })
+    .await?;
+    cluster.wait_healthy(client).await
+}
+
+async fn restart_with_binary(
+    cluster: &mut TestCluster,
+    client: &Client,
+    id: u32,
+    binary: &Path,
+) -> Result<()> {
+    ensure!(cluster.brokers.stop(id, TIMEOUT).await?, "broker {id} had to be killed");
+    cluster.set_binary(id, binary)?;
+    cluster.restart(id).await?;
+    wait_for_full_isr(cluster, client).await
+}
+
+async fn upgrade_phase(client: &Client) -> Result<(String, BTreeSet<u32>)> {
+    let status = client.admin().upgrade_status(pb::UpgradeStatusRequest {}).await?;
+    ensure!(status.feature_level == 1 && status.back_to.as_deref() == Some("0.1.0"), "{status:?}");
+    let is_upgraded = |broker: &&pb::BrokerVersion| broker.feature_level > Some(status.feature_level);
+    let upgraded = status.brokers.iter().filter(is_upgraded).map(|broker| broker.id).collect();
+    Ok((status.phase, upgraded))
+}
+
+/// Checks that features of the new version are rejected with a hint before finalization, and that the command
+/// named in the hint explains the next step.
+async fn assert_new_features_rejected(cluster: &TestCluster, client: &Client) -> Result<()> {
+    let queue = client.queues().create_queue(NewQueue::new("billing").topic(TOPIC)).await;
+    let user = pb::PutUserRequest { name: "alice".to_owned(), ..Default::default() };
+    let user = client.security().put_user(user).await.map(drop);
+    let topic = pb::UndeleteTopicRequest { name: "gone".to_owned(), ..Default::default() };
+    let topic = client.admin().undelete_topic(topic).await.map(drop);
+    for result in [queue.map(drop), user, topic] {
+        let error = result.err().context("a feature that the old version lacks was accepted")?.into_api();
+        let has_hint = error.code.command() == Some("altair-cli cluster upgrade status");
+        ensure!(error.code == ErrorCode::NotSupported && has_hint, "{error:?}");
+    }
+    let addresses = cluster.brokers.bootstrap().join(",");
+    let output = run(altair_cli(), ["--addr", &addresses, "cluster", "upgrade", "status"], None).await?;
+    let (table, next_step) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    ensure!(table.contains("queues") && table.contains("go back"), "{table}");
+    ensure!(next_step.contains("cluster upgrade finalize"), "{next_step}");
+    Ok(())
+}
+
+async fn upgrade_and_roll_back(
+    (cluster, client): (&mut TestCluster, &Client),
+    old: &Path,
+    progress: &ProgressHandle,
+) -> Result<()> {
+    wait_for_progress(progress).await.context("before the upgrade")?;
+    for id in 1..=BROKERS {
+        restart_with_binary(cluster, client, id, &altair())
+            .await
+            .with_context(|| format!("upgrading broker {id}"))?;
+        wait_for_progress(progress).await.with_context(|| format!("with broker {id} upgraded"))?;
+        let expected = if id == BROKERS { "ready" } else { "rolling" };
+        ensure!(upgrade_phase(client).await? == (expected.to_owned(), (1..=id).collect()));
+    }
+    assert_new_features_rejected(cluster, client).await?;
+    for id in 1..=BROKERS {
+        restart_with_binary(cluster, client, id, old)
+            .await
+            .with_context(|| format!("rolling back broker {id}"))?;
+        wait_for_progress(progress).await.with_context(|| format!("with broker {id} rolled back"))?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
+    // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
+    let mut cluster = TestCluster::prepare_upgradable(BROKERS, &[("peer.dead_ms", "5000")]).await?;
+    let Some(old) = unpack_release(OLDEST_RELEASE, cluster.dir())? else {
+        eprintln!(
+            "skipped: the released binary ../shared/compat/3974dc9/altair.zst was not found next to \
+                 the checkout"
+        );
+        return Ok(());
+    };
+    cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &old))?;
+    cluster.brokers.start_all(TIMEOUT).await?;
+    let client = cluster.client().await?;
+    cluster.create_topic(&client, TOPIC, PARTITIONS, 3).await?;
+
+    let topics = vec![TopicTarget::new(TOPIC, PARTITIONS)];
+    let started_at = Instant::now();
+    let recorder = Recorder::memory(Arc::new(move || {
+        u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }));
+    let spec = workload_spec(cluster.brokers.bootstrap(), topics.clone());
+    let (group, workers) = (spec.members[0].group.clone(), spec.workers());
+    let workload = Workload::new(spec, recorder.clone())?;
+    let (progress, stop) = (workload.progress(), CancellationToken::new());
+    let rollout = async {
+        let outcome = upgrade_and_roll_back((&mut cluster, &client), &old, &progress).await;
+        stop.cancel();
+        outcome
+    };
+    let (_, outcome) = tokio::join!(workload.run(stop.clone()), rollout);
+    outcome?;
+
+    let client_config = || ClientConfig::new(cluster.brokers.bootstrap());
+    let drain_spec = GroupDrainSpec {
+        client: client_config(),
+        worker: workers,
+        group,
+        topics: topics.clone(),
+        timeout: TIMEOUT,
+    };
+    drain_group(&drain_spec, &recorder).await?;
+    let read = final_read(&FinalReadSpec::new(client_config(), topics), &recorder).await?;
+    ensure!(read.problems.is_empty() && read.replicas == 9, "{read:?}");
+    let history = recorder.history()?;
+    let verdict = check(&history, &history.expectations.unwrap_or_default());
+    ensure!(verdict.findings.is_empty(), "{:#?}", verdict.findings);
+    Ok(())
+}

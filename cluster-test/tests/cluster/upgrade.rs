@@ -1,0 +1,255 @@
+//! Rolling upgrades: brokers of two versions interoperate while the released binary is replaced on one broker
+//! at a time and clients keep running.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, Rebalance, Transaction};
+use cluster_test::harness::{BackgroundMember, BackgroundWriter, TestCluster, altair, eventually};
+use engine::metadata::feature_level::TRANSACTIONS;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use wire::error_code::ErrorCode;
+use wire::pb;
+
+use crate::security::{PASSWORD, cli};
+
+/// Directory of the released binaries, next to the repository checkout.
+const RELEASES_DIR: &str = "../../shared/compat";
+/// The oldest released version.
+pub(crate) const OLDEST_RELEASE: &str = "3974dc9";
+const PARTITIONS: u32 = 6;
+/// Generous, so that only a hang exceeds it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// `admin` and [`PASSWORD`], encoded for HTTP Basic authentication.
+const BASIC_CREDENTIALS: &str = "YWRtaW46cGxhbnRlZC1wYXNzd29yZC1vZi1hZG1pbg==";
+
+/// Decompresses the binary of a released version into `dir`. Returns `None` if that release is not available.
+pub(crate) fn unpack_release(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(RELEASES_DIR).join(version).join("altair.zst");
+    let binary = dir.join("released");
+    if !archive.is_file() {
+        return Ok(None);
+    }
+    let status = Command::new("zstd").args(["-dq", "-o"]).args([&binary, &archive]).status()?;
+    ensure!(status.success(), "zstd failed to decompress {}", archive.display());
+    std::fs::set_permissions(&binary, PermissionsExt::from_mode(0o755))?;
+    Ok(Some(binary))
+}
+
+/// Writes a wrapper script that runs the current build limited to a lower feature level.
+fn binary_at_feature_level(dir: &Path, level: u32) -> Result<PathBuf> {
+    let binary = dir.join("lowered");
+    let script = format!("#!/bin/sh\nALTAIR_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", altair().display());
+    std::fs::write(&binary, script)?;
+    std::fs::set_permissions(&binary, PermissionsExt::from_mode(0o755))?;
+    Ok(binary)
+}
+
+/// Waits until every broker leads at least one partition with a full ISR.
+async fn wait_for_leaders_on_all_brokers(cluster: &TestCluster, client: &Client) -> Result<()> {
+    eventually("leaders on every broker", TIMEOUT, || async {
+        let mut leaders = BTreeSet::new();
+        for partition in 0..PARTITIONS {
+            let info = cluster.describe_partition(client, "orders", partition).await?;
+            leaders.extend(info.leader.filter(|_| info.isr.len() == 3));
+        }
+        cluster.brokers.ids().all(|id| leaders.contains(&id)).then_some(())
+    })
+    .await
+}
+
+async fn restart_with_binary(
+    cluster: &mut TestCluster,
+    client: &Client,
+    id: u32,
+    binary: &Path,
+) -> Result<()> {
+    ensure!(cluster.brokers.stop(id, TIMEOUT).await?, "broker {id} had to be killed");
+    cluster.set_binary(id, binary)?;
+    cluster.restart(id).await?;
+    wait_for_leaders_on_all_brokers(cluster, client).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_upgrade_from_the_oldest_release_keeps_clients_running() -> Result<()> {
+    run_rolling_upgrade(OLDEST_RELEASE, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_upgrade_from_a_release_with_queues_enables_transactions() -> Result<()> {
+    run_rolling_upgrade("30eb6ad", 10).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_commit_during_a_rolling_upgrade() -> Result<()> {
+    run_rolling_upgrade("83eea651", TRANSACTIONS).await
+}
+
+/// Runs a rolling upgrade from the released `version`, whose feature level is `level`.
+async fn run_rolling_upgrade(version: &str, level: u32) -> Result<()> {
+    // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
+    let mut cluster = TestCluster::prepare_upgradable(3, &[("peer.dead_ms", "5000")]).await?;
+    let old = unpack_release(version, cluster.dir())?
+        .map_or_else(|| binary_at_feature_level(cluster.dir(), level), Ok)?;
+    let new = altair();
+    for id in [1, 2] {
+        cluster.set_binary(id, &old)?;
+    }
+    cluster.brokers.start_all(TIMEOUT).await?;
+    let client = cluster.client().await?;
+    cluster.create_topic(&client, "accounts", PARTITIONS, 3).await?;
+    cluster.create_topic(&client, "orders", PARTITIONS, 3).await?;
+    wait_for_leaders_on_all_brokers(&cluster, &client).await?;
+    let member =
+        BackgroundMember::start(cluster.brokers.bootstrap(), GroupConfig::new("billing"), "orders").await?;
+    let writer = BackgroundWriter::start(&client, "orders", PARTITIONS)?;
+
+    // Broker 3 is downgraded to the released binary and upgraded again, which is allowed until the upgrade is
+    // finalized.
+    for (id, binary) in [(3, &old), (3, &new), (1, &new), (2, &new)] {
+        restart_with_binary(&mut cluster, &client, id, binary).await?;
+        commit_transfer_if_supported(&client, level).await?;
+    }
+    finalize_and_check_features(&client, level).await?;
+    // After finalization, brokers store data in the new formats. Broker 1 must be able to read that data when
+    // it restarts.
+    cluster.brokers.kill(1).await?;
+    cluster.restart(1).await?;
+    cluster.create_topic(&client, "since", 1, 3).await?;
+    wait_for_leaders_on_all_brokers(&cluster, &client).await?;
+
+    let writes = writer.finish().await?;
+    writes.check(&client).await?;
+    check_member(member, &writes.acked_offsets().collect()).await
+}
+
+/// Finalizes the upgrade, and checks that transactions and the newer webhook settings work afterwards.
+async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> {
+    let mut transfer = new_transfer(client)?;
+    if level < TRANSACTIONS {
+        let early_commit = transfer.commit().await.map_err(ClientError::into_api);
+        ensure!(
+            early_commit.is_err_and(|error| error.code == ErrorCode::NotSupported),
+            "transactions must be rejected before finalization"
+        );
+        ensure!(
+            !supports_webhook_settings(client).await,
+            "webhook settings that older brokers would drop must be rejected before finalization"
+        );
+    }
+    let finalized = eventually("the upgrade to be finalized", TIMEOUT, || async {
+        client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await.ok()
+    })
+    .await?;
+    assert!(finalized.before == level && finalized.after > level, "{finalized:?}");
+    transfer.commit().await?;
+    ensure!(
+        supports_webhook_settings(client).await,
+        "the webhook settings must be accepted after finalization"
+    );
+    Ok(())
+}
+
+/// Returns whether the cluster supports webhook delivery settings such as `max_in_flight`.
+async fn supports_webhook_settings(client: &Client) -> bool {
+    let push = pb::PushSettings {
+        url: Some("http://127.0.0.1:9".into()),
+        max_in_flight: Some(1),
+        ..Default::default()
+    };
+    let settings =
+        pb::QueueSettings { topics: vec!["orders".into()], push: Some(push), ..Default::default() };
+    let request = pb::CreateQueueRequest { name: "hooks".into(), settings: Some(settings), dry_run: true };
+    // Only `NotSupported` matters here. The URL may still be rejected as a disallowed address.
+    let rejection = client.queues().create_queue(request).await.map_err(ClientError::into_api).err();
+    rejection.is_none_or(|error| error.code != ErrorCode::NotSupported)
+}
+
+async fn commit_transfer_if_supported(client: &Client, level: u32) -> Result<()> {
+    if level >= TRANSACTIONS {
+        new_transfer(client)?.commit().await?;
+    }
+    Ok(())
+}
+
+/// An uncommitted transaction with a record for each partition.
+fn new_transfer(client: &Client) -> Result<Transaction> {
+    let mut transfer = client.producer(ProducerConfig::default())?.begin();
+    for partition in 0..PARTITIONS {
+        transfer.send(ProducerRecord::new("accounts", "10").partition(partition))?;
+    }
+    Ok(transfer)
+}
+
+/// Checks that the group member has read every acknowledged record, and that it read no duplicates unless it
+/// lost a partition.
+async fn check_member(member: BackgroundMember, acked: &BTreeSet<(u32, u64)>) -> Result<()> {
+    let to_offsets =
+        |read: &[(u32, u64, _)]| read.iter().map(|(partition, offset, _)| (*partition, *offset)).collect();
+    eventually("every acked record to be read", TIMEOUT, || async {
+        let read: BTreeSet<(u32, u64)> = to_offsets(&member.history().records);
+        acked.is_subset(&read).then_some(())
+    })
+    .await?;
+    let observed = member.close().await?;
+    let read: BTreeSet<(u32, u64)> = to_offsets(&observed.records);
+    let lost_partitions = observed.rebalances.iter().any(|change| matches!(change, Rebalance::Lost(_)));
+    assert!(
+        lost_partitions || read.len() == observed.records.len(),
+        "the member read duplicates although it lost no partition"
+    );
+    Ok(())
+}
+
+/// Produces a record over HTTP with an idempotency key. Returns whether the broker reports it as a duplicate.
+async fn produce_is_duplicate(cluster: &TestCluster, key: &str) -> Result<bool> {
+    let body = r#"{"topic": "orders", "value": "two coffees"}"#;
+    let request = format!(
+        "POST /api/v1/messages HTTP/1.0\r\nauthorization: Basic {BASIC_CREDENTIALS}\r\nidempotency-key: {key}\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = TcpStream::connect(cluster.brokers.addresses(1)?.http).await?;
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let (_, document) = response.split_once("\r\n\r\n").context("the HTTP response has no body")?;
+    let document: serde_json::Value = serde_json::from_str(document)?;
+    document["duplicate"].as_bool().with_context(|| response.clone())
+}
+
+/// A request that is retried after the upgrade must be written only once, even though the upgrade scopes
+/// idempotency keys per user.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_retried_after_an_upgrade_is_deduplicated() -> Result<()> {
+    let settings = [("security.enabled", "true"), ("security.admin.password", PASSWORD)];
+    let mut cluster = TestCluster::prepare_upgradable(1, &settings).await?;
+    cluster.set_binary(1, &binary_at_feature_level(cluster.dir(), 10)?)?;
+    cluster.brokers.start_all(TIMEOUT).await?;
+    let run_until_success = async |cluster: &TestCluster, command: &str| {
+        eventually(command, TIMEOUT, || async {
+            cli(cluster, "admin", PASSWORD, command, "").await.ok()?.status.success().then_some(())
+        })
+        .await
+    };
+    run_until_success(&cluster, "topic create orders --partitions 1").await?;
+    ensure!(!produce_is_duplicate(&cluster, "before").await?);
+    ensure!(cluster.brokers.stop(1, TIMEOUT).await?, "the broker had to be killed");
+    cluster.set_binary(1, &altair())?;
+    cluster.restart(1).await?;
+    run_until_success(&cluster, "cluster upgrade finalize").await?;
+    ensure!(
+        produce_is_duplicate(&cluster, "before").await?,
+        "the retried request must be reported as a duplicate"
+    );
+    ensure!(
+        !produce_is_duplicate(&cluster, "since").await? && produce_is_duplicate(&cluster, "since").await?
+    );
+    Ok(())
+}

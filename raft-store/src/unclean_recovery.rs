@@ -1,0 +1,100 @@
+//! Unclean recovery: forces one replica to become the only voter after a majority of its group is permanently
+//! lost.
+//!
+//! Without a quorum the membership change cannot be committed normally, so it is written directly into the
+//! surviving replica's log: a vote for itself in a term that no replica has reached, followed by a membership
+//! entry that makes it the only member. All existing entries are kept, whether or not they were committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::oneshot;
+
+use crate::log_store::GroupLog;
+use crate::observer::GroupReplica;
+use crate::types::{BrokerRef, Entry, EntryData, LogPosition, Membership, Payload, Vote};
+use crate::wal::{Wal, WalError};
+
+/// Amount added to the highest known term. The lost replicas may have held elections that no surviving
+/// replica observed.
+const TERM_INCREMENT: u64 = 1_000;
+
+impl Wal {
+    /// Durably makes a replica the only member of its group and returns the position of the new membership
+    /// entry. The group must not be running. When it is reopened, the replica elects itself.
+    ///
+    /// `known` holds the highest term that any replica reported and the index of the last entry in this
+    /// replica's state machine. `next_entry` is appended directly after the membership entry, before any
+    /// entry that a leader may propose. A crash during this call leaves the group unchanged except for its
+    /// term, and the call is always safe to retry.
+    ///
+    /// # Errors
+    /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or
+    /// [`WalError::Failed`] if the WAL has failed.
+    pub async fn force_single_voter(
+        &self,
+        target: GroupReplica,
+        broker: BrokerRef,
+        known: LogPosition,
+        next_entry: Option<EntryData>,
+    ) -> Result<LogPosition, WalError> {
+        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        let (vote, mut last) = log.vote_and_last_position();
+        if last.map_or(0, |last| last.index) < known.index {
+            // A snapshot was installed, but the entries it replaces have not been purged yet.
+            log.purge_upto(known)?;
+            last = Some(known);
+        }
+        let terms =
+            [vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.term), known.term];
+        let term = terms.into_iter().max().unwrap_or(0) + TERM_INCREMENT;
+        let position = LogPosition { term, index: last.map_or(0, |last| last.index + 1) };
+        let nodes = BTreeMap::from([(target.replica, broker)]);
+        let membership = Membership::new(vec![BTreeSet::from([target.replica])], nodes);
+        let membership = membership.map_err(|error| WalError::Failed { reason: error.to_string() })?;
+        // Persist the vote first, as in any election (I2).
+        log.set_vote(Vote::new(term, target.replica)).await?;
+        let next_position = LogPosition { index: position.index + 1, ..position };
+        let entry = Entry { log_id: position.log_id(), payload: Payload::Membership(membership) };
+        let next_entry =
+            next_entry.map(|data| Entry { log_id: next_position.log_id(), payload: Payload::Normal(data) });
+        append_and_wait(&log, [entry].into_iter().chain(next_entry)).await?;
+        Ok(position)
+    }
+
+    /// Durably writes the initial membership entry of a group, like openraft's `initialize`. openraft refuses
+    /// to initialize a replica that has already voted, even if the candidate it voted for is permanently
+    /// lost. The group must not be running.
+    ///
+    /// # Errors
+    /// Same as [`Wal::force_single_voter`]. Returns [`WalError::Failed`] if the log already has entries.
+    pub async fn initialize_group(
+        &self,
+        target: GroupReplica,
+        members: BTreeMap<u64, BrokerRef>,
+    ) -> Result<(), WalError> {
+        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        if let (_, Some(last)) = log.vote_and_last_position() {
+            return Err(WalError::Failed {
+                reason: format!("the group is already initialized: its log ends at {last:?}"),
+            });
+        }
+        let members = Membership::new(vec![members.keys().copied().collect()], members);
+        let members = members.map_err(|error| WalError::Failed { reason: error.to_string() })?;
+        let first = LogPosition { term: 0, index: 0 };
+        append_and_wait(&log, [Entry { log_id: first.log_id(), payload: Payload::Membership(members) }]).await
+    }
+}
+
+async fn append_and_wait(
+    log: &GroupLog<()>,
+    entries: impl IntoIterator<Item = Entry>,
+) -> Result<(), WalError> {
+    let (sender, receiver) = oneshot::channel();
+    let callback = Box::new(move |outcome| drop(sender.send(outcome)));
+    log.append_entries(entries, (false, callback))?;
+    match receiver.await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(WalError::Failed { reason: error.to_string() }),
+        Err(_) => Err(WalError::Closed),
+    }
+}

@@ -1,0 +1,303 @@
+//! The queue of requests that are waiting for the WAL writer.
+//!
+//! The queue is unbounded because its inputs are already limited. Data from producers and peers is limited by
+//! the [`ByteBudget`](super::ByteBudget). Everything else is limited by openraft, which waits for each vote
+//! and has a bounded number of appends in flight per group.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::locked;
+use tokio::sync::{Notify, oneshot};
+
+use super::error::WalError;
+use super::frame::{self, FRAME_HEADER_LEN};
+use super::group_state::WalGroup;
+use crate::checkpoint::Checkpoint;
+use crate::types::{DurableToken, LogPosition, Vote};
+
+/// An operation for the WAL writer: either a frame to write or an action to perform between writes.
+pub(crate) enum WalOp {
+    Entry {
+        group: Arc<WalGroup>,
+        index: u64,
+        term: u64,
+        kind: u8,
+        append_id: u64,
+        body: Bytes,
+        crc: u32,
+        relocated: bool,
+        /// Whether this broker proposed the entry, in which case its consumers are likely to read it.
+        proposed_locally: bool,
+    },
+    Vote {
+        group: Arc<WalGroup>,
+        vote: Vote,
+    },
+    Truncate {
+        group: Arc<WalGroup>,
+        from: u64,
+    },
+    Purge {
+        group: Arc<WalGroup>,
+        upto: LogPosition,
+    },
+    Create {
+        group: Arc<WalGroup>,
+    },
+    Delete {
+        group: Arc<WalGroup>,
+    },
+    /// Completes once all previously submitted requests are durable. Writes no frame.
+    Barrier,
+    /// Captures the state of all groups at the current LSN for a checkpoint. Writes no frame.
+    CaptureCheckpoint {
+        id: u64,
+        reply: oneshot::Sender<Checkpoint>,
+    },
+}
+
+impl WalOp {
+    /// Returns the ID of the group that the operation applies to, if any.
+    pub(crate) fn group(&self) -> Option<u64> {
+        match self {
+            Self::Entry { group, .. }
+            | Self::Vote { group, .. }
+            | Self::Truncate { group, .. }
+            | Self::Purge { group, .. }
+            | Self::Create { group }
+            | Self::Delete { group } => Some(group.group),
+            Self::Barrier | Self::CaptureCheckpoint { .. } => None,
+        }
+    }
+
+    /// Returns `false` for operations that write no frame and only wait for earlier writes.
+    pub(crate) fn writes_frame(&self) -> bool {
+        !matches!(self, Self::Barrier | Self::CaptureCheckpoint { .. })
+    }
+
+    /// Estimates how many bytes the operation adds to a write, including its frame header and a preceding
+    /// commit hint.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        let body = match self {
+            Self::Entry { body, .. } => frame::frame_len(body.len()) + FRAME_HEADER_LEN,
+            Self::Barrier | Self::CaptureCheckpoint { .. } => 0,
+            _ => 2 * FRAME_HEADER_LEN,
+        };
+        body as u64
+    }
+}
+
+/// Called with the result of an append.
+pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// How the submitter is notified when a request is durable.
+pub(crate) enum Completion {
+    Ignore,
+    Append { group: u64, coalesce: bool, callback: Callback, tokens: Vec<(LogPosition, Arc<DurableToken>)> },
+    Signal(oneshot::Sender<Result<(), WalError>>),
+}
+
+/// A queued WAL operation and its completion handler.
+pub(crate) struct WalRequest {
+    pub(crate) op: WalOp,
+    pub(crate) completion: Completion,
+}
+
+impl Completion {
+    pub(crate) fn complete(self, outcome: Result<(), &WalError>) {
+        match self {
+            Self::Ignore => {}
+            Self::Append { callback, tokens, .. } => {
+                if outcome.is_ok() {
+                    for (position, token) in tokens {
+                        token.fire(position);
+                    }
+                }
+                callback(outcome.map_err(|error| io::Error::from(error.duplicate())));
+            }
+            Self::Signal(sender) => {
+                let _ = sender.send(outcome.map_err(WalError::duplicate));
+            }
+        }
+    }
+}
+
+impl WalError {
+    /// Creates an equivalent error for another waiter. Variants other than `Closed` become `Failed`.
+    pub(crate) fn duplicate(&self) -> Self {
+        match self {
+            Self::Closed => Self::Closed,
+            Self::Failed { reason } => Self::Failed { reason: reason.clone() },
+            other => Self::Failed { reason: other.to_string() },
+        }
+    }
+}
+
+#[derive(Default)]
+struct QueueState {
+    requests: VecDeque<WalRequest>,
+    closed: bool,
+    failed: Option<String>,
+}
+
+/// The FIFO queue of requests for the WAL writer.
+#[derive(Default)]
+pub(crate) struct RequestQueue {
+    state: Mutex<QueueState>,
+    ready: Condvar,
+    notify: Notify,
+}
+
+/// The outcome of waiting on the request queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitOutcome {
+    Ready,
+    Timeout,
+    Closed,
+}
+
+/// The group commit delay ends once this many requests are queued, because they amortize the fsync well
+/// enough.
+const TARGET_BATCH_REQUESTS: usize = 32;
+
+/// How long a write waits for more requests to arrive (group commit).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct GroupCommitDelay {
+    /// Maximum number of times that the queue is polled.
+    pub(crate) max_polls: u32,
+    /// The interval between polls.
+    pub(crate) poll_interval: Duration,
+    /// Whether to keep waiting even if no request arrived since the previous poll, because more are expected.
+    pub(crate) wait_when_idle: bool,
+}
+
+impl RequestQueue {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
+        locked(&self.state)
+    }
+
+    /// Atomically appends requests in order.
+    ///
+    /// # Errors
+    /// [`WalError::Failed`] or [`WalError::Closed`]. All of the requests are then completed with that error.
+    pub(crate) fn push(&self, requests: impl IntoIterator<Item = WalRequest>) -> Result<(), WalError> {
+        let mut state = self.lock();
+        let rejection = match (&state.failed, state.closed) {
+            (Some(reason), _) => Some(WalError::Failed { reason: reason.clone() }),
+            (None, true) => Some(WalError::Closed),
+            (None, false) => None,
+        };
+        if let Some(error) = rejection {
+            drop(state);
+            for request in requests {
+                request.completion.complete(Err(&error));
+            }
+            return Err(error);
+        }
+        let was_empty = state.requests.is_empty();
+        state.requests.extend(requests);
+        drop(state);
+        if was_empty {
+            self.ready.notify_one();
+            self.notify.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Removes and returns requests from the front of the queue as long as `predicate` accepts them.
+    pub(crate) fn take_while(&self, mut predicate: impl FnMut(&WalRequest) -> bool) -> Vec<WalRequest> {
+        let mut state = self.lock();
+        let count = state.requests.iter().take_while(|request| predicate(request)).count();
+        state.requests.drain(..count).collect()
+    }
+
+    /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> WaitOutcome {
+        let state = self.lock();
+        let idle = |state: &mut QueueState| state.requests.is_empty() && !state.closed;
+        let state = match timeout {
+            Some(timeout) => {
+                let result = self.ready.wait_timeout_while(state, timeout, idle);
+                result.unwrap_or_else(PoisonError::into_inner).0
+            }
+            None => self.ready.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner),
+        };
+        Self::wait_outcome(&state)
+    }
+
+    /// Blocks the thread for the group commit delay, so that more requests can accumulate.
+    pub(crate) fn wait_for_batch(&self, delay: GroupCommitDelay) {
+        let mut state = self.lock();
+        for _ in 0..delay.max_polls {
+            let previous_len = state.requests.len();
+            let result = self.ready.wait_timeout_while(state, delay.poll_interval, |state| !state.closed);
+            state = result.unwrap_or_else(PoisonError::into_inner).0;
+            let current_len = state.requests.len();
+            if state.closed
+                || current_len >= TARGET_BATCH_REQUESTS
+                || (current_len == previous_len && !delay.wait_when_idle)
+            {
+                return;
+            }
+        }
+    }
+
+    /// Waits asynchronously until a request is queued, the queue is closed, or `timeout` elapses.
+    pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> WaitOutcome {
+        let work = async {
+            loop {
+                let outcome = Self::wait_outcome(&self.lock());
+                if outcome != WaitOutcome::Timeout {
+                    return outcome;
+                }
+                self.notify.notified().await;
+            }
+        };
+        match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or(WaitOutcome::Timeout),
+            None => work.await,
+        }
+    }
+
+    fn wait_outcome(state: &QueueState) -> WaitOutcome {
+        match (state.requests.is_empty(), state.closed) {
+            (false, _) => WaitOutcome::Ready,
+            (true, true) => WaitOutcome::Closed,
+            (true, false) => WaitOutcome::Timeout,
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    /// Blocks the thread until the queue is closed, for at most `timeout`.
+    pub(crate) fn wait_for_close(&self, timeout: Duration) {
+        drop(self.ready.wait_timeout_while(self.lock(), timeout, |state| !state.closed));
+    }
+
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.ready.notify_all();
+        self.notify.notify_one();
+    }
+
+    /// Fails all queued requests and all future requests with `error`.
+    pub(crate) fn fail(&self, error: &WalError) {
+        let requests = {
+            let mut state = self.lock();
+            state.failed = Some(match error {
+                WalError::Failed { reason } => reason.clone(),
+                other => other.to_string(),
+            });
+            std::mem::take(&mut state.requests)
+        };
+        for request in requests {
+            request.completion.complete(Err(error));
+        }
+    }
+}

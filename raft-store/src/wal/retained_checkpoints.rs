@@ -1,0 +1,58 @@
+//! Loads and tracks the retained checkpoints. The two newest are kept in case one of them is lost.
+
+use std::path::Path;
+
+use disk::Disk;
+
+use super::error::WalError;
+use super::recovery_result::RecoveryReport;
+use crate::checkpoint::Checkpoint;
+use crate::layout;
+
+/// The retained checkpoints, oldest first. There are at most two.
+#[derive(Debug, Default)]
+pub(crate) struct RetainedCheckpoints {
+    pub(crate) checkpoints: Vec<Checkpoint>,
+    pub(crate) next_id: u64,
+}
+
+/// Returns the sequence number of the oldest WAL file that any retained checkpoint needs.
+pub(super) fn oldest_needed(retained: &RetainedCheckpoints, base: &Checkpoint) -> u64 {
+    retained
+        .checkpoints
+        .iter()
+        .map(|checkpoint| checkpoint.oldest_needed_file)
+        .min()
+        .unwrap_or(base.oldest_needed_file)
+}
+
+pub(super) fn load_checkpoints(
+    disk: &dyn Disk,
+    root: &Path,
+    report: &mut RecoveryReport,
+) -> Result<RetainedCheckpoints, WalError> {
+    let mut retained = RetainedCheckpoints { checkpoints: Vec::new(), next_id: 1 };
+    for dir_entry in disk.list(&layout::checkpoint_dir(root))? {
+        let Some(id) = layout::parse_checkpoint_name(&dir_entry.name).filter(|_| !dir_entry.is_dir) else {
+            continue;
+        };
+        retained.next_id = retained.next_id.max(id.saturating_add(1));
+        match Checkpoint::load(disk, root, id)? {
+            Some(checkpoint) => retained.checkpoints.push(checkpoint),
+            None => {
+                report.corrupt_checkpoints += 1;
+                tracing::error!(checkpoint = id, "checkpoint is corrupt; moving it to quarantine");
+                let quarantine_dir = layout::quarantine_dir(root);
+                disk.create_dir_all(&quarantine_dir)?;
+                disk.rename(&layout::checkpoint_file(root, id), &quarantine_dir.join(&dir_entry.name))?;
+            }
+        }
+    }
+    // The listing is sorted by name, so the newest checkpoints come last. There are three if the broker
+    // crashed after writing a checkpoint but before removing the oldest one.
+    let surplus = retained.checkpoints.len().saturating_sub(2);
+    for old in retained.checkpoints.drain(..surplus) {
+        disk.remove(&layout::checkpoint_file(root, old.id))?;
+    }
+    Ok(retained)
+}
