@@ -26,7 +26,6 @@ mod access;
 mod cluster;
 mod frontend;
 mod groups;
-mod kafka;
 mod metrics;
 mod queues;
 mod records;
@@ -35,8 +34,9 @@ mod routing;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-pub use access::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
-pub use access::authenticate::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
+pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
+pub use access::auth::authenticate::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
+pub use access::auth::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{ConnectionLimiter, ConnectionPermit, InFlightLimiter, RequestGuard};
 pub use access::context::{
@@ -48,9 +48,8 @@ pub use access::spans::{
     ActiveSpan, Span, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE, header_text,
     trace_from_headers,
 };
-pub use access::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
-pub use access::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::{Access, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
+pub use cluster::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
     Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription, JobEstimate, JobState,
@@ -62,6 +61,12 @@ pub use cluster::{
 pub use frontend::{
     AcceptedClient, BoundFrontend, ConnectionHandler, Frontend, FrontendError, RunningFrontend, TlsInfo,
 };
+pub use groups::kafka::{
+    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
+    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
+    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
+    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
+};
 pub use groups::{
     AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroups, DeleteGroupRequest,
     DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
@@ -70,12 +75,6 @@ pub use groups::{
     LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionChunk, PartitionCommit, PartitionReset,
     PauseGroupRequest, ReadPartitionRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
     ResetScope, ResetTarget, TransactionDescription, TransactionSnapshot,
-};
-pub use kafka::{
-    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
-    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
-    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
-    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
 };
 pub use metrics::ApiMetrics;
 pub use queues::{

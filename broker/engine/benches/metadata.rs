@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use engine::metadata::command::{BrokerRegistration, Command, CreateTopic, LeaderReport};
-use engine::metadata::config::TopicConfig;
 use engine::metadata::state::MetadataState;
+use engine::metadata::topic::config::TopicConfig;
 use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use uuid::Uuid;
 use wire::ids::{BrokerId, LeaderEpoch, ReplicaId, TopicId};

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use api::TopicDescription;
-use engine::metadata::config::kafka::{self, LABEL_PREFIX};
+use engine::metadata::topic::config::kafka;
+use engine::metadata::topic::config::kafka::LABEL_PREFIX;
 use wire::api_error::ApiError;
 
 use crate::topic_configs::translate_config;

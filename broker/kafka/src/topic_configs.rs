@@ -1,8 +1,8 @@
 //! Mapping between Kafka topic configs and Altair's native topic settings.
 
 use api::TopicDescription;
-use engine::metadata::cleanup_policy::MAX_COMPACTION_LAG_MS;
-use engine::metadata::config::kafka;
+use engine::metadata::topic::cleanup_policy::MAX_COMPACTION_LAG_MS;
+use engine::metadata::topic::config::kafka;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -305,7 +305,7 @@ pub(crate) fn config_entry(
 
 #[cfg(test)]
 mod tests {
-    use engine::metadata::config::parse_setting;
+    use engine::metadata::topic::config::parse_setting;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_test::harness::{TestCluster, altair_cli, run};
-use engine::metadata::config::{SETTING_KEYS, TopicConfig, TopicSetting, parse_setting};
+use engine::metadata::topic::config::{SETTING_KEYS, TopicConfig, TopicSetting, parse_setting};
 use local_cluster::supervise::http_get;
 
 use super::page::ManualPage;

@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::Access;
-use crate::access::buffer::AuditTicket;
+use crate::access::audit::buffer::AuditTicket;
 use crate::{Operation, Principal, RequestContext};
 
 impl Access {

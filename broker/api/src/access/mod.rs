@@ -1,30 +1,16 @@
 //! The access layer: authentication, authorization, quotas and auditing, which apply to every request.
 
-pub(crate) mod acl_validation;
 pub(crate) mod admit;
-pub(crate) mod api_keys;
 pub(crate) mod audit;
-pub(crate) mod authenticate;
-pub(crate) mod authorize;
-pub(crate) mod buffer;
+pub(crate) mod auth;
 pub(crate) mod connection_auth;
 pub(crate) mod connection_limits;
 pub(crate) mod context;
-pub(crate) mod credential_cache;
-pub(crate) mod initial_admin;
-pub(crate) mod login_throttle;
-pub(crate) mod oidc_keys;
-pub(crate) mod oidc_tokens;
 pub(crate) mod operations;
 pub(crate) mod quota_usage;
 pub(crate) mod quotas;
-pub(crate) mod recent_denials;
-pub(crate) mod scram_credentials;
-pub(crate) mod security_cache;
 pub(crate) mod spans;
 pub(crate) mod stale_metadata;
-pub(crate) mod upgrade;
-pub(crate) mod users;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -44,12 +30,12 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::buffer::AuditBuffer;
+use crate::access::audit::buffer::AuditBuffer;
+use crate::access::audit::recent_denials::RecentDenials;
+use crate::access::auth::credential_cache::AuthenticationState;
+use crate::access::auth::security_cache::SecurityCache;
 use crate::access::connection_limits::ConnectionLimiter;
-use crate::access::credential_cache::AuthenticationState;
 use crate::access::quota_usage::QuotaUsage;
-use crate::access::recent_denials::RecentDenials;
-use crate::access::security_cache::SecurityCache;
 use crate::access::spans::SpanRecorder;
 use crate::metrics::ApiMetrics;
 

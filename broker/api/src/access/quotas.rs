@@ -9,11 +9,11 @@ use futures::future::{BoxFuture, FutureExt as _, ready};
 use wire::api_error::ApiError;
 
 use crate::access::Access;
-use crate::access::acl_validation::validate_resource_name;
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::acl_validation::validate_resource_name;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::users::{put_entry, remove_entry};
 use crate::access::quota_usage::QuotaKey;
 use crate::access::quota_usage::quota_exceeded;
-use crate::access::users::{put_entry, remove_entry};
 use crate::invalid;
 use crate::{Operation, Principal, RequestContext};
 

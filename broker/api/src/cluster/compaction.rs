@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::config::kafka::max_compaction_lag_ms;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
+use engine::metadata::topic::config::kafka::max_compaction_lag_ms;
 use engine::partition::{CompactionBounds, Replica};
 use engine::runtime::Tasks;
 use futures::future::{BoxFuture, join_all};

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::brokers::unknown_broker;
 use crate::{Api, BrokerSetting, Operation, ProcessInfo, RequestContext};
 

@@ -17,6 +17,7 @@ mod timeseries_sampler;
 mod topic_metrics;
 mod traffic;
 mod traffic_sampler;
+pub(crate) mod upgrade;
 
 use std::fmt;
 use std::ops::Deref;

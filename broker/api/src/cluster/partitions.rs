@@ -12,7 +12,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ReplicaId, TopicPartition};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::{brokers, lookup};
 use crate::{Api, Operation, RequestContext, count};
 

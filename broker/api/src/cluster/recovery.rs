@@ -16,7 +16,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, ReplicaId, TopicPartition};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::lookup;
 use crate::{Api, DescribePartitionsRequest, Operation, ReplicaDescription, RequestContext};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::metadata::broker_load::{ClusterLoad, PartitionLoad};
+use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use engine::partition::PartitionHealth;
 use engine::raft::PeerError;
 use prost::Message as _;

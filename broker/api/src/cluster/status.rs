@@ -16,7 +16,7 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, TopicPartition};
 use wire::topic_name;
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
 use crate::cluster::health::not_joined_message;
 use crate::groups::stuck_transaction_findings;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::timeseries::{STEP_MS, SeriesScope, TimeSeries, TimelineEvent, sum_series};
 use crate::cluster::traffic::TopicTraffic;
 use crate::groups::{commit_progress, member_changes};

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::traffic::{
     MAX_SAMPLES, SAMPLE_INTERVAL_MS, SMOOTHING_FACTOR, TopicTraffic, Traffic, TrafficSample, TrafficTotals,
     busiest_topics, merge_traffic,

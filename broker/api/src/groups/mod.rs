@@ -10,6 +10,7 @@ mod change_events;
 mod classic_members;
 mod describe;
 mod description;
+pub(crate) mod kafka;
 mod lag;
 mod lag_metrics;
 mod members;
@@ -35,7 +36,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
-use crate::kafka::regex_subscriptions::RegexSubscriptions;
+use crate::groups::kafka::regex_subscriptions::RegexSubscriptions;
 use crate::records::Records;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};

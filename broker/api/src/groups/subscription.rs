@@ -11,7 +11,7 @@ use wire::ids::{GroupId, MemberEpoch, MemberId};
 use wire::topic_pattern::TopicPattern;
 
 use crate::RequestContext;
-use crate::access::authorize::READ_TOPIC;
+use crate::access::auth::authorize::READ_TOPIC;
 use crate::groups::{ConsumerGroups, validate};
 
 /// A subscription as the client sends it: topic names and patterns.

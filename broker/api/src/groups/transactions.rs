@@ -17,10 +17,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 
 use super::open_transactions::to_topic_partition_including_deleted;
+use crate::groups::kafka::KafkaCommitRequest;
 use crate::groups::{
     ConsumerGroups, PartitionCommit, RejectedCommit, offset_of, parse_group_id, partition_of,
 };
-use crate::kafka::KafkaCommitRequest;
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
 

@@ -17,7 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::access::buffer::AuditTicket;
+use crate::access::audit::buffer::AuditTicket;
 use crate::queues::requests::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
@@ -26,7 +26,7 @@ use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
 /// when they return.
-pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const INIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks of whether the leaders have initialized a queue.
 const INIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Default time for which the previous signing secret stays valid after a rotation.
@@ -267,7 +267,7 @@ impl Queues {
     }
 
     /// Looks up a user-created queue. Internal queues are reported as not found.
-    pub(super) async fn find_user_queue(
+    pub(crate) async fn find_user_queue(
         &self,
         name: &str,
         deadline: Instant,
@@ -337,7 +337,7 @@ impl Queues {
     }
 
     /// Fails until all brokers support queues.
-    pub(super) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
         self.require_feature_level(feature_level::QUEUES, "the cluster does not support queues yet", deadline)
             .await
     }
@@ -392,7 +392,7 @@ impl Queues {
     }
 
     /// Waits until all partition leaders have initialized the queue, or until the deadline.
-    pub(super) async fn wait_until_initialized(&self, queue: &Queue, until: Instant) {
+    pub(crate) async fn wait_until_initialized(&self, queue: &Queue, until: Instant) {
         loop {
             let status = self.partition_statuses(queue, until).await;
             let image = self.deps().metadata.image();
@@ -414,7 +414,7 @@ fn no_endpoint_error(name: &str) -> ApiError {
 
 impl QueueDescription {
     /// Creates a description that contains only the queue's settings, without status.
-    pub(super) fn from_queue(queue: Arc<Queue>, new_secrets: bool) -> Self {
+    pub(crate) fn from_queue(queue: Arc<Queue>, new_secrets: bool) -> Self {
         Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead_letter_count: 0 }
     }
 }

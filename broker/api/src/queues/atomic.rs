@@ -88,7 +88,7 @@ impl Queues {
     }
 
     /// Writes a request that was authorized and validated, and ends its span.
-    pub(super) async fn write_atomically(
+    pub(crate) async fn write_atomically(
         &self,
         context: &RequestContext,
         span: Option<ActiveSpan>,

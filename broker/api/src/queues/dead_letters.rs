@@ -22,8 +22,8 @@ use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::Queues;
+use crate::queues::actor::partition::{not_leader_error, read_offsets};
 use crate::queues::describe::QueueReportQuery;
-use crate::queues::partition::{not_leader_error, read_offsets};
 use crate::records::topics::reject_internal_topic;
 use crate::{FetchItem, FetchRequest, Isolation, Operation, PlainRecord, RequestContext};
 
@@ -89,7 +89,7 @@ pub struct DeadLetters {
 }
 
 /// Whether a dead letter is still pending or has been redriven or dropped.
-pub(super) enum DeadLetterState {
+pub(crate) enum DeadLetterState {
     /// Neither redriven nor dropped yet.
     Pending,
     /// Redriven to this position at this time, in Unix milliseconds.
@@ -146,7 +146,7 @@ pub struct SettleDeadLettersRequest {
 }
 
 /// The internal queues of all dead-letter topics that are in use.
-pub(super) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
+pub(crate) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
     let mut names: Vec<&String> =
         image.queues.values().filter_map(|queue| queue.settings.dead_letters.as_ref()).collect();
     names.sort_unstable();
@@ -156,7 +156,7 @@ pub(super) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
 
 /// The internal queue on a dead-letter topic. It tracks which dead letters are settled for as long as the
 /// topic exists.
-pub(super) fn dlq_queue(topic: &Topic) -> Arc<Queue> {
+pub(crate) fn dlq_queue(topic: &Topic) -> Arc<Queue> {
     let topics = Subscription { topics: [topic.name.clone()].into(), ..Subscription::default() };
     Arc::new(Queue {
         id: queue_id(topic.id),
@@ -168,20 +168,20 @@ pub(super) fn dlq_queue(topic: &Topic) -> Arc<Queue> {
 }
 
 /// The id of the internal queue on a dead-letter topic.
-pub(super) fn queue_id(topic: TopicId) -> QueueId {
+pub(crate) fn queue_id(topic: TopicId) -> QueueId {
     QueueId(Uuid::from_u128(topic.0.as_u128() ^ QUEUE_ID_MASK))
 }
 
 /// Looks up the internal queue on a dead-letter topic by its queue name.
-pub(super) fn dlq_queue_by_name(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
+pub(crate) fn dlq_queue_by_name(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
     image.topic(name.strip_prefix(QUEUE_NAME_PREFIX)?).map(|topic| dlq_queue(topic))
 }
 
 /// The source of a dead-lettered record: its partition, the leader replica, and the queue's seek count.
-pub(super) type DeadLetterSource<'a> = (&'a TopicPartition, &'a Replica, u32);
+pub(crate) type DeadLetterSource<'a> = (&'a TopicPartition, &'a Replica, u32);
 
 /// Writes dead letters for these records, exactly once even if retried. Returns the result for each record.
-pub(super) async fn write_dead_letters(
+pub(crate) async fn write_dead_letters(
     api: &Queues,
     queue: &Queue,
     source: DeadLetterSource<'_>,
@@ -255,7 +255,7 @@ async fn write_one(
 }
 
 /// True if the record is a dead letter.
-pub(super) fn is_dead_letter(record: &OwnedRecord) -> bool {
+pub(crate) fn is_dead_letter(record: &OwnedRecord) -> bool {
     record.headers.iter().any(|(name, _)| name == REASON_HEADER)
 }
 
@@ -360,7 +360,7 @@ impl Queues {
 
     /// Finds the dead letter for a record of a queue, and its state. Scans all dead letters, because settled
     /// ones remain in the topic.
-    pub(super) async fn find_dead_letter(
+    pub(crate) async fn find_dead_letter(
         &self,
         queue: &Queue,
         (tp, offset): (&TopicPartition, Offset),
@@ -441,7 +441,7 @@ impl Queues {
     /// Counts the dead letters of a queue that have been neither redriven nor dropped. `None` if the count is
     /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
     /// scan.
-    pub(super) async fn count_dead_letters(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
+    pub(crate) async fn count_dead_letters(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
         let image = self.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let status = self.partition_statuses(&self::dlq_queue(topic), deadline).await;
@@ -671,7 +671,7 @@ impl Queues {
 
     /// Fetches one chunk of records, skipping the offsets in `acked`. Also returns the offset to read from
     /// next.
-    pub(super) async fn read_unacked(
+    pub(crate) async fn read_unacked(
         &self,
         tp: &TopicPartition,
         (from, acked): (u64, &OffsetRanges),

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::group::Subscription;
-use engine::metadata::config::{BATCH_BYTES_MAX, TopicConfig};
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
 use engine::queue::{Backoff, Queue, QueueId, QueueSettings};
 use engine::runtime::Tasks;
 use futures::StreamExt as _;
@@ -31,7 +31,7 @@ use wire::record::OwnedRecord;
 use wire::topic_name;
 
 use crate::queues::Queues;
-use crate::queues::command::QueueCommand;
+use crate::queues::actor::command::QueueCommand;
 use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, Settlement};
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
@@ -86,12 +86,12 @@ pub(crate) fn integer_header(record: &OwnedRecord, name: &str) -> Option<i64> {
 }
 
 /// The earliest delivery time of a record in `topic`. It is 0 except in the schedule topic.
-pub(super) fn due_ms(record: &OwnedRecord, topic: &str) -> i64 {
+pub(crate) fn due_ms(record: &OwnedRecord, topic: &str) -> i64 {
     if topic == SCHEDULE_TOPIC { integer_header(record, DELIVER_AT_HEADER).unwrap_or_default() } else { 0 }
 }
 
 /// The error for offsets that cannot be cancelled.
-pub(super) fn not_cancellable(tp: &TopicPartition, offsets: &[u64]) -> ApiError {
+pub(crate) fn not_cancellable(tp: &TopicPartition, offsets: &[u64]) -> ApiError {
     let ids: Vec<String> = offsets.iter().map(|offset| format!("{}@{offset}", tp.partition)).collect();
     delayed_not_found(&ids.join(", "))
 }
@@ -408,7 +408,7 @@ impl Queues {
 
 /// Spawns the task that writes due records to their topics, for the schedule partitions that this broker
 /// leads. It runs until the scope is cancelled.
-pub(super) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
+pub(crate) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", 0, async move {
         let mut writes = FuturesUnordered::new();

@@ -16,8 +16,8 @@ use wire::record::OwnedRecord;
 
 use crate::invalid;
 use crate::queues::Queues;
+use crate::queues::actor::command::{DelayedEntry, DelayedQuery, QueueCommand};
 use crate::queues::admin::INIT_TIMEOUT;
-use crate::queues::command::{DelayedEntry, DelayedQuery, QueueCommand};
 use crate::{Operation, PlainRecord, RequestContext};
 
 pub(crate) use crate::queues::delayed::{

@@ -16,7 +16,7 @@ use wire::ids::{BrokerId, Offset, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
 use crate::queues::Queues;
-use crate::queues::command::QueueCommand;
+use crate::queues::actor::command::QueueCommand;
 use crate::queues::push_endpoint::EndpointReport;
 use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartition, QueuePartitionStatus};
 use crate::routing::lookup;
@@ -116,7 +116,7 @@ impl Queues {
 
     /// Redacts a description for the caller. Without permission on the subscription, the endpoint's full URL,
     /// which may contain a secret, and its responses are hidden.
-    pub(super) fn redact_endpoint(
+    pub(crate) fn redact_endpoint(
         &self,
         context: &RequestContext,
         description: QueueDescription,
@@ -157,7 +157,7 @@ impl Queues {
     }
 
     /// The status of a queue in each partition whose leader responds.
-    pub(super) async fn partition_statuses(
+    pub(crate) async fn partition_statuses(
         &self,
         queue: &Queue,
         deadline: Instant,
@@ -172,7 +172,7 @@ impl Queues {
     }
 
     /// Collects reports on a queue from all of its partition leaders that respond.
-    pub(super) async fn leader_reports(
+    pub(crate) async fn leader_reports(
         &self,
         image: &MetadataImage,
         queue: &Queue,

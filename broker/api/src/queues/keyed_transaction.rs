@@ -12,17 +12,17 @@ use wire::ids::TopicId;
 use crate::{CommitOffsetsRequest, Principal, ProduceItem, ProducePayload};
 
 /// The transaction of an atomic request with an idempotency key.
-pub(super) struct KeyedTransaction {
+pub(crate) struct KeyedTransaction {
     /// The transactional id.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// Equal for all attempts of the same request.
-    pub(super) checksum: u32,
+    pub(crate) checksum: u32,
     /// True if a request, this one or another, is committed or in progress under the id.
-    pub(super) is_used: bool,
+    pub(crate) is_used: bool,
 }
 
 impl KeyedTransaction {
-    pub(super) fn new(
+    pub(crate) fn new(
         image: &MetadataImage,
         (principal, key): (&Principal, &str),
         items: &[ProduceItem],
@@ -57,7 +57,7 @@ impl KeyedTransaction {
     }
 
     /// True if an atomic request has used the key for these topics. Cheap if no atomic request has used it at all.
-    pub(super) fn is_key_used(
+    pub(crate) fn is_key_used(
         image: &MetadataImage,
         (principal, key): (&Principal, &str),
         items: &[ProduceItem],
@@ -67,7 +67,7 @@ impl KeyedTransaction {
     }
 }
 
-pub(super) fn transactional_id(principal: &Principal, key: &str) -> String {
+pub(crate) fn transactional_id(principal: &Principal, key: &str) -> String {
     format!("{INTERNAL_ID_PREFIX}key/{}/{key}", principal.name())
 }
 

@@ -22,19 +22,19 @@ use wire::limits::TOPIC_NAME_LEN_MAX;
 const MAX_RANGE_LEN: u64 = 10_000;
 
 /// A run of consecutive offsets, as (first offset, count).
-pub(super) type OffsetRun = (u64, u64);
+pub(crate) type OffsetRun = (u64, u64);
 
 /// A lease on one record, or on a range of records that were delivered together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// The partition of the leased records.
-    pub(super) topic_partition: TopicPartition,
+    pub(crate) topic_partition: TopicPartition,
     /// Offset of the first record.
-    pub(super) first: u64,
+    pub(crate) first: u64,
     /// Offset of the last record, inclusive.
-    pub(super) last: u64,
+    pub(crate) last: u64,
     /// The lease number.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// The run of offsets delivered with this lease, or `None` for the older format that omits it.
     delivered: Option<OffsetRun>,
     checksum: u32,
@@ -43,7 +43,7 @@ pub(super) struct Lease {
 impl Lease {
     /// Creates the lease for one record from its offset and lease number. Without a topic id, the checksum
     /// covers the topic name, as on older brokers.
-    pub(super) fn new(
+    pub(crate) fn new(
         (queue, topic): (QueueId, Option<TopicId>),
         tp: TopicPartition,
         (offset, number): (u64, u64),
@@ -55,13 +55,13 @@ impl Lease {
     }
 
     /// False if the lease shows that this record was not delivered with it.
-    pub(super) fn covers(&self, offset: u64) -> bool {
+    pub(crate) fn covers(&self, offset: u64) -> bool {
         self.delivered.is_none_or(|(first, count)| offset >= first && offset - first < count)
     }
 
     /// True if this queue issued the lease for this topic. Also accepts a checksum over the topic name, as
     /// issued before all brokers supported topic ids in leases.
-    pub(super) fn is_issued_by(&self, queue: QueueId, topic: TopicId) -> bool {
+    pub(crate) fn is_issued_by(&self, queue: QueueId, topic: TopicId) -> bool {
         let topics = [topic.0.as_bytes().as_slice(), self.topic_partition.topic.as_bytes()];
         topics.iter().any(|topic| {
             self.checksum

@@ -234,7 +234,7 @@ impl Queues {
 }
 
 /// Adds the request's trace context to each record that has no `traceparent` header.
-pub(super) fn add_trace_headers(context: &RequestContext, request: &mut ProduceRequest) {
+pub(crate) fn add_trace_headers(context: &RequestContext, request: &mut ProduceRequest) {
     let Some(trace) = context.trace else { return };
     let parent = Bytes::from(trace.to_string());
     let state = Some(&context.trace_state).filter(|state| (1..=TRACE_STATE_MAX).contains(&state.len()));
@@ -250,7 +250,7 @@ pub(super) fn add_trace_headers(context: &RequestContext, request: &mut ProduceR
 }
 
 /// Builds the span attributes of a produce request from its outcomes.
-pub(super) fn produce_span_facts(outcomes: &[ProduceOutcome]) -> SpanAttributes {
+pub(crate) fn produce_span_facts(outcomes: &[ProduceOutcome]) -> SpanAttributes {
     let single = if let [single] = outcomes { Some(single) } else { None };
     let count = |outcome: &ProduceOutcome| match &outcome.result {
         Ok(receipt) => usize::try_from(receipt.record_count).unwrap_or(usize::MAX),

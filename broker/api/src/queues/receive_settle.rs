@@ -19,11 +19,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::record::OwnedRecord;
 
-use crate::access::buffer::AuditTicket;
+use crate::access::audit::buffer::AuditTicket;
 use crate::access::spans::{SpanAttributes, SpanOperation, trace_from_headers};
-use crate::queues::command::{PendingReceive, QueueCommand};
+use crate::queues::actor::command::{PendingReceive, QueueCommand};
+use crate::queues::actor::partition::not_leader_error;
 use crate::queues::lease::Lease;
-use crate::queues::partition::not_leader_error;
 use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
 use crate::queues::{Queues, validate};
 use crate::routing::lookup;
@@ -389,7 +389,7 @@ impl Queues {
 
     /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
     /// created the queue.
-    pub(super) async fn resolve_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
+    pub(crate) async fn resolve_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let metadata = &self.deps().metadata;
         if let Some(queue) = self.find_queue(&metadata.image(), name) {
             return Ok(queue);

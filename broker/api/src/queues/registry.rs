@@ -9,8 +9,8 @@ use engine::runtime::{Tasks, memory_limit};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::queues::command::{LedPartition, QueueHandle};
-use crate::queues::partition::ReadAheadBudget;
+use crate::queues::actor::command::{LedPartition, QueueHandle};
+use crate::queues::actor::partition::ReadAheadBudget;
 use crate::queues::push_endpoint::Pusher;
 
 /// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
@@ -19,21 +19,21 @@ const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
 
 /// This broker's queue tasks and their shared resources.
 pub(crate) struct QueueRegistry {
-    pub(super) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
-    pub(super) push_queues: watch::Sender<Arc<Vec<Arc<Queue>>>>,
-    pub(super) read_ahead: Arc<ReadAheadBudget>,
-    pub(super) pusher: OnceLock<Arc<dyn Pusher>>,
-    pub(super) tasks: OnceLock<Tasks>,
+    pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
+    pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<Queue>>>>,
+    pub(crate) read_ahead: Arc<ReadAheadBudget>,
+    pub(crate) pusher: OnceLock<Arc<dyn Pusher>>,
+    pub(crate) tasks: OnceLock<Tasks>,
     round_robin: AtomicUsize,
 }
 
 /// A running queue task, with the settings and partitions that were last sent to it.
 #[derive(Clone)]
-pub(super) struct QueueTaskEntry {
-    pub(super) handle: QueueHandle,
-    pub(super) queue: Arc<Queue>,
-    pub(super) led: Vec<LedPartition>,
-    pub(super) stop: CancellationToken,
+pub(crate) struct QueueTaskEntry {
+    pub(crate) handle: QueueHandle,
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) led: Vec<LedPartition>,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Default for QueueRegistry {
@@ -50,33 +50,33 @@ impl Default for QueueRegistry {
 }
 
 impl QueueRegistry {
-    pub(super) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
+    pub(crate) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The handle of a queue's task, or `None` if this broker runs no task for the queue.
-    pub(super) fn task_handle(&self, queue: QueueId) -> Option<QueueHandle> {
+    pub(crate) fn task_handle(&self, queue: QueueId) -> Option<QueueHandle> {
         self.queue_tasks().get(&queue).map(|entry| entry.handle.clone())
     }
 
     /// The queues that have a task on this broker.
-    pub(super) fn active_queues(&self) -> Vec<Arc<Queue>> {
+    pub(crate) fn active_queues(&self) -> Vec<Arc<Queue>> {
         self.queue_tasks().values().map(|entry| entry.queue.clone()).collect()
     }
 
     /// Returns the next value of a counter for round-robin selection.
-    pub(super) fn next_round_robin(&self) -> usize {
+    pub(crate) fn next_round_robin(&self) -> usize {
         self.round_robin.fetch_add(1, Ordering::Relaxed)
     }
 
     /// The task scope for background work on behalf of workers; `None` until [`super::Queues::serve_queues`]
     /// is called.
-    pub(super) fn tasks(&self) -> Option<&Tasks> {
+    pub(crate) fn tasks(&self) -> Option<&Tasks> {
         self.tasks.get()
     }
 
     /// The webhook sender, if one is installed.
-    pub(super) fn pusher(&self) -> Option<&Arc<dyn Pusher>> {
+    pub(crate) fn pusher(&self) -> Option<&Arc<dyn Pusher>> {
         self.pusher.get()
     }
 }

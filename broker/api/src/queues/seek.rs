@@ -12,8 +12,8 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
 use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::Queues;
-use crate::queues::command::QueueCommand;
-use crate::queues::partition::not_leader_error;
+use crate::queues::actor::command::QueueCommand;
+use crate::queues::actor::partition::not_leader_error;
 use crate::routing::lookup;
 use crate::{Operation, PartitionReset, RequestContext, ResetTarget};
 
@@ -113,7 +113,7 @@ impl Queues {
     }
 
     /// Acknowledges records without a lease, even if a worker holds them.
-    pub(super) async fn force_ack(
+    pub(crate) async fn force_ack(
         &self,
         queue: &str,
         tp: &TopicPartition,
@@ -124,7 +124,7 @@ impl Queues {
     }
 
     /// Applies an update to the ack state of a partition, forwarding it to the leader if necessary.
-    pub(super) async fn update_acks(
+    pub(crate) async fn update_acks(
         &self,
         queue: &str,
         tp: &TopicPartition,

@@ -17,7 +17,7 @@ use wire::limits::{ENTRY_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::murmur2::partition_for_key;
 
 use crate::queues::Queues;
-use crate::queues::partition::not_leader_error;
+use crate::queues::actor::partition::not_leader_error;
 use crate::queues::requests::LeasedRecord;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;

@@ -12,7 +12,7 @@ use crate::records::topics::reject_internal_topic;
 
 /// Rejects a target topic that does not exist, and a target or dead-letter topic that would create a cycle
 /// back to the queue's source topics.
-pub(super) fn check_targets(
+pub(crate) fn check_targets(
     image: &MetadataImage,
     name: &str,
     settings: &QueueSettings,

@@ -25,7 +25,7 @@ const TIMEOUT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_millis(
 const PROBE_INTERVAL_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(24);
 /// Maximum backoff between two delivery attempts.
-pub(super) const MAX_BACKOFF: Duration = Duration::from_hours(24 * 7);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_hours(24 * 7);
 /// Maximum number of records in one push request.
 const MAX_BATCH_RECORDS: u32 = 1_000;
 /// Maximum number of custom headers in a webhook request, and their maximum total size.
@@ -37,29 +37,29 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 /// Validates a queue name, which must be a valid group id.
-pub(super) fn queue_name(text: &str) -> Result<GroupId, ApiError> {
+pub(crate) fn queue_name(text: &str) -> Result<GroupId, ApiError> {
     groups::parse_group_id(text)
 }
 
-pub(super) fn queue_not_found(name: &str) -> ApiError {
+pub(crate) fn queue_not_found(name: &str) -> ApiError {
     let truncated: String = name.chars().take(60).collect();
     ApiError::new(ErrorCode::UnknownGroup, format!("queue {truncated:?} does not exist"))
 }
 
-pub(super) fn not_a_queue(name: &str) -> ApiError {
+pub(crate) fn not_a_queue(name: &str) -> ApiError {
     ApiError::new(ErrorCode::GroupModeDiffers, format!("group {name:?} is a consumer group, not a queue"))
         .reason("its members are assigned whole partitions")
 }
 
 /// Validates a lease duration.
-pub(super) fn lease_duration(duration: Duration) -> Result<Duration, ApiError> {
+pub(crate) fn lease_duration(duration: Duration) -> Result<Duration, ApiError> {
     if LEASE_RANGE.contains(&duration) {
         return Ok(duration);
     }
     Err(invalid(format!("invalid lease duration {duration:?}: must be between 1s and 12h")))
 }
 
-pub(super) fn backoff_too_long(delay: Duration) -> ApiError {
+pub(crate) fn backoff_too_long(delay: Duration) -> ApiError {
     invalid(format!("invalid retry backoff {delay:?}: must be at most 7 days"))
 }
 
@@ -72,7 +72,7 @@ fn millis_u32(duration: Duration) -> u32 {
 }
 
 /// Applies an update to the settings and validates the result.
-pub(super) fn apply_update(
+pub(crate) fn apply_update(
     image: &MetadataImage,
     mut settings: QueueSettings,
     update: QueueUpdate,

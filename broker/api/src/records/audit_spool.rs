@@ -9,7 +9,7 @@ use disk::{Disk, DiskError};
 use raft_store::layout::audit_spool_file;
 use serde::{Deserialize, Serialize};
 
-use crate::access::buffer::EncodedAuditEntry;
+use crate::access::audit::buffer::EncodedAuditEntry;
 
 const MAGIC: [u8; 8] = *b"ALTRAUDT";
 const VERSION: u16 = 1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::Disk;
-use engine::metadata::config::{BATCH_BYTES_MAX, TopicConfig};
+use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
 use engine::partition::Acks;
 use engine::runtime::Tasks;
 use futures::FutureExt as _;
@@ -17,7 +17,7 @@ use wire::ids::PartitionIndex;
 use wire::topic_name;
 
 use crate::RoutingScope;
-use crate::access::buffer::PendingAuditEntry;
+use crate::access::audit::buffer::PendingAuditEntry;
 use crate::records::Records;
 use crate::records::audit_spool::{self, AuditBatch};
 use crate::records::idempotency::IdempotencyKey;

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::records::Records;
 use crate::{BrokerDescription, DescribeTopicResult, Operation, RequestContext};
 

@@ -10,18 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::attributes::{TopicAttributes, TopicAttributesChange};
-use engine::metadata::cleanup_policy::CleanupPolicy;
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::config::{
+use engine::metadata::error::MetaError;
+use engine::metadata::feature_level;
+use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::placement::eligible_brokers;
+use engine::metadata::replica_limit::ReplicaCounts;
+use engine::metadata::state::topics::{check_config, compute_topic_change};
+use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
+use engine::metadata::topic::cleanup_policy::CleanupPolicy;
+use engine::metadata::topic::config::{
     RESTORING, SettingError, TIMESTAMP_TYPE, TopicConfig, TopicSetting, canonical_key, override_key,
     parse_setting,
 };
-use engine::metadata::error::MetaError;
-use engine::metadata::image::{MetadataImage, Topic};
-use engine::metadata::replica_limit::ReplicaCounts;
-use engine::metadata::state::topics::{check_config, compute_topic_change};
-use engine::metadata::{eligible_brokers, feature_level};
 use engine::queue::Queue;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;

@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::Routing;
 use crate::{Operation, RequestContext};
 

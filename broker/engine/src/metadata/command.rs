@@ -13,14 +13,15 @@ use wire::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
-use super::attributes::TopicAttributesChange;
-use super::codec::{self, DecodeError};
-use super::config::{TopicConfig, TopicSetting};
 use super::error::MetaError;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEnd, StartJob};
 use super::secret_text::SecretText;
-use super::tagged_fields::TaggedFields;
+use super::storage::codec;
+use super::storage::codec::DecodeError;
+use super::storage::tagged_fields::TaggedFields;
+use super::topic::attributes::TopicAttributesChange;
+use super::topic::config::{TopicConfig, TopicSetting};
 use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{Queue, QueueId};
 use crate::transaction::{TransactionCommand, TransactionReply};
@@ -353,7 +354,7 @@ pub enum Command {
     CreateTopicWithAttributes {
         /// The topic.
         topic: CreateTopic,
-        /// The topic attributes as tagged fields; see [`super::attributes`].
+        /// The topic attributes as tagged fields; see [`super::topic::attributes`].
         tagged_fields: TaggedFields,
     },
     /// Like [`Command::AlterTopic`], but can also change topic attributes.

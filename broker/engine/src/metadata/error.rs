@@ -9,8 +9,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, RaftGroupId, ReplicaId, TopicId};
 
-use super::config::SettingError;
 use super::image::{BrokerEntry, MetadataImage};
+use super::topic::config::SettingError;
 use crate::group::GroupError;
 use crate::transaction::TransactionError;
 

@@ -8,7 +8,7 @@
 //! | level | what it enables |
 //! |---|---|
 //! | 1 | everything that predates feature levels |
-//! | 10 | all commands from [`Command::RaiseLevel`] on and the state that they store; [`super::tagged_fields`] on stored structures |
+//! | 10 | all commands from [`Command::RaiseLevel`] on and the state that they store; [`super::storage::tagged_fields`] on stored structures |
 //! | 10 | membership changes of a consumer group within one log entry share one rebalance |
 //! | 10 | new partitions are placed by [`super::spread`], on fenced brokers too if necessary |
 //! | 10 | a topic deletion time that a wrong clock set in the future is corrected |
@@ -245,7 +245,7 @@ mod tests {
     use crate::metadata::error::MetaError;
     use crate::metadata::image::LEVEL_TAG;
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
-    use crate::metadata::tagged_fields::TaggedFields;
+    use crate::metadata::storage::tagged_fields::TaggedFields;
 
     #[test]
     fn level_is_raised_automatically_only_for_an_unused_cluster() {

@@ -16,23 +16,29 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::broker_load::ClusterLoad;
-use super::classic::{self, table::ClassicGroups};
+use super::bootstrap::paxos::{AcceptorState, AcceptorStateError};
+use super::bootstrap::quorum_recovery;
+use super::bootstrap::quorum_recovery::ClusterRecovery;
+use super::bootstrap::recovery_epoch::RecoveryEpochError;
+use super::bootstrap::{incarnation, recovery_epoch};
 use super::command::{Command, CommandReply};
-use super::heartbeats;
+use super::controller::broker_load::ClusterLoad;
+use super::coordinator::classic;
+use super::coordinator::classic::table::ClassicGroups;
+use super::coordinator::heartbeats;
+use super::coordinator::watchers;
+use super::coordinator::watchers::WatchedGroups;
 use super::image::MetadataImage;
-use super::paxos::{AcceptorState, AcceptorStateError};
-use super::pending::{AppliedCommand, PendingCommand, PendingHeartbeat, no_quorum};
-use super::proposer::{self, ProposalLimits};
 use super::quorum::QuorumStatus;
-use super::quorum_recovery::{self, ClusterRecovery};
-use super::recovery_epoch::RecoveryEpochError;
-use super::rpc_service::MetadataRpcService;
+use super::replication::pending::{AppliedCommand, PendingCommand, PendingHeartbeat, no_quorum};
+use super::replication::proposer;
+use super::replication::proposer::ProposalLimits;
+use super::replication::rpc_service::MetadataRpcService;
+use super::replication::state_machine::{MetadataMachine, MetadataSnapshotTransfer};
 use super::shared::{METADATA_SERVICE, MetadataConfig, MetadataCore};
-use super::snapshot_store::{SnapshotError, SnapshotStore};
-use super::state_machine::{MetadataMachine, MetadataSnapshotTransfer};
-use super::watchers::{self, WatchedGroups};
-use super::{bootstrap, checkpoint, controller, coordinator, incarnation, recovery_epoch};
+use super::storage::checkpoint;
+use super::storage::snapshot_store::{SnapshotError, SnapshotStore};
+use super::{bootstrap, controller, coordinator};
 use crate::raft::{
     BoxedStateMachine, FencedReplicas, GroupError, GroupProfile, GroupStatus, LocalIdentity, OpenGroupSpec,
     RaftGroups,
@@ -99,7 +105,7 @@ pub enum MetadataError {
 /// A handle to the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
-    pub(super) core: Arc<MetadataCore>,
+    pub(crate) core: Arc<MetadataCore>,
 }
 
 impl Metadata {

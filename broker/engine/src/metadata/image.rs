@@ -14,12 +14,13 @@ use wire::ids::{
     TopicIdPartition,
 };
 
-use super::attributes::TopicAttributes;
-use super::cleanup_policy::{self, CLEANUP_POLICY, CleanupPolicy};
-use super::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
 use super::job::{Job, JobSpec};
 use super::secret_text::SecretText;
-use super::tagged_fields::{TaggedFields, two_addresses};
+use super::storage::tagged_fields::{TaggedFields, two_addresses};
+use super::topic::attributes::TopicAttributes;
+use super::topic::cleanup_policy;
+use super::topic::cleanup_policy::{CLEANUP_POLICY, CleanupPolicy};
+use super::topic::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::Queue;
 use crate::raft::{AdvertisedListeners, FencedReplicas};

@@ -9,62 +9,34 @@
 //! **Invariant:** every input that affects the state is contained in a command. `apply` reads no clock,
 //! generates no random numbers and does not depend on the local broker (I8).
 
-pub mod attributes;
-mod balance;
-mod balancer;
 mod bootstrap;
-pub mod broker_load;
-mod checkpoint;
-mod classic;
-pub mod cleanup_policy;
-pub mod codec;
 pub mod command;
-pub mod config;
-mod controller;
+pub mod controller;
 mod coordinator;
-mod discovery;
-pub mod dry_run;
-pub mod eligible_brokers;
 pub mod error;
-pub mod even;
 pub mod feature_level;
 mod handle;
-pub mod hash_ring;
-mod heartbeats;
 pub mod image;
-mod incarnation;
 pub mod job;
-mod paxos;
-mod paxos_driver;
-mod pending;
-mod proposer;
+pub mod placement;
 mod quorum;
-mod quorum_recovery;
-mod reconcile;
-mod recovery_epoch;
 pub mod replica_limit;
-mod rpc_message;
-mod rpc_service;
+pub(crate) mod replication;
 pub mod secret_text;
-mod session_leases;
-mod sessions;
 mod shared;
-mod snapshot_format;
-pub mod snapshot_store;
 pub mod state;
-mod state_machine;
-pub mod tagged_fields;
-mod watchers;
+pub mod storage;
+pub mod topic;
 
 pub use self::shared::MetadataConfig;
-pub use classic::{ClassicMemberKey, ClassicRequest};
+pub use bootstrap::paxos::AcceptorStateError;
+pub use bootstrap::quorum_recovery::{ClusterRecovery, RecoveryLoss};
+pub use bootstrap::recovery_epoch::RecoveryEpochError;
+pub use coordinator::classic::{ClassicMemberKey, ClassicRequest};
+pub use coordinator::watchers::GroupWatcher;
 pub use handle::{Metadata, MetadataDeps, MetadataError};
-pub use paxos::AcceptorStateError;
-pub use pending::MemberLease;
 pub use quorum::QuorumStatus;
-pub use quorum_recovery::{ClusterRecovery, RecoveryLoss};
-pub use recovery_epoch::RecoveryEpochError;
-pub use watchers::GroupWatcher;
+pub use replication::pending::MemberLease;
 
 #[cfg(test)]
 mod tests;

@@ -116,7 +116,7 @@ impl<'a> ReplicaCounts<'a> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use uuid::Uuid;
     use wire::api_error::ApiError;
     use wire::ids::TopicId;
@@ -125,7 +125,7 @@ pub(super) mod tests {
     use crate::metadata::command::Command;
     use crate::metadata::feature_level;
     use crate::metadata::state::testing::{MetadataFixture, new_topic, registration};
-    use crate::metadata::tagged_fields::TaggedFields;
+    use crate::metadata::storage::tagged_fields::TaggedFields;
 
     pub(in crate::metadata) fn register_with_limit(id: u32, limit: u32) -> Command {
         let gained = TaggedFields::default().with(REPLICA_LIMIT_TAG, &limit).unwrap();

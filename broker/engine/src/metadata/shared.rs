@@ -15,20 +15,22 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::broker_load::ClusterLoad;
-use super::classic::table::ClassicGroups;
+use super::bootstrap::paxos::{AcceptorState, BallotRejected, BootstrapRecord};
 use super::command::{BrokerRegistration, Command};
+use super::controller::broker_load::ClusterLoad;
+use super::coordinator::classic::table::ClassicGroups;
+use super::coordinator::sessions::SessionTable;
+use super::coordinator::watchers::WatchedGroups;
 use super::feature_level;
 use super::image::MetadataImage;
 use super::image::REPLICA_LIMIT_TAG;
-use super::paxos::{AcceptorState, BallotRejected, BootstrapRecord};
-use super::pending::{PendingCommand, PendingHeartbeat};
 use super::quorum::QuorumStatus;
-use super::rpc_message::{BrokerEndpoints, registration, registration_tagged_fields, to_endpoints};
-use super::sessions::SessionTable;
-use super::state_machine::StateMachineShared;
-use super::tagged_fields::TaggedFields;
-use super::watchers::WatchedGroups;
+use super::replication::pending::{PendingCommand, PendingHeartbeat};
+use super::replication::rpc_message::{
+    BrokerEndpoints, registration, registration_tagged_fields, to_endpoints,
+};
+use super::replication::state_machine::StateMachineShared;
+use super::storage::tagged_fields::TaggedFields;
 use crate::raft::{
     GroupStatus, Hello, LocalIdentity, PeerAddress, PeerHealth, PeerLiveness, RaftGroups, RaftHandle,
     RaftRole, TrustedPeers,

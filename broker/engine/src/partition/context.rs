@@ -13,11 +13,12 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
-use super::disk_guard::{DiskGuard, DiskWatermarks, WatchedVolume};
-use super::isr::{self, LagLimits};
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;
-use super::throttle::CopyThrottle;
+use super::replication::isr;
+use super::replication::isr::LagLimits;
+use super::replication::throttle::CopyThrottle;
+use super::storage::disk_guard::{DiskGuard, DiskWatermarks, WatchedVolume};
 use crate::config::{ReplicaConfig, StorageConfig};
 use crate::metadata::Metadata;
 use crate::raft::RaftGroups;
@@ -66,38 +67,38 @@ pub struct PartitionManagerArgs {
 /// State shared by the partition manager's background tasks.
 pub(crate) struct SharedContext {
     args: PartitionManagerArgs,
-    pub(super) tasks: Tasks,
-    pub(super) disk_guard: DiskGuard,
-    pub(super) produce_budget: Arc<Semaphore>,
-    pub(super) copy_throttle: Arc<CopyThrottle>,
-    pub(super) cache: SegmentCache,
+    pub(crate) tasks: Tasks,
+    pub(crate) disk_guard: DiskGuard,
+    pub(crate) produce_budget: Arc<Semaphore>,
+    pub(crate) copy_throttle: Arc<CopyThrottle>,
+    pub(crate) cache: SegmentCache,
     /// Memory budget for caching the newest records of all partitions.
-    pub(super) tail_budget: TailCacheBudget,
+    pub(crate) tail_budget: TailCacheBudget,
     /// Segment data that is stored in WAL files.
-    pub(super) wal_usage: WalUsage,
-    pub(super) replicas: ReplicaMap,
+    pub(crate) wal_usage: WalUsage,
+    pub(crate) replicas: ReplicaMap,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     /// Replicas that were deleted from the WAL but still have files on disk.
     pub(crate) retired: Mutex<Vec<RetiredReplica>>,
     /// Why a replica could not be opened, for operators.
     pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
     /// Set once the image contains everything that was committed before this broker started.
-    pub(super) image_refreshed: OnceCell<()>,
-    pub(super) leadership_changed: Notify,
+    pub(crate) image_refreshed: OnceCell<()>,
+    pub(crate) leadership_changed: Notify,
     /// Groups whose leadership may have changed since the last report.
     changed_leaders: Mutex<BTreeSet<RaftGroupId>>,
     /// Notified when a replica's stored records turn out to be corrupt.
-    pub(super) corruption_found: Arc<Notify>,
+    pub(crate) corruption_found: Arc<Notify>,
     /// Notified when a compaction round is requested.
-    pub(super) compaction_requested: Arc<Notify>,
+    pub(crate) compaction_requested: Arc<Notify>,
     /// Bytes applied since the last flush.
-    pub(super) dirty: Arc<AtomicU64>,
+    pub(crate) dirty: Arc<AtomicU64>,
     /// When the last non-empty flush finished.
     pub(crate) last_flush: Mutex<Option<Instant>>,
     /// False if the filesystem does not support hard links.
     has_hard_links: AtomicBool,
     /// True once every replica of the first image has been opened or has failed to open.
-    pub(super) ready: watch::Sender<bool>,
+    pub(crate) ready: watch::Sender<bool>,
 }
 
 /// A replica that will never run again.
@@ -116,7 +117,7 @@ impl std::ops::Deref for SharedContext {
 }
 
 impl SharedContext {
-    pub(super) fn new(args: PartitionManagerArgs, tasks: Tasks) -> Self {
+    pub(crate) fn new(args: PartitionManagerArgs, tasks: Tasks) -> Self {
         let mut recovered = args.recovered.clone();
         recovered.remove(&RaftGroupId::METADATA.0);
         let memory = memory_limit();
@@ -233,7 +234,7 @@ impl SharedContext {
 
     /// Detects whether the filesystem supports hard links. Without them, segments cannot share files with the
     /// WAL.
-    pub(super) async fn detect_hard_links(&self) {
+    pub(crate) async fn detect_hard_links(&self) {
         let (disk, root) = (self.env.disk.clone(), self.root.clone());
         let found = self.env.io.run(move || disk::supports_hard_links(disk.as_ref(), &root)).await;
         let has_hard_links = found.unwrap_or(true);
@@ -244,7 +245,7 @@ impl SharedContext {
         self.has_hard_links.store(has_hard_links, Ordering::Relaxed);
     }
 
-    pub(super) fn watch_disk(&self) {
+    pub(crate) fn watch_disk(&self) {
         let storage = &self.storage;
         let watermarks = DiskWatermarks {
             reject_bytes: storage.reject_free_bytes,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use wire::ids::ReplicaId;
 
-use super::isr::VoterProgress;
+use super::replication::isr::VoterProgress;
 
 /// Replication health of a partition, as last measured by its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

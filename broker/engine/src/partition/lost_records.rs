@@ -15,7 +15,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Replica {
     /// Adds the records below `log_start` to the total of each group that has not committed them. The leader calls this before it
     /// proposes the removal: afterwards a consumer could reset its offset and commit first.
-    pub(super) async fn report_lost_records(&self, log_start: Offset) {
+    pub(crate) async fn report_lost_records(&self, log_start: Offset) {
         let (metadata, partition, time_ms) =
             (&self.core().metadata, self.topic_partition(), self.core().now_ms());
         let image = metadata.image();

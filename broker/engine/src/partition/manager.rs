@@ -13,14 +13,15 @@ use tokio::time::Instant;
 use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
 
 use super::context::{PartitionManagerArgs, SharedContext};
-use super::disk_guard::DiskGuard;
-use super::flush::FlushScope;
+use super::lifecycle::reconcile;
+use super::produce::producer_expiry;
 use super::replica::Replica;
+use super::replication::{isr_report, leader_report, reassignment};
 use super::status::ReplicaStatus;
-use super::{
-    compaction, flush, isr_report, leader_report, markers, producer_expiry, reassignment, reconcile,
-    retention,
-};
+use super::storage::disk_guard::DiskGuard;
+use super::storage::flush::FlushScope;
+use super::storage::{compaction, flush, retention};
+use super::transaction::markers;
 
 /// Maximum number of concurrent leadership transfers during shutdown.
 const MAX_CONCURRENT_TRANSFERS: usize = 32;

@@ -11,12 +11,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
-use super::batch_result::BatchOutcome;
+use super::fetch::reader_stats::ReaderTracker;
 use super::health::PartitionHealth;
-use super::reader_stats::ReaderTracker;
-use super::receipt::{Acks, ProduceBatches, Receipt};
+use super::produce::batch_result::BatchOutcome;
+use super::produce::receipt::{Acks, ProduceBatches, Receipt};
+use super::produce::request_queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
 use super::replica_core::{RETRY_AFTER_MS, ReplicaCore};
-use super::request_queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -16,21 +16,21 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, RaftIndex, ReplicaId, TopicId};
 
-use super::disk_guard::DiskGuard;
-use super::disk_wait::DiskWaiter;
+use super::apply::replica_log::ReplicaLog;
 use super::health::{HealthMeasurement, PartitionHealth};
 use super::leader_epoch::leader_epoch;
-use super::replica_log::ReplicaLog;
+use super::storage::disk_guard::DiskGuard;
+use super::storage::disk_wait::DiskWaiter;
 use crate::metadata::Metadata;
-use crate::metadata::cleanup_policy::CleanupPolicy;
-use crate::metadata::config::TopicConfig;
+use crate::metadata::topic::cleanup_policy::CleanupPolicy;
+use crate::metadata::topic::config::TopicConfig;
 use crate::raft::{GRPC_LISTENER, GroupProfile, RaftGroups, RaftHandle};
 
 /// How long a produce response waits for the Raft metrics to show which replicas have persisted the entry.
 /// Another task updates the metrics right after the commit.
 const REPLICATION_METRICS_TIMEOUT: Duration = Duration::from_millis(5);
 /// Retry delay suggested to clients that contacted a replica that is not the leader.
-pub(super) const RETRY_AFTER_MS: u32 = 100;
+pub(crate) const RETRY_AFTER_MS: u32 = 100;
 /// Retry delay suggested to clients when storage is exhausted, which takes longer to resolve.
 const STORAGE_FULL_RETRY_AFTER_MS: u32 = 1000;
 

@@ -53,46 +53,46 @@ impl<K: Ord + Copy, V: Clone> ShardedIndex<K, V> {
 }
 
 /// The open replicas.
-pub(super) struct ReplicaMap {
+pub(crate) struct ReplicaMap {
     by_partition: ShardedIndex<(TopicId, PartitionIndex), Arc<Replica>>,
     by_group: ShardedIndex<RaftGroupId, Arc<Replica>>,
 }
 
 impl ReplicaMap {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { by_partition: ShardedIndex::new(), by_group: ShardedIndex::new() }
     }
 
     /// The replica of a partition.
-    pub(super) fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Arc<Replica>> {
+    pub(crate) fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Arc<Replica>> {
         self.by_partition.get(partition_hash(topic, partition), &(topic, partition))
     }
 
     /// The replica of a Raft group.
-    pub(super) fn get_by_group(&self, group: RaftGroupId) -> Option<Arc<Replica>> {
+    pub(crate) fn get_by_group(&self, group: RaftGroupId) -> Option<Arc<Replica>> {
         self.by_group.get(group.0, &group)
     }
 
-    pub(super) fn insert(&self, replica: Arc<Replica>) {
+    pub(crate) fn insert(&self, replica: Arc<Replica>) {
         let (topic, partition, group) = (replica.core().topic, replica.core().partition, replica.group());
         self.by_partition.insert(partition_hash(topic, partition), (topic, partition), replica.clone());
         let other = self.by_group.insert(group.0, group, replica);
         assert!(other.is_none(), "at most one replica per group may be open");
     }
 
-    pub(super) fn remove(&self, replica: &Replica) {
+    pub(crate) fn remove(&self, replica: &Replica) {
         let (topic, partition, group) = (replica.core().topic, replica.core().partition, replica.group());
         self.by_partition.remove(partition_hash(topic, partition), &(topic, partition));
         self.by_group.remove(group.0, &group);
     }
 
     /// All replicas, ordered by topic and partition.
-    pub(super) fn all_by_partition(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn all_by_partition(&self) -> Vec<Arc<Replica>> {
         self.by_partition.all()
     }
 
     /// All replicas, ordered by Raft group.
-    pub(super) fn all_by_group(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn all_by_group(&self) -> Vec<Arc<Replica>> {
         self.by_group.all()
     }
 }

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::failure_detector::PeerLiveness;
-use super::links::{ElectionTrigger, PeerLinks};
+use super::peer::failure_detector::PeerLiveness;
+use super::peer::links::{ElectionTrigger, PeerLinks};
 use super::running_group::{RaftGroupSummary, RunningGroup};
 
 /// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.

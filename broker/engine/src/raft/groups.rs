@@ -14,16 +14,16 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::acceptor;
 use super::elections::ElectionScheduler;
 use super::error::GroupError;
 use super::fenced_replicas::FencedReplicas;
-use super::handshake::LocalIdentity;
-use super::links::{ElectionTrigger, PeerLinks, WalReservation};
 use super::peer::Peers;
+use super::peer::acceptor;
+use super::peer::handshake::LocalIdentity;
+use super::peer::links::{ElectionTrigger, PeerLinks, WalReservation};
+use super::peer::state::PeerConfig;
 use super::running_group::RunningGroup;
 use super::snapshot::SnapshotExchange;
-use super::state::PeerConfig;
 use super::state_machine::{BoxedStateMachine, RaftHandle};
 use super::status::GroupStatus;
 use super::transport::connection::TrafficClass;
@@ -107,7 +107,7 @@ impl RaftGroups {
         Self(Arc::new(RaftGroupsInner { links, wal }))
     }
 
-    pub(super) fn links(&self) -> &Arc<PeerLinks> {
+    pub(crate) fn links(&self) -> &Arc<PeerLinks> {
         &self.0.links
     }
 
@@ -213,7 +213,7 @@ impl RaftGroups {
         self.0.links.groups.ids()
     }
 
-    pub(super) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, GroupError> {
+    pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, GroupError> {
         self.0.links.groups.get(group.0).ok_or(GroupError::NotRunning(group))
     }
 

@@ -245,7 +245,7 @@ fn to_raft_request(append: AppendRequestBody) -> AppendEntriesRequest<TypeConfig
 /// avoid that, this function first sends openraft an empty append on the leader's behalf, which points at the
 /// first entry that cannot be in the leader's log. openraft truncates from there, and later finds nothing
 /// more to remove.
-pub(super) async fn truncate_conflicting(raft: &RaftHandle, vote: Vote, last: LogId) {
+pub(crate) async fn truncate_conflicting(raft: &RaftHandle, vote: Vote, last: LogId) {
     let first_conflict = raft.with_raft_state(move |state| {
         let end = state.log_ids.last()?.index.min(last.index);
         first_of_later_term(end, last.leader_id.term, |index| Some(state.log_ids.get(index)?.leader_id.term))

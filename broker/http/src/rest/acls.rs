@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::{Parameter, quote_input};
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::{Parameter, quote_input};
 use crate::problem::Problem;
 use crate::response_macro::document;
 
@@ -104,7 +104,7 @@ struct AclDecision {
 
 /// Finds the variant in `variants` whose name is `text`. `expected` describes a valid value in the error
 /// message.
-pub(super) fn parse_variant<T: Copy>(
+pub(crate) fn parse_variant<T: Copy>(
     expected: &str,
     variants: &[T],
     name: fn(T) -> &'static str,
@@ -118,7 +118,7 @@ pub(super) fn parse_variant<T: Copy>(
 }
 
 /// Parses an ACL resource type.
-pub(super) fn parse_resource_kind(text: &str) -> Result<ResourceKind, ApiError> {
+pub(crate) fn parse_resource_kind(text: &str) -> Result<ResourceKind, ApiError> {
     parse_variant("a valid resource type", &ResourceKind::ALL, ResourceKind::name, text)
 }
 

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{BrokerId, TopicPartition};
 
-use super::lookup::millis;
-use super::operation::{JsonResponse, RestRequest, operations};
+use super::framework::lookup::millis;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
 use crate::problem::Problem;
 use crate::response_macro::document;
 
@@ -177,7 +177,7 @@ async fn list_brokers(req: RestRequest) -> Result<JsonResponse<Brokers>, Problem
 }
 
 /// Parses the `{broker}` path parameter.
-pub(super) fn broker_id(req: &RestRequest) -> Result<BrokerId, Problem> {
+pub(crate) fn broker_id(req: &RestRequest) -> Result<BrokerId, Problem> {
     let id = req.path_param("broker").parse();
     id.map(BrokerId).map_err(|_| {
         Problem::invalid("invalid broker ID: must be a number", "list the brokers with GET /api/v1/brokers")

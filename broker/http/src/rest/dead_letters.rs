@@ -5,10 +5,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::{Parameter, quote_input};
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::{Parameter, quote_input};
+use super::framework::{body, lookup};
 use super::record::ContentDocument;
-use super::{body, lookup};
 use crate::problem::Problem;
 use crate::response_macro::document;
 

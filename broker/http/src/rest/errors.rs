@@ -5,8 +5,8 @@ use serde::Serialize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::quote_input;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::quote_input;
 use crate::problem::Problem;
 use crate::response_macro::document;
 

@@ -7,8 +7,8 @@ use api::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::Parameter;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::Parameter;
 use crate::problem::Problem;
 use crate::response_macro::document;
 

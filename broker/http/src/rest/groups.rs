@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 
-use super::lookup;
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::{DRY_RUN, Parameter};
+use super::framework::lookup;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::{DRY_RUN, Parameter};
 use crate::problem::{Problem, ProblemDocument};
 use crate::response_macro::document;
 

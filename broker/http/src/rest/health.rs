@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::cluster::broker_id;
-use super::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation::{JsonResponse, RestRequest, operations};
 use crate::problem::Problem;
 
 operations! {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use super::cluster::broker_id;
-use super::lookup::millis;
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::DRY_RUN;
+use super::framework::lookup::millis;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::DRY_RUN;
 use crate::problem::Problem;
 use crate::response_macro::document;
 

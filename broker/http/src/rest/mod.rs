@@ -5,41 +5,24 @@
 //! names match the JSON output of the CLI.
 
 mod acls;
-mod backward_search;
-mod body;
 mod cluster;
-mod csrf;
-mod cursor;
+pub(crate) mod consume;
 mod dead_letters;
 mod errors;
 mod explain;
-mod filtered_offsets;
-mod frames;
-mod group_member;
+pub(crate) mod framework;
 mod groups;
 mod health;
 mod jobs;
-mod lookup;
 mod newest_offsets;
-mod openapi;
-mod operation;
-mod partition_range;
-mod pending_seeks;
 mod produce;
-mod producer;
-mod query;
 mod queue_receive;
 mod queues;
 mod quotas;
-mod read;
-mod read_options;
-mod reader;
 mod record;
 mod schedules;
 mod session;
-mod sse;
 mod subscriptions;
-mod time_format;
 mod topics;
 mod trace;
 mod upgrade;
@@ -49,17 +32,17 @@ mod websocket;
 use api::Api;
 
 use crate::router::Route;
-use operation::Operation;
+use framework::operation::Operation;
 
 /// Returns all REST operations with their OpenAPI tags.
 fn operations() -> Vec<Operation> {
     [
         ("Topics", topics::operations()),
-        (operation::MESSAGES_TAG, produce::operations()),
-        (operation::MESSAGES_TAG, read::operations()),
-        (operation::MESSAGES_TAG, backward_search::operations()),
-        (operation::MESSAGES_TAG, websocket::operations()),
-        (operation::MESSAGES_TAG, trace::operations()),
+        (framework::operation::MESSAGES_TAG, produce::operations()),
+        (framework::operation::MESSAGES_TAG, consume::read::operations()),
+        (framework::operation::MESSAGES_TAG, consume::backward_search::operations()),
+        (framework::operation::MESSAGES_TAG, websocket::operations()),
+        (framework::operation::MESSAGES_TAG, trace::operations()),
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
         ("Queues", queue_receive::operations()),
@@ -87,5 +70,5 @@ pub(super) fn routes(api: &Api, max_body_bytes: u64) -> Vec<Route> {
     let operations = operations();
     let specs = operations.iter().map(|operation| operation.spec().clone()).collect();
     let routes = operations.into_iter().map(|operation| operation.into_route(api, max_body_bytes));
-    routes.chain([openapi::route(specs)]).collect()
+    routes.chain([framework::openapi::route(specs)]).collect()
 }

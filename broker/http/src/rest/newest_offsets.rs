@@ -20,7 +20,7 @@ use super::record::Record;
 const MAX_NEWEST_RECORDS: usize = 10_000;
 
 /// The records of some offset ranges, in chunks.
-pub(super) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
+pub(crate) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
 
 /// The search state of one partition.
 struct PartitionSearch {
@@ -32,7 +32,7 @@ struct PartitionSearch {
 
 /// Returns the start offset in each partition such that together they cover the newest `count` records.
 /// `logs` holds the offset range of each partition.
-pub(super) async fn find_newest(
+pub(crate) async fn find_newest(
     read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordStream,
     partitions: &[TopicPartition],
     logs: &[Range<u64>],

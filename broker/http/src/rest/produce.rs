@@ -20,10 +20,10 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::record::{BatchHeader, null};
 
-use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::query::Parameter;
-use super::time_format::{HumanDuration, UtcTimestamp};
-use super::{body, lookup};
+use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::query::Parameter;
+use super::framework::time_format::{HumanDuration, UtcTimestamp};
+use super::framework::{body, lookup};
 use crate::problem::{BodyLocation, Problem, ProblemDocument};
 
 /// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
@@ -150,7 +150,7 @@ macro_rules! message {
 
 message! {
     /// A record to produce.
-    pub(super) struct NewMessage {
+    pub(crate) struct NewMessage {
         /// The topic name.
         topic: String,
         /// When the write is acknowledged (default: `all`).
@@ -211,7 +211,7 @@ enum HeadersDocument {
 /// The result of producing a record.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Written")]
-pub(super) struct ProducedRecord {
+pub(crate) struct ProducedRecord {
     /// The topic name.
     topic: String,
     /// The partition index, or null for a delayed record.
@@ -393,12 +393,12 @@ fn key(pointer: &str, key: Option<String>, base64: Option<String>) -> Result<Opt
 }
 
 /// A validated record with its destination.
-pub(super) struct OutgoingRecord {
-    pub(super) topic: String,
+pub(crate) struct OutgoingRecord {
+    pub(crate) topic: String,
     /// `None` selects the partition by key.
-    pub(super) partition: Option<PartitionIndex>,
-    pub(super) acks: Acks,
-    pub(super) record: PlainRecord,
+    pub(crate) partition: Option<PartitionIndex>,
+    pub(crate) acks: Acks,
+    pub(crate) record: PlainRecord,
 }
 
 impl NewMessage {
@@ -406,7 +406,7 @@ impl NewMessage {
     ///
     /// # Errors
     /// `InvalidRequest` if the key or value is invalid.
-    pub(super) fn into_outgoing(self) -> Result<OutgoingRecord, Problem> {
+    pub(crate) fn into_outgoing(self) -> Result<OutgoingRecord, Problem> {
         let (topic, acks) = (self.topic.clone(), self.acks.into());
         let partition = self.partition.map(PartitionIndex);
         Ok(OutgoingRecord { topic, partition, acks, record: self.into_record("")? })
@@ -496,7 +496,7 @@ async fn write_one(
 }
 
 /// Writes records to one topic in a single produce request. Returns the result for each record, in order.
-pub(super) async fn write_records(
+pub(crate) async fn write_records(
     api: &Api,
     context: &RequestContext,
     (topic, acks, idempotency_key): (&str, Acks, Option<String>),

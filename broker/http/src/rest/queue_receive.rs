@@ -10,11 +10,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::read_options::WAIT_MAX;
+use super::consume::read_options::WAIT_MAX;
+use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::time_format::HumanDuration;
+use super::framework::{body, lookup};
 use super::record::RecordDocument;
-use super::time_format::HumanDuration;
-use super::{body, lookup};
 use crate::problem::{BodyLocation, Problem, ProblemDocument};
 use crate::response_macro::document;
 

@@ -15,17 +15,17 @@ use crate::response_macro::document;
 
 /// A record with its topic and partition.
 #[derive(Debug, Clone)]
-pub(super) struct Record {
-    pub(super) topic: Arc<str>,
+pub(crate) struct Record {
+    pub(crate) topic: Arc<str>,
     /// Identifies the topic among others that had the same name, if known.
-    pub(super) id_prefix: Option<TopicIdPrefix>,
-    pub(super) partition: u32,
-    pub(super) record: OwnedRecord,
+    pub(crate) id_prefix: Option<TopicIdPrefix>,
+    pub(crate) partition: u32,
+    pub(crate) record: OwnedRecord,
 }
 
 /// The first four bytes of a topic ID, which distinguish a topic from a later one with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TopicIdPrefix(pub(super) u32);
+pub(crate) struct TopicIdPrefix(pub(crate) u32);
 
 impl From<TopicId> for TopicIdPrefix {
     fn from(id: TopicId) -> Self {
@@ -36,14 +36,14 @@ impl From<TopicId> for TopicIdPrefix {
 
 impl TopicIdPrefix {
     /// Returns true if both prefixes are known and belong to different topics.
-    pub(super) fn differ(first: Option<Self>, second: Option<Self>) -> bool {
+    pub(crate) fn differ(first: Option<Self>, second: Option<Self>) -> bool {
         first.zip(second).is_some_and(|(first, second)| first != second)
     }
 }
 
 impl Record {
     /// Returns the approximate size of the record in a response, in bytes.
-    pub(super) fn estimated_size(&self) -> usize {
+    pub(crate) fn estimated_size(&self) -> usize {
         const OVERHEAD_BYTES: usize = 200;
         let headers: usize = self.record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         let len_or_zero = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
@@ -56,7 +56,7 @@ document! {
     /// mistaken for text.
     #[derive(Debug)]
     #[schemars(rename = "Message")]
-    pub(super) struct RecordDocument from (topic, partition, record): (&str, u32, &OwnedRecord) {
+    pub(crate) struct RecordDocument from (topic, partition, record): (&str, u32, &OwnedRecord) {
         /// The topic name.
         topic: String = topic.to_owned(),
         /// The partition index.
@@ -75,7 +75,7 @@ document! {
 /// The key, value and headers of a record.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "MessageContent")]
-pub(super) struct ContentDocument {
+pub(crate) struct ContentDocument {
     /// The key as text, or null if the record has no key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Option<String>>,
@@ -116,7 +116,7 @@ fn text_or_base64(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<Stri
 }
 
 impl ContentDocument {
-    pub(super) fn new(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[(String, Bytes)]) -> Self {
+    pub(crate) fn new(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[(String, Bytes)]) -> Self {
         let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(value));
         let header = |(name, value): &(String, Bytes)| {
             let (value, value_base64) = text_or_base64(Some(value).filter(|value| !is_null(value)));
@@ -133,7 +133,7 @@ impl From<&Record> for RecordDocument {
 }
 
 /// Appends `document` to `out` as one line of JSON.
-pub(super) fn append_json_line(out: &mut String, document: &impl Serialize) {
+pub(crate) fn append_json_line(out: &mut String, document: &impl Serialize) {
     // Serialization cannot fail, because all map keys are strings.
     let _ = write!(out, "{}", serde_json::to_string(document).unwrap_or_default());
     out.push('\n');

@@ -5,8 +5,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::place::time_text;
 
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::Parameter;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::Parameter;
 use super::record::ContentDocument;
 use crate::problem::Problem;
 use crate::response_macro::document;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 
 use super::acls;
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::Parameter;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::Parameter;
 use crate::problem::Problem;
 use crate::request::{HttpRequest, SESSION_COOKIE};
 

@@ -7,13 +7,13 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::query::{DRY_RUN, Parameter};
+use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::query::{DRY_RUN, Parameter};
+use super::framework::time_format::HumanDuration;
 use super::queues::{
     AttemptDocument, LIST_PARAMETERS, NewSubscription, QueueDocument, SeekResult, SubscriptionChange, create,
     delete, describe, list_page, resolve_name, seek, set_paused, update,
 };
-use super::time_format::HumanDuration;
 use crate::problem::Problem;
 
 /// The overlap to use when the old secret should expire immediately. Zero would select the broker's default.

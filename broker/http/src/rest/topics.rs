@@ -15,9 +15,10 @@ use wire::ids::TopicId;
 use wire::topic_label::Selector;
 use wire::topic_pattern::TopicPattern;
 
-use super::lookup::{self, millis};
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::{DRY_RUN, Parameter, quote_input};
+use super::framework::lookup;
+use super::framework::lookup::millis;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::{DRY_RUN, Parameter, quote_input};
 use crate::problem::Problem;
 use crate::response_macro::document;
 

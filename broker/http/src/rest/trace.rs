@@ -6,7 +6,7 @@ use serde::Serialize;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::place::time_text;
 
-use super::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation::{JsonResponse, RestRequest, operations};
 use super::record::RecordDocument;
 use crate::problem::Problem;
 use crate::response_macro::document;

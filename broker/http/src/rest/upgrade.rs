@@ -4,9 +4,9 @@ use api::UpgradeStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::lookup::millis;
-use super::operation::{JsonResponse, RestRequest, operations};
-use super::query::DRY_RUN;
+use super::framework::lookup::millis;
+use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::query::DRY_RUN;
 use crate::problem::Problem;
 use crate::response_macro::document;
 

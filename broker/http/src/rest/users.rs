@@ -5,7 +5,7 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation::{JsonResponse, RestRequest, operations};
 use crate::problem::Problem;
 use crate::response_macro::document;
 

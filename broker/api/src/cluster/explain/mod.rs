@@ -19,7 +19,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::brokers::unknown_broker;
 use crate::routing::lookup;
 use crate::{Api, Operation, RequestContext};

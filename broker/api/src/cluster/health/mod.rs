@@ -21,7 +21,7 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::access::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::health::last_minute::RecentCounts;
 use crate::routing::brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::broker_load::ClusterLoad;
-use engine::metadata::dry_run::{DryRunResult, dry_run};
+use engine::metadata::controller::broker_load::ClusterLoad;
+use engine::metadata::controller::dry_run::{DryRunResult, dry_run};
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::metadata::job::{Job, JobOutcome, JobSpec};
 use wire::api_error::ApiError;
@@ -407,8 +407,8 @@ pub(super) fn describe_automatic_moves(
 
 #[cfg(test)]
 mod tests {
-    use engine::metadata::broker_load::PartitionLoad;
     use engine::metadata::command::{Command, LeaderReport};
+    use engine::metadata::controller::broker_load::PartitionLoad;
     use engine::metadata::feature_level;
     use engine::metadata::job::StartJob;
     use engine::metadata::state::testing::{MetadataFixture, new_topic};

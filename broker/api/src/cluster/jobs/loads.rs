@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::metadata::broker_load::{ClusterLoad, PartitionLoad};
+use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use engine::runtime::Tasks;
 use futures::future::join_all;
 use tokio::time::Instant;

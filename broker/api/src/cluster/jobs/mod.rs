@@ -11,8 +11,8 @@ mod loads;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engine::metadata::broker_load::ClusterLoad;
 use engine::metadata::command::{Command, CommandReply};
+use engine::metadata::controller::broker_load::ClusterLoad;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
@@ -23,8 +23,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::access::authorize::CLUSTER_RESOURCE;
-use crate::access::upgrade::LEVEL_REFRESH_TIMEOUT;
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::cluster::upgrade::LEVEL_REFRESH_TIMEOUT;
 use crate::routing::{brokers, lookup};
 use crate::{Api, Operation, RequestContext, invalid};
 

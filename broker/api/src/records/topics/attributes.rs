@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::attributes::TopicAttributes;
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
 use engine::metadata::state::topics::check_labels;
+use engine::metadata::topic::attributes::TopicAttributes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_label;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::cleanup_policy::CleanupPolicy;
 use engine::metadata::image::Topic;
+use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::partition::Replica;
 use futures::future::join_all;
 use tokio::time::Instant;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::metadata::config::override_key;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
+use engine::metadata::topic::config::override_key;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
 use wire::api_error::ApiError;

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::metadata::cleanup_policy::{self, COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
 use engine::metadata::command::ChangeTopic;
-use engine::metadata::config::kafka::{self, MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
-use engine::metadata::config::parse_setting;
 use engine::metadata::image::Topic;
 use engine::metadata::state::topics::compute_topic_change;
+use engine::metadata::topic::cleanup_policy;
+use engine::metadata::topic::cleanup_policy::{COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
+use engine::metadata::topic::config::kafka;
+use engine::metadata::topic::config::kafka::{MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
+use engine::metadata::topic::config::parse_setting;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 

@@ -16,9 +16,9 @@ use crate::group::GroupError;
 use crate::group::classic::{
     ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, RequestTicket,
 };
-use crate::metadata::classic::{ClassicMemberKey, ClassicRequest, lock_table};
+use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
+use crate::metadata::coordinator::heartbeats::no_coordinator;
 use crate::metadata::error::MetaError;
-use crate::metadata::heartbeats::no_coordinator;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::shared::MetadataCore;
 

@@ -16,12 +16,12 @@ use super::{Metadata, shutdown_error};
 use crate::group::{GroupCommand, GroupReply, RejectedOffset};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::coordinator;
-use crate::metadata::heartbeats::no_coordinator;
-use crate::metadata::pending::{MemberLease, PendingHeartbeat, no_quorum};
-use crate::metadata::rpc_message::{MetaRequest, MetaResponse};
-use crate::metadata::session_leases;
+use crate::metadata::coordinator::heartbeats::no_coordinator;
+use crate::metadata::coordinator::session_leases;
+use crate::metadata::coordinator::watchers::GroupWatcher;
+use crate::metadata::replication::pending::{MemberLease, PendingHeartbeat, no_quorum};
+use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::shared::METADATA_SERVICE;
-use crate::metadata::watchers::GroupWatcher;
 use crate::raft::PeerLiveness;
 
 /// Estimated size of one offset in a pending commit, excluding its metadata string.

@@ -13,7 +13,7 @@ use crate::metadata::command::{BrokerRegistration, CommandReply};
 use crate::metadata::error::MetaError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, BrokerStartEntry, LEVEL_TAG};
-use crate::metadata::tagged_fields::TaggedFields;
+use crate::metadata::storage::tagged_fields::TaggedFields;
 
 impl MetadataState {
     pub(super) fn form_cluster(&mut self, cluster_id: Uuid, name: &str) -> Result<CommandReply, MetaError> {

@@ -13,7 +13,7 @@ use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::error::MetaError;
 use crate::metadata::feature_level;
 use crate::metadata::image::GROUP_CREATION_TAG;
-use crate::metadata::tagged_fields::TaggedFields;
+use crate::metadata::storage::tagged_fields::TaggedFields;
 
 impl MetadataState {
     pub(super) fn apply_group_command(

@@ -8,11 +8,11 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 use super::MetadataState;
 use super::topics::check_config;
 use crate::metadata::command::CommandReply;
-use crate::metadata::config::REPLICATION_FACTOR_MAX;
 use crate::metadata::error::MetaError;
 use crate::metadata::feature_level;
 use crate::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
 use crate::metadata::replica_limit::ReplicaCounts;
+use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
 /// Maximum number of finished jobs that are kept as history.
 const MAX_FINISHED_JOBS: usize = 100;
@@ -191,8 +191,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::metadata::balance;
     use crate::metadata::command::Command;
+    use crate::metadata::controller::balance;
     use crate::metadata::state::testing::{MetadataFixture, new_topic};
 
     #[test]

@@ -21,11 +21,11 @@ use std::sync::Arc;
 use disk::mutant::{self, Mutant};
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
-use super::attributes::{TopicAttributes, TopicAttributesChange};
 use super::command::{ChangeTopic, Command, CommandReply};
 use super::error::MetaError;
 use super::image::{MetadataImage, MetadataMember, Partition, Topic};
-use super::tagged_fields::TaggedFields;
+use super::storage::tagged_fields::TaggedFields;
+use super::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
 
 /// Maximum number of producer ids that one command can allocate.

@@ -8,10 +8,10 @@ use wire::ids::{BrokerId, LeaderEpoch, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::CommandReply;
-use crate::metadata::config::REPLICATION_FACTOR_MAX;
 use crate::metadata::error::MetaError;
 use crate::metadata::image::{Partition, Replica};
 use crate::metadata::job::{JobEnd, JobOutcome};
+use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
 impl MetadataState {
     pub(super) fn add_replica(

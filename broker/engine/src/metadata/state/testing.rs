@@ -9,8 +9,8 @@ use wire::ids::{BrokerId, ReplicaId, TopicId};
 
 use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, CreateTopic};
-use crate::metadata::config::TopicConfig;
 use crate::metadata::error::MetaError;
+use crate::metadata::topic::config::TopicConfig;
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER};
 
 /// Returns the registration of broker `id`, with `disk` as the incarnation of its data directory.

@@ -14,12 +14,12 @@ use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
 use crate::group::GroupCommand;
-use crate::metadata::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::metadata::command::{ChangeTopic, Command, CommandReply, IsrReport, LeaderReport};
-use crate::metadata::config::{TopicConfig, TopicSetting};
 use crate::metadata::error::MetaError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
+use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
+use crate::metadata::topic::config::{TopicConfig, TopicSetting};
 
 pub(crate) use super::testing::{MetadataFixture, new_topic, registration};
 

@@ -7,17 +7,19 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
-use crate::metadata::attributes::TopicAttributes;
-use crate::metadata::cleanup_policy::CleanupPolicy;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
-use crate::metadata::config::{REPLICATION_FACTOR_MAX, TopicConfig};
-use crate::metadata::eligible_brokers::candidate_brokers;
 use crate::metadata::error::MetaError;
-use crate::metadata::even::{self, PlacementCounts};
 use crate::metadata::feature_level;
-use crate::metadata::hash_ring::{self, PlacementCandidate};
 use crate::metadata::image::{Partition, Replica, Topic};
+use crate::metadata::placement::eligible_brokers::candidate_brokers;
+use crate::metadata::placement::even;
+use crate::metadata::placement::even::PlacementCounts;
+use crate::metadata::placement::hash_ring;
+use crate::metadata::placement::hash_ring::PlacementCandidate;
 use crate::metadata::replica_limit::ReplicaCounts;
+use crate::metadata::topic::attributes::TopicAttributes;
+use crate::metadata::topic::cleanup_policy::CleanupPolicy;
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig};
 
 /// Maximum number of partitions in a topic.
 pub const PARTITIONS_MAX: u32 = 10_000;

@@ -130,10 +130,10 @@ async fn abandoned_bootstrap_does_not_prevent_joining_another_cluster() {
     let (_dir, roots) = data_dirs(2);
     // The broker accepted a bootstrap proposal for a cluster that was never formed, and then discovers a
     // different cluster.
-    let mut promises = crate::metadata::paxos::AcceptorState::default();
+    let mut promises = crate::metadata::bootstrap::paxos::AcceptorState::default();
     let initial_voters = vec![crate::metadata::state::tests::registration(7, 7)];
     let abandoned =
-        crate::metadata::paxos::BootstrapRecord { cluster_id: Uuid::from_u128(7), initial_voters };
+        crate::metadata::bootstrap::paxos::BootstrapRecord { cluster_id: Uuid::from_u128(7), initial_voters };
     promises.accept(promises.next_ballot(Uuid::from_u128(7)), abandoned).unwrap();
     promises.save(&OsDisk::new(), &roots[1]).unwrap();
     let one = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;

@@ -14,8 +14,8 @@ use super::harness::{
     read_all, start, start_all, values, wait_for_leader, wait_until,
 };
 use super::start_with_topic;
-use crate::metadata::config::TopicConfig;
-use crate::partition::snapshot_install::install;
+use crate::metadata::topic::config::TopicConfig;
+use crate::partition::replication::snapshot_install::install;
 use crate::partition::{Acks, Replica};
 
 /// Returns specs for three brokers, each with a simulated disk that the test can corrupt.

@@ -18,7 +18,7 @@ use wire::record::{BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, de
 
 use crate::config::{ReplicaConfig, StorageConfig};
 use crate::metadata::command::{Command, CreateTopic};
-use crate::metadata::config::TopicConfig;
+use crate::metadata::topic::config::TopicConfig;
 use crate::metadata::{Metadata, MetadataConfig, MetadataDeps};
 use crate::partition::{Acks, PartitionManager, PartitionManagerArgs, ProduceBatches, Receipt, Replica};
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftGroups};

@@ -12,8 +12,8 @@ use super::harness::{
     start, start_all, values, wait_for_leader, wait_until,
 };
 use crate::metadata::command::Command;
-use crate::metadata::config::TopicConfig;
 use crate::metadata::image::{MetadataImage, MetadataMember, Partition};
+use crate::metadata::topic::config::TopicConfig;
 use crate::raft::GroupProfile;
 
 /// Number of partitions; all records are in the first.

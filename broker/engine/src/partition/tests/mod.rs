@@ -29,7 +29,7 @@ use wire::ids::{BrokerId, Offset};
 
 use super::{Acks, DiskSpaceState, OffsetSpec, ProduceBatches};
 use crate::metadata::command::Command;
-use crate::metadata::config::TopicConfig;
+use crate::metadata::topic::config::TopicConfig;
 use crate::runtime::TcpNet;
 
 async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {

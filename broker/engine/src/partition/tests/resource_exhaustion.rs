@@ -122,7 +122,7 @@ async fn full_follower_drops_records_already_deleted_by_leader() {
         produce(&leader_replica, large_batch(n), Acks::All).await.unwrap();
     }
     let log_start = Offset(96);
-    let body = crate::partition::command::Command::SetLogStart { time_ms: 0, log_start }.encode();
+    let body = crate::partition::apply::command::Command::SetLogStart { time_ms: 0, log_start }.encode();
     leader_replica.core().group.client_write(raft_store::EntryData::new(body)).await.unwrap();
     first.partitions.flush_now(true).await.unwrap();
     let follower = brokers[small].replica().unwrap();
@@ -370,7 +370,7 @@ async fn replicas_that_do_not_fit_wait_for_space_and_are_copied_once() {
     .await;
     for waiting in partitions().filter(|index| !progress(*index).1) {
         let log_start = Offset(36);
-        let body = crate::partition::command::Command::SetLogStart { time_ms: 0, log_start }.encode();
+        let body = crate::partition::apply::command::Command::SetLogStart { time_ms: 0, log_start }.encode();
         let leader_replica = leader_of(waiting).unwrap();
         leader_replica.core().group.client_write(raft_store::EntryData::new(body)).await.unwrap();
     }

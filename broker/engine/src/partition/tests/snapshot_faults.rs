@@ -8,7 +8,7 @@ use raft_store::{EntryData, layout};
 
 use super::*;
 use crate::metadata::feature_level;
-use crate::partition::command::Command as PartitionCommand;
+use crate::partition::apply::command::Command as PartitionCommand;
 
 const BATCHES: u32 = 12;
 const BATCH_RECORDS: u32 = 500;

@@ -15,8 +15,8 @@ use super::harness::{
     values, wait_until,
 };
 use super::lost_disk::is_fully_replicated;
-use crate::metadata::config::TopicConfig;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::config::TopicConfig;
 
 fn copy_dir(from: &Path, to: &Path) {
     // Keeps hard links, like a copy made by an operator.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::harness::{
     TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, wait_for_leader, wait_until,
 };
-use crate::metadata::config::TopicConfig;
+use crate::metadata::topic::config::TopicConfig;
 use crate::partition::Acks;
 use crate::raft::GroupStatus;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use wire::ids::BrokerId;
 
 use super::harness::{TestBroker, connect_brokers, identity, start_three_brokers, test_env, wait_until};
-use crate::raft::state::PeerState;
+use crate::raft::peer::state::PeerState;
 use crate::raft::transport::link::{Link, LinkTarget};
 use crate::raft::{
     Hello, LocalIdentity, PeerAddress, PeerConfig, PeerError, PeerLiveness, PeerService, TrustedPeers,

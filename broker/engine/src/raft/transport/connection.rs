@@ -24,9 +24,9 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
-use super::super::handshake::Hello;
 use super::channel::Channel;
 use super::frame::{self, FrameError};
+use crate::raft::peer::handshake::Hello;
 use crate::runtime::{BoxStream, Tasks};
 
 const MAGIC: [u8; 8] = *b"ALTPEER\x01";

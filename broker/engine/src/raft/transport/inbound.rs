@@ -20,8 +20,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-use super::super::handshake::Hello;
-use super::super::links::{ElectionTrigger, PeerLinks, WalReservation};
 use super::super::running_group::{AppendSession, RaftGroupSummary, RunningGroup};
 use super::super::snapshot::{MAX_RANGE_BYTES, RangePuller};
 use super::channel::Channel;
@@ -32,6 +30,8 @@ use super::message::{
     self, AppendRejection, AppendRequestBody, MessageError, SnapshotOffer, TransferRequestBody,
     VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
+use crate::raft::peer::handshake::Hello;
+use crate::raft::peer::links::{ElectionTrigger, PeerLinks, WalReservation};
 
 /// Maximum number of queued appends per peer. This is several times the append window in its smallest units,
 /// because the peer may have abandoned and restarted streams.
@@ -552,7 +552,7 @@ mod tests {
 
     use super::*;
     use crate::raft::PeerConfig;
-    use crate::raft::handshake::tests::hello;
+    use crate::raft::peer::handshake::tests::hello;
     use crate::raft::tests::harness::test_env;
     use crate::runtime::{Clock, TcpNet};
 

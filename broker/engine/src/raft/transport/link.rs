@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::super::error::PeerError;
-use super::super::handshake::{Hello, LocalIdentity};
-use super::super::state::PeerState;
 use super::channel::{Channel, Reply};
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
+use crate::raft::peer::handshake::{Hello, LocalIdentity};
+use crate::raft::peer::state::PeerState;
 
 /// Maximum total size of in-flight appends to one broker. Larger than the bandwidth-delay product of a fast
 /// network, but small enough for the receiver to hold in memory.

@@ -27,7 +27,6 @@ use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::super::error::PeerError;
-use super::super::links::{ElectionTrigger, PeerLinks};
 use super::super::snapshot::SnapshotExchange;
 use super::super::type_erased::TypeErased;
 use super::super::types::TypeConfig;
@@ -39,6 +38,7 @@ use super::message::{
     AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
     decode_append_reply, decode_vote,
 };
+use crate::raft::peer::links::{ElectionTrigger, PeerLinks};
 
 /// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
 /// throughput, but would cause many more, smaller requests.

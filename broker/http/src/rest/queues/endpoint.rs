@@ -7,7 +7,7 @@ use crate::response_macro::document;
 
 document! {
     /// The endpoint that receives a subscription's records, and its status.
-    pub(in crate::rest) struct Endpoint from (settings, report): (&PushSettings, Option<&EndpointReport>) {
+    pub(crate) struct Endpoint from (settings, report): (&PushSettings, Option<&EndpointReport>) {
         /// The endpoint URL.
         url: String = settings.url.clone(),
         /// The names of the custom headers sent with each request. Their values are never returned.
@@ -59,7 +59,7 @@ document! {
 document! {
     /// One delivery attempt to an endpoint.
     #[schemars(rename = "Attempt")]
-    pub(in crate::rest) struct AttemptDocument from attempt: WebhookAttempt {
+    pub(crate) struct AttemptDocument from attempt: WebhookAttempt {
         /// The request's `webhook-id`, which is the same for every attempt to deliver these records.
         webhook_id: String = attempt.id,
         /// When the request was sent.

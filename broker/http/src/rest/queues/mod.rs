@@ -15,23 +15,23 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::lookup;
-use super::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::query::{DRY_RUN, Parameter};
+use super::framework::lookup;
+use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::query::{DRY_RUN, Parameter};
 use crate::problem::{Problem, ProblemDocument};
 use crate::response_macro::document;
 
-pub(super) use endpoint::AttemptDocument;
+pub(crate) use endpoint::AttemptDocument;
 use settings::{NewQueue, QueueChange};
-pub(super) use settings::{NewSubscription, SubscriptionChange};
-pub(super) use status::QueueDocument;
+pub(crate) use settings::{NewSubscription, SubscriptionChange};
+pub(crate) use status::QueueDocument;
 
 /// Default number of queues per page.
 const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of queues whose leaders are queried concurrently.
 const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
-pub(super) const LIST_PARAMETERS: &[Parameter] = &[
+pub(crate) const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("name", "Return only names that contain this text"),
     Parameter::number("limit", (1, 1_000), "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
@@ -79,7 +79,7 @@ struct SeekBody {
 /// The result of resetting the offsets of a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "MovedQueue")]
-pub(super) struct SeekResult {
+pub(crate) struct SeekResult {
     /// One entry per partition.
     offsets: Vec<SoughtOffset>,
     /// True if this was a dry run and nothing was changed.
@@ -108,7 +108,7 @@ document! {
 
 /// The result of deleting a queue.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct DeletedQueue {
+pub(crate) struct DeletedQueue {
     /// The queue name.
     name: String,
     /// False if this was a dry run.
@@ -122,7 +122,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Queues>, Problem> {
 
 /// Returns one page of queues (only webhook subscriptions if `push_only` is set), and the `after` value for
 /// the next page.
-pub(super) async fn list_page(
+pub(crate) async fn list_page(
     req: &RestRequest,
     push_only: bool,
 ) -> Result<(Vec<QueueDocument>, Option<String>), Problem> {
@@ -137,7 +137,7 @@ pub(super) async fn list_page(
 }
 
 /// Creates a queue or a subscription. Its `Location` is the request path followed by its name.
-pub(super) async fn create(
+pub(crate) async fn create(
     req: RestRequest,
     name: String,
     request: PutQueueRequest,
@@ -173,18 +173,18 @@ async fn load_queue(req: &RestRequest) -> Result<QueueDescription, Problem> {
 
 /// Returns the name in the path. A subscription is looked up to verify that it is one; a queue needs no
 /// lookup.
-pub(super) async fn resolve_name(req: &RestRequest) -> Result<String, Problem> {
+pub(crate) async fn resolve_name(req: &RestRequest) -> Result<String, Problem> {
     match req.path_param("queue") {
         name if name.is_empty() => Ok(load_queue(req).await?.queue.name.0.clone()),
         name => Ok(name),
     }
 }
 
-pub(super) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
+pub(crate) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
     Ok(QueueDocument::from(&load_queue(&req).await?).into())
 }
 
-pub(super) async fn update(
+pub(crate) async fn update(
     req: RestRequest,
     request: PutQueueRequest,
 ) -> Result<JsonResponse<QueueDocument>, Problem> {
@@ -192,13 +192,13 @@ pub(super) async fn update(
     Ok(QueueDocument::from_change(&req, &req.api.update_queue(&req.context, request).await?)?.into())
 }
 
-pub(super) async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedQueue>, Problem> {
+pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedQueue>, Problem> {
     let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
     req.api.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run }).await?;
     Ok(DeletedQueue { name, deleted: !dry_run }.into())
 }
 
-pub(super) async fn set_paused(
+pub(crate) async fn set_paused(
     req: RestRequest,
     paused: bool,
 ) -> Result<JsonResponse<QueueDocument>, Problem> {
@@ -208,7 +208,7 @@ pub(super) async fn set_paused(
 
 /// Resets the offsets of a queue and returns the new positions. Fails only if the reset failed for every
 /// partition.
-pub(super) async fn seek(
+pub(crate) async fn seek(
     req: RestRequest,
     to: String,
     topic: Option<String>,

@@ -10,7 +10,7 @@ use api::{PushSettings, PushUpdate, PutQueueRequest, QueueMode, QueueSettings, Q
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use crate::rest::time_format::{BackoffRange, HumanDuration, RepeatInterval};
+use crate::rest::framework::time_format::{BackoffRange, HumanDuration, RepeatInterval};
 
 /// Declares a request struct with its own fields plus those common to queues and subscriptions.
 /// `#[serde(flatten)]` is not used because it loses error locations.
@@ -19,7 +19,7 @@ macro_rules! settings {
         $(#[$about])*
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
-        pub(in crate::rest) struct $name {
+        pub(crate) struct $name {
             $($(#[$meta])* pub(in crate::rest) $field: $kind,)*
             /// A record is dead-lettered after this many failed attempts. The default, 0, means unlimited.
             #[serde(default, deserialize_with = "given")]
@@ -184,7 +184,7 @@ settings! {
 /// The ordering guarantee for deliveries to an endpoint.
 #[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::rest) enum OrderBy {
+pub(crate) enum OrderBy {
     /// Records with the same key are delivered in order.
     Key,
 }
@@ -257,7 +257,7 @@ impl SubscriptionChange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rest::body;
+    use crate::rest::framework::body;
 
     #[test]
     fn omitted_field_is_unchanged_and_null_restores_default() {

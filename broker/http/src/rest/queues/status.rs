@@ -5,14 +5,14 @@ use api::{QueueDescription, QueuePartition, QueueSettings};
 use super::endpoint::Endpoint;
 use crate::problem::{Problem, ProblemDocument};
 use crate::response_macro::document;
-use crate::rest::operation::RestRequest;
+use crate::rest::framework::operation::RestRequest;
 
 document! {
     /// A queue or webhook subscription.
     #[schemars(rename = "Queue")]
-    pub(in crate::rest) struct QueueDocument from found: &QueueDescription {
+    pub(crate) struct QueueDocument from found: &QueueDescription {
         /// The name of the queue, which is also its group ID.
-        pub(in crate::rest) name: String = found.queue.name.0.clone(),
+        pub(crate) name: String = found.queue.name.0.clone(),
         /// `queue`: any worker can receive any record. `keyed-queue`: records with the same key are delivered
         /// one at a time, in order.
         mode: &'static str = settings.mode.name(),
@@ -43,7 +43,7 @@ document! {
         /// The queue's settings.
         settings: Settings = settings.into(),
         /// The endpoint that records are pushed to, or null if workers pull them.
-        pub(in crate::rest) endpoint: Option<Endpoint> = push.map(|push| (push, found.endpoint.as_ref()).into()),
+        pub(crate) endpoint: Option<Endpoint> = push.map(|push| (push, found.endpoint.as_ref()).into()),
         /// The status of each partition. Empty in list responses and in responses to changes.
         partitions: Vec<Standing> = partitions,
         /// The secret that signs requests to the endpoint. It is returned only once, in the response that
@@ -122,7 +122,7 @@ document! {
 impl QueueDocument {
     /// Builds the response to a create or update request. Missing topics produce a warning: they may be
     /// created later, but the name may also be misspelled.
-    pub(in crate::rest) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, Problem> {
+    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, Problem> {
         let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
         let mut document = Self::from(queue);
         if !topic_names.is_empty() {
@@ -141,7 +141,7 @@ impl QueueDocument {
     }
 
     /// Builds a list entry, which omits the partitions and delivery attempts.
-    pub(in crate::rest) fn summary(queue: &QueueDescription) -> Self {
+    pub(crate) fn summary(queue: &QueueDescription) -> Self {
         let mut document = Self::from(queue);
         document.partitions.clear();
         document.endpoint.iter_mut().for_each(|endpoint| endpoint.attempts.clear());

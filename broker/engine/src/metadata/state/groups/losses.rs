@@ -84,8 +84,8 @@ mod tests {
     use super::*;
     use crate::group::GroupCommand;
     use crate::metadata::command::Command;
-    use crate::metadata::snapshot_format::AppliedState;
     use crate::metadata::state::testing::{MetadataFixture, new_topic};
+    use crate::metadata::storage::snapshot_format::AppliedState;
 
     const PARTITION: TopicIdPartition =
         TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(0) };

@@ -1,0 +1,215 @@
+//! Records changes, logins and denials in the audit log.
+//!
+//! The response to a change is held until its audit entry is written, for at most [`AUDIT_WRITE_TIMEOUT`].
+//! After that, the entry is written as soon as possible, if necessary after the next broker start.
+
+pub(crate) mod buffer;
+pub(crate) mod recent_denials;
+
+use std::time::Duration;
+
+use engine::metadata::topic::config::override_key;
+use engine::security::ResourceKind;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use wire::api_error::ApiError;
+use wire::ids::GroupId;
+
+use crate::access::Access;
+use crate::access::audit::buffer::{AuditActor, AuditEntry, AuditOutcome, AuditTicket, AuditedChange};
+use crate::{Operation, Principal, RequestContext};
+
+/// Maximum time that a response waits for its audit entry to be written.
+const AUDIT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl AuditTicket {
+    /// Sets the resource names to audit, for changes where they differ from the names that were authorized.
+    pub(crate) fn with_resources(mut self, api: &Access, names: impl IntoIterator<Item = String>) -> Self {
+        if let Some(change) = &mut self.0 {
+            change.names = names.into_iter().collect();
+            change.before = api.resource_states(change.operation, &change.names);
+        }
+        self
+    }
+}
+
+/// Guards a change in progress. If the request is cancelled, dropping the guard audits the outcome as
+/// unknown.
+struct AuditGuard<'a> {
+    api: &'a Access,
+    change: Option<Box<AuditedChange>>,
+}
+
+impl Drop for AuditGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(change) = self.change.take() {
+            let entry = self.api.audit_entry(*change, AuditOutcome::Unknown, None);
+            self.api.audit_log.add(&entry, None);
+        }
+    }
+}
+
+impl Access {
+    /// Captures the state before a change. Returns an empty ticket if the request is not audited.
+    pub(crate) fn begin_audit(
+        &self,
+        context: &RequestContext,
+        operation: Operation,
+        names: &[&str],
+    ) -> AuditTicket {
+        if !operation.is_audited() || !self.is_security_enabled() || context.principal == Principal::Broker {
+            return AuditTicket(None);
+        }
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let before = self.resource_states(operation, &names);
+        AuditTicket(Some(Box::new(AuditedChange {
+            actor: AuditActor::from_context(context),
+            operation,
+            names,
+            before,
+        })))
+    }
+
+    /// Runs a change, then waits for its audit entry to be written before returning the result.
+    pub(crate) async fn run_audited<T>(
+        &self,
+        AuditTicket(change): AuditTicket,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let mut guard = AuditGuard { api: self, change };
+        let result = work.await;
+        let Some(change) = guard.change.take() else { return result };
+        let (outcome, error) = match &result {
+            Ok(_) => (AuditOutcome::Done, None),
+            Err(error) if error.code.definite() => (AuditOutcome::Failed, Some(error)),
+            Err(error) => (AuditOutcome::Unknown, Some(error)),
+        };
+        let changes_state = change.operation.has_audited_state();
+        let entry = self.audit_entry(*change, outcome, error);
+        // Nothing changed (a dry run or a no-op), so there is nothing to audit.
+        if outcome == AuditOutcome::Done && changes_state && entry.before == entry.after {
+            return result;
+        }
+        let (written_tx, written_rx) = oneshot::channel();
+        self.audit_log.add(&entry, Some(written_tx));
+        let _ = timeout(AUDIT_WRITE_TIMEOUT, written_rx).await;
+        result
+    }
+
+    fn audit_entry(
+        &self,
+        change: AuditedChange,
+        outcome: AuditOutcome,
+        error: Option<&ApiError>,
+    ) -> AuditEntry {
+        let AuditedChange { actor, operation, names, before } = change;
+        AuditEntry {
+            time_ms: self.now_ms(),
+            actor,
+            operation: operation.name(),
+            resource: operation.resource().name(),
+            after: self.resource_states(operation, &names),
+            names,
+            outcome,
+            error: error.map(|error| error.code.code().to_owned()),
+            before,
+            times: 1,
+        }
+    }
+
+    /// Records a rejected request so that `explain` can report it.
+    pub(crate) fn record_rejection(
+        &self,
+        context: &RequestContext,
+        resource: (ResourceKind, &str),
+        error: &ApiError,
+    ) {
+        self.recent_denials.record(self.now_ms(), context, resource, error);
+    }
+
+    /// Records an authorization failure in the audit log and for `explain`.
+    pub(crate) fn audit_denial(
+        &self,
+        context: &RequestContext,
+        operation: Operation,
+        name: &str,
+        error: &ApiError,
+    ) {
+        self.record_rejection(context, (operation.resource(), name), error);
+        let names = vec![name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect()];
+        let change =
+            AuditedChange { actor: AuditActor::from_context(context), operation, names, before: Value::Null };
+        let entry =
+            AuditEntry { after: Value::Null, ..self.audit_entry(change, AuditOutcome::Refused, Some(error)) };
+        self.audit_log.add_deduplicated(entry);
+    }
+
+    /// Records a successful or failed login in the audit log.
+    pub(crate) fn audit_login(&self, actor: AuditActor, failure: Option<&ApiError>) {
+        self.audit_log.add_deduplicated(AuditEntry {
+            time_ms: self.now_ms(),
+            actor,
+            operation: "login".to_owned(),
+            resource: ResourceKind::Cluster.name(),
+            names: Vec::new(),
+            outcome: if failure.is_some() { AuditOutcome::Refused } else { AuditOutcome::Done },
+            error: failure.map(|error| error.code.code().to_owned()),
+            before: Value::Null,
+            after: Value::Null,
+            times: 1,
+        });
+    }
+
+    /// The current state of the named resources, without secrets. Null for resources whose state is not
+    /// audited.
+    fn resource_states(&self, operation: Operation, names: &[String]) -> Value {
+        let states: Vec<Value> = match operation.resource() {
+            ResourceKind::Topic => names.iter().map(|name| self.topic_state(name)).collect(),
+            ResourceKind::Group | ResourceKind::Subscription => {
+                names.iter().map(|name| self.queue_state(name)).collect()
+            }
+            ResourceKind::Cluster => {
+                let security = self.security();
+                names.iter().map(|path| security.redacted_entry(path)).collect()
+            }
+            ResourceKind::TransactionalId => Vec::new(),
+        };
+        match <[Value; 1]>::try_from(states) {
+            Ok([state]) => state,
+            Err(all_states) if all_states.iter().all(Value::is_null) => Value::Null,
+            Err(all_states) => Value::Array(all_states),
+        }
+    }
+
+    fn topic_state(&self, name: &str) -> Value {
+        let image = self.deps().metadata.image();
+        let Some(topic) = image.topic(name) else { return Value::Null };
+        let mut settings = topic.config.all_entries(&topic.overridden);
+        settings.retain(|key, _| topic.overridden.iter().any(|entry| override_key(entry) == key));
+        let mut state = json!({
+            "partitions": topic.partitions.len(), "replication_factor": topic.replication_factor, "settings": settings,
+        });
+        if !topic.attributes.labels.is_empty() {
+            state["labels"] = json!(topic.attributes.labels);
+        }
+        if topic.attributes.protected {
+            state["protected"] = json!(true);
+        }
+        state
+    }
+
+    fn queue_state(&self, name: &str) -> Value {
+        let image = self.deps().metadata.image();
+        let Some(queue) = image.queues.get(&GroupId(name.to_owned())) else { return Value::Null };
+        let mut settings = serde_json::to_value(&queue.settings).unwrap_or_default();
+        // The version reveals changes to the fields that are redacted below.
+        settings["version"] = json!(queue.version);
+        // Redact the signing secrets and custom headers, which only the endpoint and the owner may know.
+        if let Some(push) = settings.get_mut("push").and_then(Value::as_object_mut) {
+            push.remove("secrets");
+            push.remove("headers");
+        }
+        settings
+    }
+}

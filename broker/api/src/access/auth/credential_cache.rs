@@ -1,0 +1,70 @@
+//! In-memory authentication state. Verified credentials are cached, so that clients can send them with every
+//! request.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Semaphore;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::access::auth::login_throttle::LoginThrottle;
+use crate::access::auth::oidc_tokens::OidcValidator;
+
+/// Maximum number of passwords that are hashed concurrently. Each hash takes milliseconds of CPU time.
+const MAX_CONCURRENT_HASHES: usize = 2;
+/// Maximum number of verified passwords to cache.
+const MAX_CACHED_PASSWORDS: usize = 10_000;
+
+/// This broker's authentication state: credential caches, the login throttle and the password hashing
+/// permits.
+pub(crate) struct AuthenticationState {
+    passwords: Mutex<PasswordCache>,
+    pub(crate) throttle: LoginThrottle,
+    pub(crate) hash_permits: Semaphore,
+    pub(crate) oidc: OidcValidator,
+}
+
+#[derive(Default)]
+struct PasswordCache {
+    /// Maps the digest of a user name and password to the password's stamp.
+    stamps: BTreeMap<Vec<u8>, u64>,
+    insertion_order: VecDeque<Vec<u8>>,
+}
+
+impl Default for AuthenticationState {
+    fn default() -> Self {
+        Self {
+            passwords: Mutex::default(),
+            throttle: LoginThrottle::default(),
+            hash_permits: Semaphore::new(MAX_CONCURRENT_HASHES),
+            oidc: OidcValidator::default(),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl AuthenticationState {
+    pub(crate) fn is_password_cached(&self, digest: &[u8], stamp: u64) -> bool {
+        lock(&self.passwords).stamps.get(digest) == Some(&stamp)
+    }
+
+    pub(crate) fn cache_password(&self, digest: Vec<u8>, stamp: u64) {
+        let mut passwords = lock(&self.passwords);
+        if passwords.stamps.insert(digest.clone(), stamp).is_none() {
+            passwords.insertion_order.push_back(digest);
+        }
+        if passwords.insertion_order.len() > MAX_CACHED_PASSWORDS
+            && let Some(oldest) = passwords.insertion_order.pop_front()
+        {
+            passwords.stamps.remove(&oldest);
+        }
+    }
+}
+
+pub(crate) fn login_failed(message: &str) -> ApiError {
+    ApiError::new(ErrorCode::LoginFailed, message)
+}

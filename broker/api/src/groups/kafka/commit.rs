@@ -1,0 +1,127 @@
+//! Offset commits from Kafka clients.
+
+use engine::group::Committer;
+use engine::security::{AclOperation, ResourceKind};
+use futures::future::BoxFuture;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{GroupId, MemberEpoch};
+
+use crate::groups::kafka::consumer_protocol::member_id;
+use crate::groups::kafka::requests::ClassicMemberIdentity;
+use crate::groups::kafka::validate;
+use crate::groups::{
+    CommitOrigin, ConsumerGroups, MAX_REQUEST_PARTITIONS, PartitionCommit, RejectedCommit, parse_group_id,
+};
+use crate::{Operation, RequestContext};
+
+/// An offset commit request from a Kafka client.
+#[derive(Debug, Clone, Default)]
+pub struct KafkaCommitRequest {
+    /// The group ID.
+    pub group: String,
+    /// The committing member, with its generation or member epoch. `None` for an admin tool or a consumer
+    /// with manually assigned partitions.
+    pub identity: Option<ClassicMemberIdentity>,
+    /// One offset per partition. An offset lower than the committed one is accepted.
+    pub offsets: Vec<PartitionCommit>,
+}
+
+impl ConsumerGroups {
+    /// Commits offsets with Kafka semantics. Returns the rejected partitions, each with its error.
+    ///
+    /// # Errors
+    /// `UnknownMember`, also for a commit without a member while the group has members; `IllegalGeneration`,
+    /// `RebalanceInProgress`, `FencedInstanceId`, `FencedMemberEpoch`; `NotCoordinator` or
+    /// `CoordinatorLoading`; `OutcomeUnknown`, after which the commit can be retried.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not undo the commit.
+    pub fn commit_kafka_offsets(
+        &self,
+        context: &RequestContext,
+        mut request: KafkaCommitRequest,
+    ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
+        let deadline = context.deadline;
+        let admitted = self.admit(context, Operation::CommitAsKafka, &[&request.group]);
+        let mut rejected = Vec::new();
+        if admitted.is_ok() && self.is_security_enabled() {
+            let read_topic = (AclOperation::Read, ResourceKind::Topic);
+            request.offsets.retain(|commit| {
+                match self.check_permission(context, read_topic, &[&commit.topic_partition.topic]) {
+                    Ok(()) => true,
+                    Err(error) => {
+                        rejected
+                            .push(RejectedCommit { topic_partition: commit.topic_partition.clone(), error });
+                        false
+                    }
+                }
+            });
+        }
+        self.run_admitted(admitted, async move {
+            validate::require_kafka_groups(self, deadline).await?;
+            let group = parse_group_id(&request.group)?;
+            self.deps().metadata.wait_for_coordinator_load().await;
+            let committer = self
+                .validate_committer(&group, request.identity.as_ref())
+                .map_err(not_owner_to_unknown_member)?;
+            while !request.offsets.is_empty() {
+                let remaining = request.offsets.split_off(request.offsets.len().min(MAX_REQUEST_PARTITIONS));
+                let chunk = std::mem::replace(&mut request.offsets, remaining);
+                let committed = self.commit(&group, CommitOrigin::Kafka(committer), chunk, deadline).await;
+                rejected.extend(committed.map_err(not_owner_to_unknown_member)?);
+            }
+            Ok(rejected)
+        })
+    }
+
+    /// Identifies the committer, and fails if the coordinator does not allow it to commit.
+    pub(crate) fn validate_committer(
+        &self,
+        group: &GroupId,
+        identity: Option<&ClassicMemberIdentity>,
+    ) -> Result<Committer, ApiError> {
+        let metadata = &self.deps().metadata;
+        let Some(identity) = identity else {
+            metadata.check_classic_commit(group, None)?;
+            return Ok(Committer::NonMember);
+        };
+        let image = metadata.image();
+        let member = member_id(&identity.id);
+        if image.consumer_groups.member(group, member).is_some() {
+            let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
+            return Ok(Committer::Member { member, epoch });
+        }
+        let member = validate::parse_identity(identity)?;
+        metadata.check_classic_commit(group, Some(&member))?;
+        Ok(Committer::Classic { member: member.member, generation: member.generation })
+    }
+
+    /// Validates the member of a transactional commit, which Kafka also accepts between `JoinGroup` and `SyncGroup`. Returns `None` for a
+    /// valid member that the state machine cannot check again, because it is not stored before the group's first `SyncGroup` with it.
+    pub(crate) fn transactional_committer(
+        &self,
+        group: &GroupId,
+        identity: &ClassicMemberIdentity,
+    ) -> Result<Option<Committer>, ApiError> {
+        match self.validate_committer(group, Some(identity)) {
+            // The coordinator reports this only after it has accepted the member and its generation.
+            Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
+            committer => return committer.map(Some),
+        }
+        let (member, image) = (validate::parse_identity(identity)?.member, self.deps().metadata.image());
+        let stored = image.consumer_groups.get(group).and_then(|entry| entry.classic.as_ref());
+        let is_stored = stored.is_some_and(|stored| stored.members.contains_key(&member));
+        Ok(is_stored.then_some(Committer::Classic { member, generation: identity.generation }))
+    }
+}
+
+/// Maps `NotOwner` to `UnknownMember`, which Kafka returns for a commit without a member ID while the group
+/// has members.
+fn not_owner_to_unknown_member(error: ApiError) -> ApiError {
+    if error.code == ErrorCode::NotOwner {
+        ApiError { code: ErrorCode::UnknownMember, ..error }
+    } else {
+        error
+    }
+}

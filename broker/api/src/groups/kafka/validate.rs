@@ -1,0 +1,61 @@
+//! Validation of group requests from Kafka clients.
+
+use engine::group::GroupError;
+use engine::group::classic::ClassicProtocol;
+use engine::metadata::{ClassicMemberKey, feature_level};
+use tokio::time::Instant;
+use uuid::Uuid;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::MemberId;
+
+use crate::groups::kafka::requests::{ClassicMemberIdentity, JoinClassicRequest};
+use crate::groups::{ConsumerGroups, SESSION_TIMEOUT_RANGE_MS, validate_optional_name};
+
+/// Maximum number of protocols that a member may offer.
+const PROTOCOLS_MAX: usize = 100;
+
+/// Fails unless the cluster's feature level supports Kafka consumer groups.
+pub(super) async fn require_kafka_groups(api: &ConsumerGroups, deadline: Instant) -> Result<(), ApiError> {
+    api.require_feature_level(
+        feature_level::KAFKA_GROUPS,
+        "the cluster does not support Kafka consumer groups yet",
+        deadline,
+    )
+    .await
+}
+
+/// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.
+pub(super) fn parse_member_id(text: &str) -> Result<MemberId, ApiError> {
+    let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil()).map(MemberId);
+    id.ok_or_else(|| ApiError::new(ErrorCode::UnknownMember, "the group has no member with this ID"))
+}
+
+pub(super) fn parse_identity(claimed: &ClassicMemberIdentity) -> Result<ClassicMemberKey, ApiError> {
+    let instance = validate_optional_name("group.instance.id", claimed.instance.clone())?;
+    Ok(ClassicMemberKey { member: parse_member_id(&claimed.id)?, instance, generation: claimed.generation })
+}
+
+pub(super) fn session_timeout(requested_ms: i32) -> Result<u32, ApiError> {
+    let valid = u32::try_from(requested_ms).ok().filter(|ms| SESSION_TIMEOUT_RANGE_MS.contains(ms));
+    valid.ok_or_else(|| {
+        let (min, max) = (SESSION_TIMEOUT_RANGE_MS.start(), SESSION_TIMEOUT_RANGE_MS.end());
+        let message =
+            format!("invalid session timeout {requested_ms} ms: must be between {min} and {max} ms");
+        ApiError::new(ErrorCode::InvalidSessionTimeout, message)
+    })
+}
+
+/// Validates the offered protocols and takes them out of the request. A member that offers none is
+/// incompatible with every group.
+pub(super) fn take_protocols(request: &mut JoinClassicRequest) -> Result<Vec<ClassicProtocol>, ApiError> {
+    let count = request.protocols.len();
+    if request.protocol_type.is_empty() || count == 0 {
+        return Err(GroupError::InconsistentProtocol { protocol_type: String::new() }.into());
+    }
+    if count > PROTOCOLS_MAX {
+        let message = format!("the member offers {count} protocols, at most {PROTOCOLS_MAX} are allowed");
+        return Err(ApiError::new(ErrorCode::GroupLimit, message));
+    }
+    Ok(std::mem::take(&mut request.protocols))
+}

@@ -1,0 +1,185 @@
+//! Delivers leased records to a worker: confirms leadership, loads the records and builds their leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engine::metadata::feature_level;
+use engine::partition::Replica;
+use engine::queue::{DispatchedRecord, IncomingRecord, OffsetRanges, QueueId};
+use futures::future::join_all;
+use tokio::sync::oneshot;
+use wire::api_error::ApiError;
+use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
+use wire::record::OwnedRecord;
+
+use crate::queues::actor::event::{QueueEvent, UndeliveredReason, UndeliveredRecords};
+use crate::queues::actor::partition::{LeaderCheck, ServedPartition, not_leader_error, read_offsets};
+use crate::queues::lease::Lease;
+use crate::queues::requests::LeasedRecord;
+
+/// Leased records from one partition that are about to be sent to a worker.
+pub(crate) struct PartitionDelivery {
+    partition_id: TopicIdPartition,
+    queue: QueueId,
+    /// The topic id that the lease checksums cover, or `None` if they cover the topic name.
+    checksum_topic: Option<TopicId>,
+    /// True if the leases include the range of delivered offsets.
+    includes_offsets: bool,
+    generation: u64,
+    epoch: LeaderEpoch,
+    topic: Arc<str>,
+    replica: Arc<Replica>,
+    leader_check: Arc<LeaderCheck>,
+    records: Vec<DispatchedRecord>,
+}
+
+/// The records that can be sent to the worker, and the offsets of those that cannot.
+struct LoadedRecords {
+    ready: Vec<LeasedRecord>,
+    bytes: usize,
+    /// Offsets that were removed from the log after they were leased.
+    removed: BTreeSet<u64>,
+    /// Offsets that did not fit into the response.
+    deferred: BTreeSet<u64>,
+}
+
+impl PartitionDelivery {
+    pub(crate) fn new(
+        partition: &ServedPartition,
+        (queue, level): (QueueId, u32),
+        records: Vec<DispatchedRecord>,
+    ) -> Self {
+        Self {
+            partition_id: partition.id,
+            queue,
+            checksum_topic: (level >= feature_level::LEASE_TOPIC_IDS).then_some(partition.id.topic),
+            includes_offsets: level >= feature_level::LEASE_OFFSETS,
+            generation: partition.generation,
+            epoch: partition.epoch,
+            topic: partition.topic.clone(),
+            replica: partition.replica.clone(),
+            leader_check: partition.leader_check.clone(),
+            records,
+        }
+    }
+
+    /// Confirms that this broker has led the partition since the dispatcher was created, so no other leader
+    /// can have acknowledged these records.
+    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+        self.leader_check.confirm(&self.replica).await?;
+        if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
+    }
+
+    /// Loads up to about `budget` bytes of records, and at least one record if any still exists.
+    async fn load(&self, budget: usize) -> Result<LoadedRecords, ApiError> {
+        let is_missing = |leased: &&DispatchedRecord| leased.record.is_none();
+        let mut missing: Vec<u64> =
+            self.records.iter().filter(is_missing).map(|leased| leased.offset).collect();
+        // Records are grouped by key, but must be read in offset order.
+        missing.sort_unstable();
+        let cached_bytes = self
+            .records
+            .iter()
+            .filter(|leased| leased.record.is_some())
+            .map(|leased| leased.bytes)
+            .sum::<usize>();
+        let (loaded, scanned) =
+            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes)).await?;
+        let read_bytes = loaded.iter().map(|record| IncomingRecord::size(record)).sum::<usize>();
+        let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
+            loaded.into_iter().map(|record| (record.offset.0, record)).collect();
+        let (scanned, deferred) = missing.split_at(scanned);
+        // A record after a deferred one may have the same key and must not overtake it.
+        let cutoff = deferred.first().copied().unwrap_or(u64::MAX);
+        let sent: Vec<(&DispatchedRecord, Arc<OwnedRecord>)> =
+            (self.records.iter().filter(|leased| leased.offset < cutoff))
+                .filter_map(|leased| {
+                    Some((leased, leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone()))
+                })
+                .collect();
+        let mut offsets = OffsetRanges::default();
+        sent.iter().for_each(|(leased, _)| offsets.add(leased.offset, leased.offset + 1));
+        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
+        let ready = sent.into_iter().map(|(leased, record)| {
+            let run = runs.range(..=leased.offset).next_back().filter(|_| self.includes_offsets);
+            let run = run.map(|(first, end)| (*first, end - first));
+            let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
+            LeasedRecord {
+                topic: self.topic.to_string(),
+                partition: self.partition_id.partition,
+                record,
+                lease: Lease::new((self.queue, self.checksum_topic), tp, (leased.offset, leased.lease), run)
+                    .to_string(),
+                attempt: leased.attempt,
+                failures: leased.failures,
+                lease_until_ms: leased.until_ms,
+            }
+        });
+        Ok(LoadedRecords {
+            ready: ready.collect(),
+            bytes: cached_bytes + read_bytes,
+            removed: scanned.iter().copied().filter(|offset| !loaded.contains_key(offset)).collect(),
+            deferred: self
+                .records
+                .iter()
+                .map(|leased| leased.offset)
+                .filter(|offset| *offset >= cutoff)
+                .collect(),
+        })
+    }
+
+    /// Reports the selected records as not delivered to the worker.
+    fn undelivered(
+        &self,
+        is_selected: impl Fn(u64) -> bool,
+        reason: UndeliveredReason,
+    ) -> UndeliveredRecords {
+        let leases = self.records.iter().map(|leased| (leased.offset, leased.lease));
+        let records = leases.filter(|(offset, _)| is_selected(*offset)).collect();
+        UndeliveredRecords { partition_id: self.partition_id, generation: self.generation, records, reason }
+    }
+}
+
+/// Sends leased records to a worker after confirming leadership of each partition. Stops loading once the
+/// response reaches `max_bytes`.
+pub(crate) async fn deliver(
+    deliveries: Vec<PartitionDelivery>,
+    max_bytes: usize,
+    reply: oneshot::Sender<Vec<LeasedRecord>>,
+) -> QueueEvent {
+    let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
+        let confirmed = delivery.confirm_leadership().await;
+        (delivery, confirmed)
+    }));
+    let (mut records, mut budget, mut sent, mut undelivered) =
+        (Vec::new(), max_bytes, Vec::new(), Vec::new());
+    for (delivery, confirmed) in confirmed.await {
+        let loaded = match confirmed {
+            Ok(()) if budget == 0 => {
+                undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::NotSent));
+                continue;
+            }
+            Ok(()) => delivery.load(budget).await,
+            Err(error) => Err(error),
+        };
+        match loaded {
+            Ok(LoadedRecords { ready, bytes, removed, deferred }) => {
+                records.extend(ready);
+                budget = budget.saturating_sub(bytes);
+                let is_sent = |offset| !removed.contains(&offset) && !deferred.contains(&offset);
+                sent.push(delivery.undelivered(is_sent, UndeliveredReason::NotSent));
+                undelivered.push(
+                    delivery.undelivered(|offset| removed.contains(&offset), UndeliveredReason::Removed),
+                );
+                undelivered.push(
+                    delivery.undelivered(|offset| deferred.contains(&offset), UndeliveredReason::NotSent),
+                );
+            }
+            Err(error) => undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::Failed(error))),
+        }
+    }
+    if reply.send(records).is_err() {
+        undelivered.extend(sent);
+    }
+    QueueEvent::Delivered(undelivered)
+}

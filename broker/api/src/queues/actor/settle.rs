@@ -1,0 +1,153 @@
+//! Applies a worker's settlement on the partition leader.
+
+use engine::queue::{Dispatcher, LeaseError, Queue};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::queues::actor::partition::{ServedPartition, not_leader_error};
+use crate::queues::lease::Lease;
+use crate::queues::requests::SettleOutcome;
+use crate::queues::validate;
+
+/// Maximum length of a stored failure reason, in characters.
+const MAX_REASON_CHARS: usize = 300;
+
+/// Whether a settlement is finished or still has to be written.
+pub(crate) enum SettleProgress {
+    /// The settlement finished with this result; nothing needs to be written.
+    Finished(Result<(), ApiError>),
+    /// The settlement is in the outbox and completes when that is written.
+    Buffered,
+}
+
+/// Applies a settlement to the records of a lease. A range is accepted or rejected as a whole. `jitter`
+/// randomizes the retry backoff.
+pub(crate) fn apply_settlement(
+    partition: &mut ServedPartition,
+    queue: &Queue,
+    (lease, outcome): (&Lease, SettleOutcome),
+    (now_ms, jitter): (i64, u64),
+) -> SettleProgress {
+    let Some(dispatcher) = &mut partition.dispatcher else {
+        return SettleProgress::Finished(Err(not_leader_error()));
+    };
+    if !lease.is_issued_by(queue.id, partition.id.topic) || lease.last >= partition.replica.high_watermark().0
+    {
+        return SettleProgress::Finished(Err(lease_error(lease, LeaseError::Unknown)));
+    }
+    let settings = &queue.settings;
+    let offsets = lease.first..=lease.last;
+    if let Some(error) =
+        offsets.clone().find_map(|offset| check_settlement(dispatcher, (offset, lease), &outcome))
+    {
+        return SettleProgress::Finished(Err(lease_error(lease, error)));
+    }
+    let from_now = |delay_ms: u64| now_ms.saturating_add(i64::try_from(delay_ms).unwrap_or(i64::MAX));
+    let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    // Records that have not been read since a leader change are redelivered anyway.
+    let next_offset = dispatcher.next_offset();
+    let truncate = |text: String| text.chars().take(MAX_REASON_CHARS).collect::<String>().into();
+    match outcome {
+        SettleOutcome::Done => {
+            for offset in offsets {
+                if dispatcher.check_lease(offset, lease.number).is_ok() {
+                    dispatcher.acknowledge(offset, lease.number);
+                }
+            }
+            partition.outbox.acked.add(lease.first, lease.last + 1);
+        }
+        SettleOutcome::Extend(duration) => {
+            if let Err(error) = validate::lease_duration(duration) {
+                return SettleProgress::Finished(Err(error));
+            }
+            let until_ms = from_now(millis(duration));
+            let is_held =
+                offsets.map(|offset| dispatcher.extend(offset, until_ms)).filter(|held| !held).count() == 0;
+            return SettleProgress::Finished(if is_held {
+                Ok(())
+            } else {
+                Err(lease_error(lease, LeaseError::Expired))
+            });
+        }
+        SettleOutcome::Rejected(_) if settings.dead_letters.is_none() => {
+            return SettleProgress::Finished(Err(ApiError::new(
+                ErrorCode::NoDeadLetterTopic,
+                "cannot reject the record: the queue has no dead-letter topic",
+            )
+            .hint("acknowledge the record instead, or set a dead-letter topic for the queue")));
+        }
+        // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
+        // will be redelivered.
+        SettleOutcome::Rejected(_) if lease.last >= next_offset => {
+            return SettleProgress::Finished(Err(lease_error(lease, LeaseError::Expired)));
+        }
+        SettleOutcome::Rejected(reason) => {
+            let reason: std::sync::Arc<str> = truncate(reason);
+            for offset in offsets {
+                partition.outbox.retries.insert(offset, dispatcher.reject(offset, Some(reason.clone())));
+            }
+        }
+        SettleOutcome::Release(after) if after > validate::MAX_BACKOFF => {
+            return SettleProgress::Finished(Err(validate::backoff_too_long(after)));
+        }
+        SettleOutcome::Release(after) => {
+            let due_ms = if after.is_zero() { now_ms } else { from_now(millis(after)) };
+            for offset in offsets.filter(|offset| *offset < next_offset) {
+                partition.outbox.retries.insert(offset, dispatcher.release(offset, due_ms, now_ms));
+            }
+        }
+        SettleOutcome::Failed(reason) => {
+            let reason: std::sync::Arc<str> = truncate(reason);
+            for offset in offsets.filter(|offset| *offset < next_offset) {
+                let due_ms = from_now(settings.backoff.delay_ms(dispatcher.failures(offset) + 1, jitter));
+                let retry = dispatcher.nack(offset, due_ms, Some(reason.clone()), now_ms);
+                partition.outbox.retries.insert(offset, retry);
+            }
+        }
+    }
+    if partition.outbox.is_empty() { SettleProgress::Finished(Ok(())) } else { SettleProgress::Buffered }
+}
+
+/// Returns the reason why the lease does not permit this outcome for the record, if any.
+fn check_settlement(
+    dispatcher: &Dispatcher,
+    (offset, lease): (u64, &Lease),
+    outcome: &SettleOutcome,
+) -> Option<LeaseError> {
+    let Err(error) = dispatcher.check_lease(offset, lease.number) else {
+        // The dispatcher does not know which records an earlier leader delivered; only the lease does.
+        let was_delivered = lease.covers(offset) || dispatcher.is_leased(offset, lease.number);
+        return (!was_delivered).then_some(LeaseError::Unknown);
+    };
+    match (error, outcome) {
+        // A repeated acknowledgement, because the first response was lost.
+        (LeaseError::AlreadyAcked, SettleOutcome::Done) => None,
+        // The record has already been requeued.
+        (LeaseError::Revoked, SettleOutcome::Release(_) | SettleOutcome::Failed(_)) => None,
+        (error, _) => Some(error),
+    }
+}
+
+fn lease_error(lease: &Lease, error: LeaseError) -> ApiError {
+    match error {
+        LeaseError::AlreadyAcked => ApiError::new(
+            ErrorCode::LeaseLost,
+            format!("the record of lease {lease} is already acknowledged"),
+        ),
+        LeaseError::Expired => {
+            ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
+                "it expired, was invalidated by a seek or a leader change, or includes offsets that \
+                     were not delivered with it; unacknowledged records are redelivered",
+            )
+        }
+        LeaseError::Revoked => {
+            ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
+                "an earlier record with the same key is not acknowledged, so this record will be \
+                     redelivered after it",
+            )
+        }
+        LeaseError::Unknown => {
+            ApiError::new(ErrorCode::UnknownLease, format!("lease {lease} was never issued"))
+        }
+    }
+}

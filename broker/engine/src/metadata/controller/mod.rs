@@ -1,0 +1,274 @@
+//! The controller loop, which runs on the metadata leader. It reconciles the image with the observed state of
+//! the brokers and proposes the necessary changes.
+//!
+//! All durable state is in the image, so a new leader resumes where the previous one stopped.
+
+pub(crate) mod balance;
+pub(crate) mod balancer;
+pub mod broker_load;
+pub mod dry_run;
+pub(crate) mod reconcile;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use raft_store::BrokerRef;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wire::ids::{BrokerId, RaftGroupId};
+
+use super::command::Command;
+use super::image::MetadataImage;
+use super::replication::proposer::{ProposeOutcome, propose_local};
+use super::shared::MetadataCore;
+use crate::raft::{GroupStatus, PeerLiveness};
+use balancer::Balancer;
+use reconcile::{ControllerView, MetadataMembershipChange, reconcile};
+
+/// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one
+/// earlier.
+const MAX_RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum interval between two reconciliations, which limits the cost of a burst of changes.
+const MIN_RECONCILE_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a new leader waits for heartbeats before it declares any broker dead.
+const NEW_LEADER_GRACE_PERIOD: Duration = Duration::from_millis(1_500);
+/// A metadata voter that has been dead for this long is replaced by a caught-up learner, because another
+/// failure could otherwise cost the quorum. The timeout is only slightly longer than a restart, since the log
+/// is short and replacing a voter is cheap.
+const VOTER_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum number of voters in a cluster with at least this many brokers. Five voters tolerate two failures.
+const LARGE_CLUSTER_VOTERS: u32 = 5;
+/// After each run, the balancer idles for this multiple of the run's duration. It scans every partition, so
+/// without the limit each new topic would be more expensive to create than the previous one.
+const BALANCER_IDLE_FACTOR: u32 = 19;
+/// Timeout for one proposal or membership change.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the controller until `token` is cancelled. It does nothing while another broker is the metadata
+/// leader.
+pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+    let mut image = core.shared.topology.subscribe();
+    let mut liveness = core.groups.peers().subscribe();
+    let mut state: Option<ControllerState> = None;
+    loop {
+        if core.is_leader() {
+            reconcile_once(&core, state.get_or_insert_with(ControllerState::new)).await;
+        } else {
+            state = None;
+        }
+        tokio::select! {
+            biased;
+            () = token.cancelled() => return,
+            () = tokio::time::sleep(MIN_RECONCILE_INTERVAL) => {}
+        }
+        tokio::select! {
+            biased;
+            () = token.cancelled() => return,
+            changed = image.changed() => if changed.is_err() { return },
+            changed = liveness.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(MAX_RECONCILE_INTERVAL) => {}
+        }
+    }
+}
+
+/// The controller's in-memory state, which lasts while this broker is the metadata leader.
+struct ControllerState {
+    leader_since: Instant,
+    /// When this leader first observed each currently dead broker as dead.
+    dead_since: BTreeMap<BrokerId, Instant>,
+    balancer: Balancer,
+    balancer_limiter: DutyCycleLimiter,
+}
+
+impl ControllerState {
+    fn new() -> Self {
+        let leader_since = Instant::now();
+        let balancer_limiter = DutyCycleLimiter { idle_until: leader_since };
+        Self { leader_since, dead_since: BTreeMap::new(), balancer: Balancer::default(), balancer_limiter }
+    }
+
+    /// Runs the balancer, unless its duty cycle limit applies, and returns the commands to propose.
+    fn balance(&mut self, core: &MetadataCore, image: &Arc<MetadataImage>) -> Vec<Command> {
+        let failed_brokers = self.dead_for(core.config.replace_after);
+        self.balancer_limiter
+            .try_run(|| self.balancer.next_commands(core, image, failed_brokers))
+            .unwrap_or_default()
+    }
+
+    /// Updates the set of dead brokers, keeping the time at which each was first observed as dead.
+    fn record_dead(&mut self, dead: &BTreeSet<BrokerId>) {
+        self.dead_since.retain(|broker, _| dead.contains(broker));
+        dead.iter().for_each(|broker| {
+            self.dead_since.entry(*broker).or_insert_with(Instant::now);
+        });
+    }
+
+    /// Returns the brokers that this leader has observed as dead for at least `duration`. Earlier downtime
+    /// does not count, so brokers that start late after a full cluster shutdown are not replaced.
+    fn dead_for(&self, duration: Duration) -> BTreeSet<BrokerId> {
+        self.dead_since
+            .iter()
+            .filter(|(_, since)| since.elapsed() >= duration)
+            .map(|(broker, _)| *broker)
+            .collect()
+    }
+}
+
+/// Limits work that scans the whole cluster to a small fraction of the time, no matter how often it is
+/// triggered.
+struct DutyCycleLimiter {
+    idle_until: Instant,
+}
+
+impl DutyCycleLimiter {
+    /// Runs `work` and starts the idle period. Returns `None` without running it during an idle period.
+    fn try_run<T>(&mut self, work: impl FnOnce() -> T) -> Option<T> {
+        let started_at = Instant::now();
+        if started_at < self.idle_until {
+            return None;
+        }
+        let result = work();
+        self.idle_until = Instant::now() + started_at.elapsed() * BALANCER_IDLE_FACTOR;
+        Some(result)
+    }
+}
+
+async fn reconcile_once(core: &MetadataCore, state: &mut ControllerState) {
+    let Some(status) = core.status() else { return };
+    let image = core.image();
+    let health = core.groups.peers().health();
+    let is_dead = |id: &BrokerId| health.get(id).is_none_or(|peer| peer.liveness == PeerLiveness::Dead);
+    let voters = image.metadata_voters.iter().map(|member| member.broker);
+    let known = voters.chain(image.brokers.keys().copied());
+    state.record_dead(&known.filter(|id| *id != core.broker_id() && is_dead(id)).collect());
+    let long_dead = state.dead_for(VOTER_REPLACEMENT_TIMEOUT);
+    let peers = health
+        .into_iter()
+        .map(|(id, health)| (id, (health.liveness, health.hello.map(|hello| hello.directory_id))))
+        .collect();
+    let matched: BTreeMap<_, _> =
+        status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect();
+    let delete_retention = core.config.delete_retention.as_millis();
+    let view = ControllerView {
+        image: &image,
+        me: core.broker_id(),
+        peers,
+        levels: core.supported_levels(),
+        low_on_disk: core.brokers_reporting(|broker| broker.low_on_disk),
+        rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),
+        grace_period_over: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD,
+        last_index: status.last_index.unwrap_or(0),
+        matched,
+        membership_changing: status.membership_changing,
+        joint_voters: joint_consensus_voters(core),
+        long_dead,
+        target_voters: target_voter_count(core.config.metadata_voters, &image),
+        now_ms: core.now_ms(),
+        retention_time_ms: core.retention_time_ms(),
+        delete_retention_ms: i64::try_from(delete_retention).unwrap_or(i64::MAX),
+    };
+    let mut actions = reconcile(&view);
+    let grace_period_over = view.grace_period_over;
+    if actions.commands.is_empty() && grace_period_over {
+        actions.commands = state.balance(core, &image);
+    }
+    if !actions.commands.is_empty() {
+        let count = actions.commands.len();
+        match propose_local(core, actions.commands, PROPOSE_TIMEOUT).await {
+            ProposeOutcome::Applied(replies) => {
+                for error in replies.results.into_iter().filter_map(Result::err) {
+                    tracing::debug!(refusal = %error, "planned command was rejected because the metadata has changed");
+                }
+            }
+            other => tracing::debug!(count, attempt = ?other, "failed to apply planned commands, will retry"),
+        }
+    }
+    if let Some(change) = actions.membership_change {
+        change_membership(core, change).await;
+    } else if grace_period_over && !status.membership_changing && image.is_leaving(core.broker_id()) {
+        // This broker is being removed. Transfer leadership so that the next leader can remove it.
+        transfer_leadership(core, PROPOSE_TIMEOUT).await;
+    }
+}
+
+/// Returns the target number of metadata voters: the configured number, raised to `LARGE_CLUSTER_VOTERS` if
+/// the cluster has enough brokers to tolerate two failures.
+fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
+    let remaining = image.brokers.keys().filter(|broker| !image.is_leaving(**broker)).count();
+    if remaining >= LARGE_CLUSTER_VOTERS as usize { configured.max(LARGE_CLUSTER_VOTERS) } else { configured }
+}
+
+/// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one.
+pub(crate) async fn transfer_leadership(core: &MetadataCore, timeout: Duration) {
+    let Some(status) = core.status().filter(GroupStatus::is_leader) else { return };
+    let peers = core.groups.peers();
+    let mut others: Vec<_> = status
+        .members
+        .iter()
+        .filter(|member| member.is_voter && member.replica != status.replica)
+        .filter(|member| peers.liveness(member.broker) == PeerLiveness::Alive)
+        .map(|member| (status.matched.get(&member.replica).copied().flatten(), member.replica))
+        .collect();
+    others.sort_unstable();
+    if let Some((_, best)) = others.pop()
+        && let Err(error) = core.groups.transfer_leadership(RaftGroupId::METADATA, best, timeout).await
+    {
+        tracing::info!(error = %error, "failed to transfer metadata leadership");
+    }
+}
+
+/// Returns the new voter set if the metadata group is in joint consensus.
+fn joint_consensus_voters(core: &MetadataCore) -> Option<BTreeSet<u64>> {
+    let metrics = core.group.metrics();
+    let current = metrics.borrow_watched();
+    match current.membership_config.membership().get_joint_config().as_slice() {
+        [_, .., new] => Some(new.clone()),
+        _ => None,
+    }
+}
+
+async fn change_membership(core: &MetadataCore, change: MetadataMembershipChange) {
+    tracing::info!(change = ?change, "changing metadata group membership");
+    let group = &core.group;
+    let request = async {
+        match change {
+            MetadataMembershipChange::AddLearner(member) => {
+                let node = BrokerRef { broker: member.broker.0 };
+                group.add_learner(member.replica.0, node, false).await
+            }
+            // Removed voters are not retained as learners. A broker that should stay is either a learner
+            // already or is added again later.
+            MetadataMembershipChange::SetVoters(voters) => {
+                group.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
+            }
+            MetadataMembershipChange::RemoveLearners(learners) => {
+                group.change_membership(ChangeMembers::RemoveNodes(learners), false).await
+            }
+        }
+    };
+    match tokio::time::timeout(PROPOSE_TIMEOUT, request).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::warn!(error = %error, "failed to change metadata group membership"),
+        Err(_) => tracing::warn!("metadata group membership change timed out"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn limiter_idles_after_slow_work_but_not_after_fast_work() {
+        let mut limiter = DutyCycleLimiter { idle_until: Instant::now() };
+        let duration = Duration::from_millis(10);
+        let work = || _ = tokio::time::advance(duration).now_or_never();
+        assert!(limiter.try_run(work).is_some() && limiter.try_run(work).is_none());
+        tokio::time::advance(duration * BALANCER_IDLE_FACTOR).await;
+        assert!(limiter.try_run(|| ()).is_some() && limiter.try_run(|| ()).is_some());
+    }
+}

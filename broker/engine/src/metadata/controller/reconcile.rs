@@ -1,0 +1,730 @@
+//! The controller's reconciliation logic: a pure function from the image and the observed peer states to the
+//! commands and membership change to propose.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use uuid::Uuid;
+use wire::ids::{BrokerId, ReplicaId};
+
+use crate::metadata::command::Command;
+use crate::metadata::feature_level;
+use crate::metadata::image::{MetadataImage, MetadataMember, Partition, Topic};
+use crate::raft::PeerLiveness;
+use crate::transaction::{TransactionCommand, TxnState};
+
+/// Maximum number of lost replicas that one broker rebuilds concurrently. Each rebuild copies a whole
+/// partition. The limit is per broker, so rebuilds that wait for disk space do not block other brokers.
+/// [`super::balance`] knows the partition sizes and starts further rebuilds that fit.
+const MAX_REBUILDS_PER_BROKER: usize = 16;
+/// Maximum number of commands per round. The next round handles the rest.
+const MAX_COMMANDS_PER_ROUND: usize = 200;
+/// Maximum number of entries by which a learner may lag to be promoted to voter.
+const MAX_PROMOTION_LAG: u64 = 100;
+/// An even voter count is only reduced above this number. Two voters tolerate no more failures than one, but
+/// they store every change on two disks.
+const MIN_RETAINED_VOTERS: usize = 2;
+
+/// A topic deletion time that is further in the future than this comes from a wrong clock. It is corrected,
+/// so that the topic is not retained until then.
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
+
+/// The cluster state as observed by the metadata leader.
+#[derive(Debug)]
+pub(crate) struct ControllerView<'a> {
+    pub(crate) image: &'a MetadataImage,
+    /// This broker, which is always considered alive.
+    pub(crate) me: BrokerId,
+    /// Each peer's liveness, and the incarnation in its latest handshake.
+    pub(crate) peers: BTreeMap<BrokerId, (PeerLiveness, Option<Uuid>)>,
+    /// The feature level that each live broker announced in its handshake, including this broker.
+    pub(crate) levels: BTreeMap<BrokerId, u32>,
+    /// Brokers that report low disk space.
+    pub(crate) low_on_disk: BTreeSet<BrokerId>,
+    /// Brokers that report that they currently reject writes.
+    pub(crate) rejecting_writes: BTreeSet<BrokerId>,
+    /// Whether this broker has been the leader long enough for its failure detection to be reliable.
+    pub(crate) grace_period_over: bool,
+    /// The last index of the metadata log, and the last index that each member is known to have replicated.
+    pub(crate) last_index: u64,
+    pub(crate) matched: BTreeMap<ReplicaId, u64>,
+    /// Whether a membership change is in progress.
+    pub(crate) membership_changing: bool,
+    /// The new voter set, if the group is in joint consensus.
+    pub(crate) joint_voters: Option<BTreeSet<u64>>,
+    /// Brokers that have been dead long enough to be replaced as voters.
+    pub(crate) long_dead: BTreeSet<BrokerId>,
+    /// The target number of voters, if there are enough brokers.
+    pub(crate) target_voters: u32,
+    /// The timestamp for the planned commands, as Unix time in milliseconds.
+    pub(crate) now_ms: i64,
+    /// The time used to decide when deleted topics are purged, or `None` while the cluster time is uncertain.
+    pub(crate) retention_time_ms: Option<i64>,
+    pub(crate) delete_retention_ms: i64,
+}
+
+/// A change to the membership of the metadata group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum MetadataMembershipChange {
+    /// Adds a broker as a learner, so that it starts to receive the log.
+    AddLearner(MetadataMember),
+    /// Replaces the set of voters.
+    SetVoters(BTreeSet<u64>),
+    /// Removes the learners of lost disks and removed brokers.
+    RemoveLearners(BTreeSet<u64>),
+}
+
+/// The actions that the controller takes in one round.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ControllerPlan {
+    pub(crate) commands: Vec<Command>,
+    pub(crate) membership_change: Option<MetadataMembershipChange>,
+}
+
+/// Computes the actions that are needed to reconcile the cluster with `view`.
+pub(crate) fn reconcile(view: &ControllerView<'_>) -> ControllerPlan {
+    if !view.image.is_formed() {
+        return ControllerPlan::default();
+    }
+    let mut commands = Vec::new();
+    commands.extend(feature_level::raise_if_unused(view.image, |broker| view.levels.get(&broker).copied()));
+    update_fencing(view, &mut commands);
+    replace_initializers(view, &mut commands);
+    rebuild_lost_replicas(view, &mut commands);
+    purge_deleted_topics(view, &mut commands);
+    abort_expired_transactions(view, &mut commands);
+    commands.truncate(MAX_COMMANDS_PER_ROUND);
+    let membership_change = match &view.joint_voters {
+        // Complete an unfinished joint consensus. Either a previous leader started it, or this leader timed
+        // out waiting for it.
+        Some(voters) if view.grace_period_over => Some(MetadataMembershipChange::SetVoters(voters.clone())),
+        _ if view.membership_changing => None,
+        _ => next_membership_change(view),
+    };
+    ControllerPlan { commands, membership_change }
+}
+
+/// Fences brokers that have died and unfences those that have returned.
+fn update_fencing(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    let time_ms = view.now_ms;
+    for broker in view.image.brokers.values() {
+        let (id, incarnation) = (broker.id, broker.incarnation);
+        let alive = if id == view.me {
+            Some(true)
+        } else {
+            match view.peers.get(&id) {
+                // A handshake from a different incarnation does not show that the registered one is alive.
+                Some((PeerLiveness::Alive, Some(announced))) if *announced == incarnation => Some(true),
+                Some((PeerLiveness::Dead, _)) | None => Some(false),
+                Some((PeerLiveness::Alive, Some(_))) => Some(false),
+                Some(_) => None,
+            }
+        };
+        match alive {
+            Some(true) if broker.fenced => {
+                commands.push(Command::UnfenceBroker { broker: id, incarnation, time_ms });
+            }
+            Some(false) if !broker.fenced && view.grace_period_over => {
+                commands.push(Command::FenceBroker { broker: id, incarnation, time_ms });
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down.
+fn replace_initializers(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    let usable = |partition: &Partition, id: ReplicaId| {
+        let member = partition.initial_members.iter().find(|member| member.id == id);
+        member.is_some_and(|member| {
+            let up = view.image.broker(member.broker).is_some_and(|broker| !broker.fenced);
+            up && !view.image.is_lost(*member) && partition.replica(id).is_some()
+        })
+    };
+    for partition in partitions(view.image) {
+        let never_led = partition.leader.is_none() && partition.leader_epoch.0 == 0;
+        if !never_led || usable(partition, partition.initializer) {
+            continue;
+        }
+        let next = partition.initial_members.iter().find(|member| usable(partition, member.id));
+        if let Some(next) = next {
+            commands.push(Command::SetInitializer { group: partition.group, replica: next.id });
+        }
+    }
+}
+
+/// Rebuilds replicas that were lost with a disk, on brokers that have returned and accept writes. On other
+/// brokers, the rebuild would stall and block the rebuilds of other brokers.
+fn rebuild_lost_replicas(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    if view.image.brokers.values().all(|broker| broker.lost_below.0 == 0) {
+        return;
+    }
+    let mut in_flight: BTreeMap<BrokerId, usize> = BTreeMap::new();
+    for adding in partitions(view.image).filter_map(|partition| partition.adding) {
+        *in_flight.entry(adding.broker).or_default() += usize::from(!view.image.is_lost(adding));
+    }
+    for partition in partitions(view.image) {
+        if partition.adding.is_some_and(|adding| !view.image.is_lost(adding)) {
+            continue;
+        }
+        let lost = partition.replicas.iter().find(|replica| {
+            let is_eligible = view.image.broker(replica.broker).is_some_and(|broker| broker.is_eligible());
+            is_eligible && !view.rejecting_writes.contains(&replica.broker) && view.image.is_lost(**replica)
+        });
+        let Some(lost) = lost else { continue };
+        let rebuilds = in_flight.entry(lost.broker).or_default();
+        if *rebuilds < MAX_REBUILDS_PER_BROKER {
+            *rebuilds += 1;
+            let group = partition.group;
+            commands.push(Command::ReplaceReplica { group, old: lost.id, to: lost.broker });
+        }
+    }
+}
+
+/// Purges deleted topics whose retention has expired or whose disk space is needed, so that writes are never
+/// rejected because deleted topics fill the disk.
+fn purge_deleted_topics(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    let can_correct_time = view.image.feature_level >= feature_level::SECOND_RELEASE;
+    for topic in view.image.topics.values() {
+        let Some(deleted_ms) = topic.deleted_ms else { continue };
+        if is_on_low_disk_broker(view, topic) {
+            commands.push(Command::PurgeTopic { id: topic.id });
+            continue;
+        }
+        let Some(now_ms) = view.retention_time_ms else { continue };
+        let age = now_ms.saturating_sub(deleted_ms);
+        if age >= view.delete_retention_ms {
+            commands.push(Command::PurgeTopic { id: topic.id });
+        } else if can_correct_time && age < -MAX_CLOCK_SKEW_MS {
+            commands.push(Command::DeleteTopic { id: topic.id, time_ms: now_ms });
+        }
+    }
+}
+
+/// Aborts transactions that have exceeded their timeout, because they block `read_committed` consumers.
+fn abort_expired_transactions(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+    // At worst, a wrong clock aborts a transaction too early, and the producer retries it.
+    let time_ms = view.now_ms;
+    for (id, transaction) in view.image.transactions.open() {
+        if let TxnState::Open { number, began_ms, .. } = transaction.state
+            && time_ms.saturating_sub(began_ms) > i64::from(transaction.timeout_ms)
+        {
+            let command = if view.image.feature_level >= feature_level::TRANSACTION_EXPIRY {
+                TransactionCommand::Expire { number, time_ms }
+            } else {
+                TransactionCommand::TimeOut { number, time_ms }
+            };
+            commands.push(Command::Transaction { id: id.clone(), command });
+        }
+    }
+}
+
+/// Returns true if the topic has a replica on a broker that is low on disk space.
+fn is_on_low_disk_broker(view: &ControllerView<'_>, topic: &Topic) -> bool {
+    let mut replicas = topic.partitions.iter().flat_map(|partition| partition.all_replicas());
+    replicas.any(|replica| view.low_on_disk.contains(&replica.broker))
+}
+
+fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
+    // Iterating by id is faster than by name, and this runs after every change.
+    let live = image.topics.values().filter(|topic| topic.deleted_ms.is_none());
+    live.flat_map(|topic| &topic.partitions).map(|partition| &**partition)
+}
+
+/// Returns the next membership change. In order: add missing brokers as learners, adjust the voters to an odd
+/// number, and remove obsolete learners.
+fn next_membership_change(view: &ControllerView<'_>) -> Option<MetadataMembershipChange> {
+    let present: BTreeSet<ReplicaId> = all_members(view.image).map(|member| member.replica).collect();
+    let missing = view
+        .image
+        .brokers
+        .values()
+        .find(|broker| !broker.fenced && !present.contains(&broker.metadata_replica));
+    if let Some(broker) = missing {
+        let member = MetadataMember { replica: broker.metadata_replica, broker: broker.id };
+        return Some(MetadataMembershipChange::AddLearner(member));
+    }
+    let current: BTreeSet<u64> = view.image.metadata_voters.iter().map(|member| member.replica.0).collect();
+    let target = select_voters(view, &current);
+    if target != current {
+        return Some(MetadataMembershipChange::SetVoters(target));
+    }
+    let obsolete: BTreeSet<u64> = view
+        .image
+        .metadata_learners
+        .iter()
+        .filter(|member| !is_current(view.image, **member) || has_left(view, **member))
+        .map(|member| member.replica.0)
+        .collect();
+    (!obsolete.is_empty()).then_some(MetadataMembershipChange::RemoveLearners(obsolete))
+}
+
+fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataMember> {
+    image.metadata_voters.iter().chain(&image.metadata_learners)
+}
+
+/// Returns true if the member's broker was removed from the cluster, and has either replicated its removal or
+/// is not alive to do so.
+fn has_left(view: &ControllerView<'_>, member: MetadataMember) -> bool {
+    let image = view.image;
+    let removed = image.removed_brokers.values().any(|broker| *broker == member.broker);
+    let alive = matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)));
+    let is_caught_up = view.matched.get(&member.replica).is_some_and(|matched| *matched >= view.last_index);
+    removed && image.broker(member.broker).is_none() && (is_caught_up || !alive)
+}
+
+/// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
+/// registered.
+fn is_current(image: &MetadataImage, member: MetadataMember) -> bool {
+    image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
+}
+
+/// Computes the target voter set. It keeps the current voters, replaces those that lost their disk or have
+/// been dead for long, and adds more up to the target odd count.
+fn select_voters(view: &ControllerView<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let image = view.image;
+    let caught_up = |member: &&MetadataMember| {
+        // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
+        // seem to be caught up.
+        let matched = view.matched.get(&member.replica);
+        let is_within_lag =
+            matched.is_some_and(|matched| matched.saturating_add(MAX_PROMOTION_LAG) >= view.last_index);
+        let eligible = image.broker(member.broker).is_some_and(|broker| broker.is_eligible());
+        eligible && is_alive(view, member) && is_current(image, **member) && is_within_lag
+    };
+    let mut ready: Vec<u64> = image.metadata_learners.iter().filter(caught_up).map(|m| m.replica.0).collect();
+    let mut target = current.clone();
+    // A voter is only removed if a learner can replace it, because fewer voters tolerate fewer failures. If
+    // it returns, it becomes a learner and can replace the next voter that fails.
+    let lost = image.metadata_voters.iter().filter(|member| !is_current(image, **member));
+    let dead = image.metadata_voters.iter().filter(|member| {
+        is_current(image, **member) && view.long_dead.contains(&member.broker) && member.broker != view.me
+    });
+    for old in lost.chain(dead) {
+        if let Some(new) = ready.pop() {
+            target.remove(&old.replica.0);
+            target.insert(new);
+        }
+    }
+    // A voter that is being decommissioned is removed even without a replacement, provided that the remaining
+    // voters keep a quorum.
+    for leaving in image.metadata_voters.iter().filter(|member| image.is_leaving(member.broker)) {
+        if leaving.broker == view.me {
+            // The leader does not remove itself. The next leader does, so make sure that there is another
+            // voter to become leader.
+            if target.len() == 1 {
+                target.extend(ready.pop());
+            }
+            continue;
+        }
+        let next = ready.pop();
+        if (next.is_some() || has_quorum_without(view, &target, leaving)) && target.remove(&leaving.replica.0)
+        {
+            target.extend(next);
+        }
+    }
+    let max_voters =
+        usize::try_from(view.target_voters).unwrap_or(usize::MAX).min(target.len() + ready.len());
+    let odd_count = if max_voters % 2 == 0 { max_voters.saturating_sub(1) } else { max_voters };
+    while target.len() < odd_count {
+        let Some(new) = ready.pop() else { break };
+        target.insert(new);
+    }
+    if target.len() > MIN_RETAINED_VOTERS && target.len().is_multiple_of(2) {
+        // An even number of voters tolerates no more failures than one fewer, so remove the least useful
+        // voter.
+        let usefulness = |member: &&MetadataMember| {
+            (
+                member.broker == view.me,
+                is_alive(view, member),
+                view.matched.get(&member.replica).copied(),
+                Reverse(member.replica),
+            )
+        };
+        let voters = image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
+        if let Some(least_useful) = voters.min_by_key(usefulness) {
+            target.remove(&least_useful.replica.0);
+        }
+    }
+    target
+}
+
+/// Returns true if a majority of the other voters is alive, so that the group keeps its quorum without
+/// `leaving`.
+fn has_quorum_without(view: &ControllerView<'_>, target: &BTreeSet<u64>, leaving: &MetadataMember) -> bool {
+    let others = view.image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
+    let others: Vec<_> = others.filter(|member| member.replica != leaving.replica).collect();
+    2 * others.iter().filter(|member| is_alive(view, member)).count() > others.len()
+}
+
+fn is_alive(view: &ControllerView<'_>, member: &MetadataMember) -> bool {
+    member.broker == view.me || matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::command::CommandReply;
+    use crate::metadata::job::{JobSpec, StartJob};
+    use crate::metadata::state::MetadataState;
+    use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
+    use wire::ids::{LeaderEpoch, RaftGroupId, TopicId};
+
+    fn member(id: u32) -> MetadataMember {
+        MetadataMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
+    }
+
+    fn set_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
+        let all = |ids: &[u32]| ids.iter().map(|id| member(*id)).collect();
+        state.set_membership(all(voters), all(learners));
+    }
+
+    /// Returns a view in which all brokers are alive and caught up.
+    fn healthy_view(image: &MetadataImage) -> ControllerView<'_> {
+        let alive = |b: &std::sync::Arc<crate::metadata::image::BrokerEntry>| {
+            (b.id, (PeerLiveness::Alive, Some(b.incarnation)))
+        };
+        ControllerView {
+            image,
+            me: BrokerId(1),
+            peers: image.brokers.values().map(alive).collect(),
+            levels: BTreeMap::new(),
+            low_on_disk: BTreeSet::new(),
+            rejecting_writes: BTreeSet::new(),
+            grace_period_over: true,
+            last_index: 500,
+            matched: all_members(image).map(|member| (member.replica, 490)).collect(),
+            membership_changing: false,
+            joint_voters: None,
+            long_dead: BTreeSet::new(),
+            target_voters: 3,
+            now_ms: 1_000,
+            retention_time_ms: Some(1_000),
+            delete_retention_ms: 100,
+        }
+    }
+
+    #[test]
+    fn healthy_cluster_needs_no_changes() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 6, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        assert_eq!(reconcile(&healthy_view(cluster.state.image())), ControllerPlan::default());
+    }
+
+    #[test]
+    fn dead_broker_is_fenced_after_the_grace_period_and_unfenced_by_its_own_incarnation() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
+        let fence = Command::FenceBroker { broker, incarnation, time_ms: 1_000 };
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        view.peers.insert(broker, (PeerLiveness::Dead, Some(incarnation)));
+        assert_eq!(reconcile(&view).commands, std::slice::from_ref(&fence));
+        view.peers.insert(broker, (PeerLiveness::Alive, Some(Uuid::from_u128(99))));
+        assert_eq!(
+            reconcile(&view).commands,
+            std::slice::from_ref(&fence),
+            "a different incarnation does not count as alive"
+        );
+        view.peers.insert(broker, (PeerLiveness::Suspect, Some(incarnation)));
+        assert!(reconcile(&view).commands.is_empty());
+        view.peers.insert(broker, (PeerLiveness::Dead, Some(incarnation)));
+        view.grace_period_over = false;
+        assert!(reconcile(&view).commands.is_empty());
+        cluster.apply_ok(fence);
+        let image = cluster.state.image();
+        let unfence = Command::UnfenceBroker { broker, incarnation, time_ms: 1_000 };
+        assert_eq!(reconcile(&healthy_view(image)).commands, [unfence]);
+    }
+
+    #[test]
+    fn group_without_a_first_leader_gets_a_new_initializer() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let group = RaftGroupId(1);
+        let first = cluster.state.image().group(group).unwrap().1.replicas[0];
+        let id = first.broker.0;
+        let incarnation = Uuid::from_u128(u128::from(id));
+        cluster.apply_ok(Command::FenceBroker { broker: first.broker, incarnation, time_ms: 1 });
+        let mut view = healthy_view(cluster.state.image());
+        view.peers.insert(first.broker, (PeerLiveness::Dead, None));
+        let second = cluster.state.image().group(group).unwrap().1.replicas[1];
+        view.me = second.broker;
+        assert_eq!(reconcile(&view).commands, [Command::SetInitializer { group, replica: second.id }]);
+        let report =
+            crate::metadata::command::LeaderReport { group, replica: second.id, epoch: LeaderEpoch(1) };
+        cluster.apply_ok(Command::ReportLeaders(vec![report]));
+        let mut view = healthy_view(cluster.state.image());
+        view.me = second.broker;
+        view.peers.insert(first.broker, (PeerLiveness::Dead, None));
+        assert!(reconcile(&view).commands.is_empty(), "the group has had a leader");
+    }
+
+    #[test]
+    fn lost_replicas_are_rebuilt_with_limited_concurrency() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 40, 3)));
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
+        cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        let mut fresh = registration(2, 222);
+        fresh.metadata_replica = ReplicaId(2222);
+        cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
+        let full = ControllerView {
+            rejecting_writes: BTreeSet::from([broker]),
+            ..healthy_view(cluster.state.image())
+        };
+        let is_replacing = |command: &Command| matches!(command, Command::ReplaceReplica { .. });
+        assert!(!reconcile(&full).commands.iter().any(is_replacing), "the broker rejects writes");
+        let first = reconcile(&healthy_view(cluster.state.image()));
+        let learner = MetadataMember { replica: ReplicaId(2222), broker };
+        assert_eq!(first.membership_change, Some(MetadataMembershipChange::AddLearner(learner)));
+        let mut replaced = 0;
+        for command in first.commands {
+            let replaces = matches!(command, Command::ReplaceReplica { .. });
+            let reply = cluster.apply_ok(command);
+            assert_eq!(matches!(reply, CommandReply::Replacing { new } if new.0 > 120), replaces);
+            replaced += usize::from(replaces);
+        }
+        assert_eq!(replaced, MAX_REBUILDS_PER_BROKER);
+        assert!(
+            reconcile(&healthy_view(cluster.state.image())).commands.is_empty(),
+            "the concurrency limit has been reached"
+        );
+    }
+
+    /// Returns a view whose time is long before the deletion time, as if a wrong clock had set that time.
+    fn view_before_deletion(image: &MetadataImage) -> ControllerView<'_> {
+        ControllerView { retention_time_ms: Some(-MAX_CLOCK_SKEW_MS), ..healthy_view(image) }
+    }
+
+    #[test]
+    fn deleted_topic_is_purged_after_its_retention() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let id = TopicId(Uuid::from_u128(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 950 });
+        assert!(reconcile(&healthy_view(cluster.state.image())).commands.is_empty());
+        let mut later = healthy_view(cluster.state.image());
+        (later.now_ms, later.retention_time_ms) = (1_050, None);
+        assert!(
+            reconcile(&later).commands.is_empty(),
+            "nothing is purged while the cluster time is uncertain"
+        );
+        later.retention_time_ms = Some(1_050);
+        assert_eq!(reconcile(&later).commands, [Command::PurgeTopic { id }]);
+        // A wrong clock set the deletion time far in the future. Below feature level 10, that time is not
+        // corrected.
+        assert!(reconcile(&view_before_deletion(cluster.state.image())).commands.is_empty());
+        let delete = Command::DeleteTopic { id, time_ms: -MAX_CLOCK_SKEW_MS };
+        cluster.apply_ok(delete.clone());
+        assert_eq!(cluster.state.image().topic_by_id(id).unwrap().deleted_ms, Some(950));
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::SECOND_RELEASE });
+        assert_eq!(
+            reconcile(&view_before_deletion(cluster.state.image())).commands,
+            std::slice::from_ref(&delete)
+        );
+        cluster.apply_ok(delete);
+        assert!(reconcile(&view_before_deletion(cluster.state.image())).commands.is_empty());
+    }
+
+    #[test]
+    fn deleted_topic_is_purged_immediately_when_disk_space_is_low() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let id = TopicId(Uuid::from_u128(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        let holder = cluster.state.image().topics[&id].partitions[0].replicas[0].broker;
+        fn plan_with_low_disk(image: &MetadataImage, broker: BrokerId) -> Vec<Command> {
+            reconcile(&ControllerView { low_on_disk: BTreeSet::from([broker]), ..healthy_view(image) })
+                .commands
+        }
+        assert!(plan_with_low_disk(cluster.state.image(), holder).is_empty(), "the topic is not deleted");
+        cluster.apply_ok(Command::DeleteTopic { id, time_ms: 950 });
+        let other = BrokerId(holder.0 % 3 + 1);
+        assert!(
+            plan_with_low_disk(cluster.state.image(), other).is_empty(),
+            "the broker has no replica of the topic"
+        );
+        assert_eq!(plan_with_low_disk(cluster.state.image(), holder), [Command::PurgeTopic { id }]);
+    }
+
+    #[test]
+    fn cluster_of_one_grows_to_three_voters_in_one_step() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1], &[]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::AddLearner(member(2))));
+        set_members(&mut cluster.state, &[1], &[2]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::AddLearner(member(3))));
+        set_members(&mut cluster.state, &[1], &[2, 3]);
+        let image = cluster.state.image();
+        let mut view = healthy_view(image);
+        assert_eq!(
+            reconcile(&view).membership_change,
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3000])))
+        );
+        view.matched.insert(ReplicaId(3000), 7);
+        assert_eq!(reconcile(&view).membership_change, None, "two voters tolerate no more failures than one");
+        view.matched.insert(ReplicaId(3000), 500);
+        view.membership_changing = true;
+        assert_eq!(reconcile(&view).membership_change, None, "one change at a time");
+        let new = BTreeSet::from([1000, 2000, 4000]);
+        view.joint_voters = Some(new.clone());
+        assert_eq!(
+            reconcile(&view).membership_change,
+            Some(MetadataMembershipChange::SetVoters(new)),
+            "an unfinished change is completed"
+        );
+        view.grace_period_over = false;
+        assert_eq!(reconcile(&view).membership_change, None, "the change may still be in progress");
+        (view.membership_changing, view.joint_voters, view.grace_period_over) = (false, None, true);
+        view.target_voters = 1;
+        assert_eq!(reconcile(&view).membership_change, None);
+    }
+
+    #[test]
+    fn voter_count_grows_to_five_and_shrinks_to_three_with_the_cluster() {
+        let mut cluster = MetadataFixture::with_brokers(5);
+        set_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        view.target_voters = 5;
+        let all = BTreeSet::from([1000, 2000, 3000, 4000, 5000]);
+        assert_eq!(next_membership_change(&view), Some(MetadataMembershipChange::SetVoters(all)));
+
+        // The fifth broker has left, and four voters tolerate no more failures than three.
+        let mut cluster = MetadataFixture::with_brokers(4);
+        set_members(&mut cluster.state, &[1, 2, 3, 4], &[]);
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3000])))
+        );
+        view.peers.insert(BrokerId(2), (PeerLiveness::Dead, None));
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 4000])))
+        );
+        set_members(&mut cluster.state, &[1, 2, 3], &[4]);
+        assert_eq!(next_membership_change(&healthy_view(cluster.state.image())), None);
+    }
+
+    #[test]
+    fn dead_learner_is_not_promoted() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        set_members(&mut cluster.state, &[1], &[2, 3]);
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        for id in [2, 3] {
+            view.peers.insert(BrokerId(id), (PeerLiveness::Dead, None));
+        }
+        assert_eq!(next_membership_change(&view), None, "the group would lose its quorum");
+    }
+
+    #[test]
+    fn transaction_timeout_command_depends_on_the_feature_level() {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::TRANSACTIONS });
+        let with_id = |command| Command::Transaction { id: "pay".to_owned(), command };
+        let begin = TransactionCommand::InitProducer {
+            previous: None,
+            timeout_ms: 1,
+            time_ms: 0,
+            request_checksum: None,
+        };
+        cluster.apply_ok(with_id(begin));
+        let producer = cluster.state.image().transactions.get("pay").unwrap().producer;
+        cluster.apply_ok(with_id(TransactionCommand::AddPartitions {
+            producer,
+            last_ended: 0,
+            partitions: Vec::new(),
+            time_ms: 0,
+        }));
+        let number = cluster.state.image().transactions.get("pay").unwrap().state.number().unwrap();
+        for (level, expected) in [
+            (feature_level::TRANSACTIONS, TransactionCommand::TimeOut { number, time_ms: 1_000 }),
+            (feature_level::TRANSACTION_EXPIRY, TransactionCommand::Expire { number, time_ms: 1_000 }),
+        ] {
+            cluster.apply_ok(Command::RaiseLevel { level });
+            let mut commands = Vec::new();
+            abort_expired_transactions(&healthy_view(cluster.state.image()), &mut commands);
+            assert_eq!(commands, [with_id(expected)]);
+        }
+    }
+
+    #[test]
+    fn leaving_voter_is_kept_until_the_others_have_a_quorum() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::NEWEST });
+        set_members(&mut cluster.state, &[1, 2, 3], &[]);
+        let spec = JobSpec::Remove { broker: BrokerId(3) };
+        let start = StartJob { id: Uuid::from_u128(9), spec, started_by: String::new(), time_ms: 1 };
+        cluster.apply_ok(Command::StartJob(start));
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000])))
+        );
+        view.peers.insert(BrokerId(2), (PeerLiveness::Dead, None));
+        assert_eq!(next_membership_change(&view), None, "one live voter of two is not a quorum");
+    }
+
+    #[test]
+    fn caught_up_learner_replaces_a_long_dead_voter() {
+        let mut cluster = MetadataFixture::with_brokers(5);
+        set_members(&mut cluster.state, &[1, 2, 3], &[4, 5]);
+        for id in [2, 3] {
+            let (broker, incarnation) = (BrokerId(id), Uuid::from_u128(u128::from(id)));
+            cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        }
+        let image = cluster.state.image().clone();
+        let mut view = healthy_view(&image);
+        assert_eq!(next_membership_change(&view), None, "the brokers may only be restarting");
+        view.long_dead.insert(BrokerId(2));
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 5000])))
+        );
+        view.matched.insert(ReplicaId(5000), 7);
+        assert_eq!(
+            next_membership_change(&view),
+            Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 3000, 4000])))
+        );
+        view.matched.insert(ReplicaId(4000), 7);
+        assert_eq!(next_membership_change(&view), None, "fewer voters would tolerate fewer failures");
+        cluster.state.set_membership(vec![member(1), member(3), member(5)], vec![member(4)]);
+        let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
+        cluster.apply_ok(Command::UnfenceBroker { broker, incarnation, time_ms: 2 });
+        let change = next_membership_change(&healthy_view(cluster.state.image()));
+        assert_eq!(
+            change,
+            Some(MetadataMembershipChange::AddLearner(member(2))),
+            "the broker returns as a learner"
+        );
+    }
+
+    #[test]
+    fn voter_with_a_lost_disk_is_replaced_and_then_removed() {
+        let mut cluster = MetadataFixture::with_brokers(3);
+        let (broker, incarnation) = (BrokerId(3), Uuid::from_u128(3));
+        cluster.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        let mut fresh = registration(3, 333);
+        fresh.metadata_replica = ReplicaId(3333);
+        cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
+        let new = MetadataMember { replica: ReplicaId(3333), broker };
+        cluster.state.set_membership(vec![member(1), member(2), member(3)], vec![new]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3333]))));
+        cluster.state.set_membership(vec![member(1), member(2), new], vec![member(3)]);
+        let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
+        assert_eq!(next, Some(MetadataMembershipChange::RemoveLearners(BTreeSet::from([3000]))));
+    }
+}

@@ -1,0 +1,110 @@
+//! The consumer group coordinator loop, which runs on the metadata leader. It evicts members whose sessions
+//! have expired and deletes groups whose offsets have expired.
+
+pub(crate) mod classic;
+pub(crate) mod heartbeats;
+pub(crate) mod session_leases;
+pub(crate) mod sessions;
+pub(crate) mod watchers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::locked;
+use openraft::LinearizerOption;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wire::ids::{GroupId, MemberId, RaftGroupId};
+
+use super::command::Command;
+use super::replication::proposer::{ProposeOutcome, propose_local};
+use super::shared::MetadataCore;
+use crate::group::{ConsumerGroupRegistry, GroupCommand};
+use session_leases::refresh_sessions;
+
+/// Interval between two checks for expired sessions.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Check interval while there are no sessions or another broker is the leader.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two checks for expired offsets.
+const OFFSET_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of groups to delete in one check.
+const MAX_EXPIRED_GROUPS_PER_CHECK: usize = 256;
+/// Timeout for one proposal.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the coordinator until `token` is cancelled. It does nothing while another broker is the metadata
+/// leader.
+pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+    let mut last_offset_check: Option<Instant> = None;
+    loop {
+        let idle = locked(&core.sessions).is_empty();
+        tokio::select! {
+            biased;
+            () = token.cancelled() => return,
+            () = tokio::time::sleep(if idle { IDLE_CHECK_INTERVAL } else { SESSION_CHECK_INTERVAL }) => {}
+        }
+        if refresh_sessions(&core).is_none() {
+            continue;
+        }
+        let expired = locked(&core.sessions).expire_sessions();
+        evict_members(&core, expired).await;
+        if last_offset_check.is_none_or(|last| last.elapsed() >= OFFSET_EXPIRY_INTERVAL) {
+            last_offset_check = Some(Instant::now());
+            delete_idle_groups(&core).await;
+        }
+    }
+}
+
+/// Returns the read index for a linearizable read: an image version that includes everything acknowledged
+/// before the call. Returns `None` if this broker is not the leader or cannot confirm that in time.
+pub(crate) async fn read_index(core: &MetadataCore, timeout: Duration) -> Option<u64> {
+    // First get the index up to which the log must be applied, then confirm that this broker is still the
+    // leader.
+    let options = LinearizerOption::new(None, true);
+    let result = tokio::time::timeout(timeout, core.group.get_read_linearizer(options)).await;
+    let linearizer = result.ok()?.ok()?;
+    core.groups.confirm_leadership(RaftGroupId::METADATA, timeout).await.ok()?;
+    linearizer.try_await_ready(&core.group, Some(timeout)).await.ok()?.ok()?;
+    Some(core.image.borrow().version)
+}
+
+async fn evict_members(core: &MetadataCore, expired: Vec<(GroupId, MemberId)>) {
+    if expired.is_empty() {
+        return;
+    }
+    let time_ms = core.now_ms();
+    let commands = expired.into_iter().map(|(id, member)| {
+        tracing::info!(group = %id, member = %member, "evicting group member after session timeout");
+        Command::Group { id, command: GroupCommand::Expire { member, time_ms } }
+    });
+    propose(core, commands.collect()).await;
+}
+
+/// Proposes the deletion of groups that have had no members and no commits for `groups.offset_retention_ms`.
+async fn delete_idle_groups(core: &MetadataCore) {
+    let retention = i64::try_from(core.config.offset_retention.as_millis()).unwrap_or(i64::MAX);
+    let Some(now_ms) = core.retention_time_ms() else { return };
+    let cutoff_ms = now_ms.saturating_sub(retention);
+    let commands = idle_group_commands(&core.image().consumer_groups, cutoff_ms);
+    if !commands.is_empty() {
+        tracing::info!(count = commands.len(), "deleting idle consumer groups whose offsets have expired");
+        propose(core, commands).await;
+    }
+}
+
+fn idle_group_commands(groups: &ConsumerGroupRegistry, cutoff_ms: i64) -> Vec<Command> {
+    let idle = groups.all().iter().filter_map(|(id, entry)| {
+        let since = entry.idle_since_ms().filter(|since| *since <= cutoff_ms)?;
+        Some(Command::Group { id: id.clone(), command: GroupCommand::DeleteIfIdle { idle_since_ms: since } })
+    });
+    idle.take(MAX_EXPIRED_GROUPS_PER_CHECK).collect()
+}
+
+async fn propose(core: &MetadataCore, commands: Vec<Command>) {
+    let count = commands.len();
+    match propose_local(core, commands, PROPOSE_TIMEOUT).await {
+        ProposeOutcome::Applied(_) => {}
+        other => tracing::debug!(count, attempt = ?other, "failed to apply group commands, will retry"),
+    }
+}

@@ -1,0 +1,5 @@
+//! Replica placement: which brokers host the replicas of a partition.
+
+pub mod eligible_brokers;
+pub mod even;
+pub mod hash_ring;

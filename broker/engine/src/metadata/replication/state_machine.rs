@@ -1,0 +1,407 @@
+//! The openraft state machine of the metadata group. It decodes and applies commands, publishes the new
+//! image, and responds to proposers.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use disk::locked;
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use raft_store::{BrokerRef, CommittedLeaderId, Entry, LogId, LogPosition, Payload, StoredMembership};
+use tokio::sync::watch;
+use wire::ids::BrokerId;
+
+use crate::group::{GroupCommand, TOTAL_GROUP_BYTES_MAX};
+use crate::metadata::command::{Command, CommandReplies, decode_commands};
+use crate::metadata::image::MetadataImage;
+use crate::metadata::storage::snapshot_format::AppliedState;
+use crate::metadata::storage::snapshot_store::{
+    LoadedSnapshot, MetadataSnapshot, SnapshotError, SnapshotStore,
+};
+use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, TypeConfig, TypeErased};
+use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
+
+type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, MetadataSnapshot>;
+type Responder = openraft::storage::ApplyResponder<TypeConfig>;
+
+/// Maximum number of entries to apply before publishing the image and responding to their proposers.
+const MAX_UNPUBLISHED_ENTRIES: usize = 64;
+
+/// Maximum size of a snapshot range that is transferred in one request.
+const MAX_RANGE_BYTES: usize = 1 << 20;
+
+/// State that the state machine shares with snapshot transfer and with readers of the image.
+pub(crate) struct StateMachineShared {
+    files: SnapshotStore,
+    current: Mutex<Option<LatestSnapshot>>,
+    pub(crate) image: watch::Sender<Arc<MetadataImage>>,
+    /// The image as of the last change to anything other than consumer groups. Offset commits do not wake its
+    /// subscribers.
+    pub(crate) topology: watch::Sender<Arc<MetadataImage>>,
+    /// The image as of the last change to consumer groups or the topics that they read, ignoring offset
+    /// commits.
+    pub(crate) groups: watch::Sender<Arc<MetadataImage>>,
+    /// The term of the last entry that the published images include.
+    applied_term: AtomicU64,
+    fatal: Fatal,
+}
+
+/// Which watch channels must receive the next image.
+#[derive(Debug, Clone, Copy, Default)]
+struct ChangedScopes {
+    topology: bool,
+    groups: bool,
+}
+
+impl ChangedScopes {
+    const ALL: Self = Self { topology: true, groups: true };
+
+    fn record(&mut self, command: &Command) {
+        match command {
+            Command::Group { command, .. } if command.is_commit() => {}
+            Command::Transaction { .. } | Command::RecordMarkers(_) => {}
+            Command::Group { .. } => self.groups = true,
+            _ => *self = Self::ALL,
+        }
+    }
+}
+
+/// The latest snapshot and its Raft metadata.
+#[derive(Clone)]
+struct LatestSnapshot {
+    meta: SnapshotMeta,
+    snapshot: MetadataSnapshot,
+}
+
+impl StateMachineShared {
+    fn update_snapshot(&self, current: LatestSnapshot) {
+        let mut slot = locked(&self.current);
+        if slot.as_ref().is_none_or(|old| old.meta.last_log_id < current.meta.last_log_id) {
+            *slot = Some(current);
+        }
+    }
+
+    /// Returns the term of the last entry that the published images include. On the leader of that term, the
+    /// images include everything that earlier leaders committed.
+    pub(crate) fn applied_term(&self) -> u64 {
+        self.applied_term.load(Ordering::Acquire)
+    }
+
+    /// Returns the image as of the last change to consumer groups, ignoring offset commits.
+    pub(crate) fn groups_image(&self) -> Arc<MetadataImage> {
+        self.groups.borrow().clone()
+    }
+
+    /// Position of the newest snapshot.
+    pub(crate) fn snapshot_position(&self) -> Option<LogPosition> {
+        locked(&self.current)
+            .as_ref()
+            .and_then(|current| current.meta.last_log_id.as_ref().map(LogPosition::from_log_id))
+    }
+
+    /// Returns the index up to which the log can be purged, because neither retained snapshot needs those
+    /// entries.
+    pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotError> {
+        self.files.fallback_index()
+    }
+}
+
+/// Applies committed entries of the metadata log and publishes the resulting images.
+pub(crate) struct MetadataMachine {
+    applied: AppliedState,
+    shared: Arc<StateMachineShared>,
+    changed: ChangedScopes,
+    probe: ReplicaProbe,
+}
+
+impl MetadataMachine {
+    /// Restores the state from the latest snapshot. Later entries are replayed from the log.
+    ///
+    /// # Errors
+    /// [`SnapshotError`] if snapshots exist but none of them is valid.
+    pub(crate) fn open(
+        files: SnapshotStore,
+        fatal: Fatal,
+        probe: ReplicaProbe,
+    ) -> Result<(Self, Arc<StateMachineShared>), SnapshotError> {
+        let loaded = files.load()?.map(|LoadedSnapshot { applied, snapshot }| {
+            let current = LatestSnapshot { meta: snapshot_meta(&applied), snapshot };
+            (applied, current)
+        });
+        let (applied, current) = loaded.unzip();
+        let applied = applied.unwrap_or_default();
+        if let Some(upto) = applied.last {
+            probe.emit(|of| ProbeEvent::SnapshotFound { replica: of, last_included: upto });
+        }
+        let initial_image = Arc::new(applied.state.image().clone());
+        let shared = Arc::new(StateMachineShared {
+            files,
+            current: Mutex::new(current),
+            image: watch::Sender::new(initial_image.clone()),
+            topology: watch::Sender::new(initial_image.clone()),
+            groups: watch::Sender::new(initial_image),
+            applied_term: AtomicU64::new(applied.last.map_or(0, |last| last.term)),
+            fatal,
+        });
+        Ok((Self { applied, shared: shared.clone(), changed: ChangedScopes::default(), probe }, shared))
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<CommandReplies> {
+        let position = LogPosition::from_log_id(&entry.log_id);
+        let index = position.index;
+        let next = self.applied.last.map_or(0, |last| last.index + 1);
+        assert_eq!(index, next, "entries must be applied in order without gaps");
+        self.applied.state.advance_version(index);
+        self.applied.last = Some(position);
+        self.probe.emit(|of| ProbeEvent::Applied { replica: of, position, end: 0 });
+        let mut replies = CommandReplies { index, results: Vec::new() };
+        match entry.payload {
+            Payload::Blank => self.changed.topology = true,
+            Payload::Normal(data) => {
+                let commands = decode_commands(&data.body).map_err(|error| {
+                    // Skipping the entry would make this replica diverge from the others.
+                    let reason = format!("failed to decode entry {index} of the metadata log: {error}");
+                    self.shared.fatal.stop(reason.clone());
+                    io::Error::new(io::ErrorKind::InvalidData, reason)
+                })?;
+                for command in &commands {
+                    self.changed.record(command);
+                    if let Command::Group { command: GroupCommand::Expire { member, .. }, .. } = command {
+                        self.probe.emit(|_| ProbeEvent::MemberEvicted { member: *member, index });
+                    }
+                }
+                replies.results = self.applied.state.apply_all(index, &commands);
+                assert_eq!(replies.results.len(), commands.len(), "each command must have exactly one reply");
+            }
+            Payload::Membership(membership) => {
+                self.changed.topology = true;
+                self.applied.set_membership(StoredMembership::new(Some(entry.log_id), membership));
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Publishes the image and then responds, so that a proposer that has its reply can see the effect in the
+    /// image.
+    fn publish(&mut self, responses: &mut Vec<(Responder, CommandReplies)>) {
+        let changed = std::mem::take(&mut self.changed);
+        let image = Arc::new(self.applied.state.image().clone());
+        // Update the main image first, so that it is current when the subscribers of the other channels wake
+        // up.
+        self.shared.image.send_replace(image.clone());
+        if changed.topology {
+            self.shared.topology.send_replace(image.clone());
+        }
+        if changed.groups {
+            self.shared.groups.send_replace(image);
+        }
+        self.shared.applied_term.store(self.applied.last.map_or(0, |last| last.term), Ordering::Release);
+        for (responder, replies) in responses.drain(..) {
+            responder.send(TypeErased::new(replies));
+        }
+    }
+}
+
+impl std::fmt::Debug for MetadataMachine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "MetadataMachine(applied {:?})", self.applied.last)
+    }
+}
+
+fn snapshot_meta(applied: &AppliedState) -> SnapshotMeta {
+    SnapshotMeta {
+        last_log_id: applied.last.map(LogPosition::log_id),
+        last_membership: applied.membership.clone(),
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for MetadataMachine {
+    type SnapshotData = MetadataSnapshot;
+    type SnapshotBuilder = MetadataSnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok((self.applied.last.map(LogPosition::log_id), self.applied.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut responses = Vec::new();
+        let mut unpublished = 0;
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
+            let replies = self.apply_entry(entry)?;
+            responses.extend(responder.map(|responder| (responder, replies)));
+            unpublished += 1;
+            if unpublished == MAX_UNPUBLISHED_ENTRIES {
+                self.publish(&mut responses);
+                unpublished = 0;
+            }
+        }
+        self.publish(&mut responses);
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+        MetadataSnapshotBuilder { applied: self.applied.clone(), shared: self.shared.clone() }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _meta: &SnapshotMeta,
+        snapshot: MetadataSnapshot,
+    ) -> Result<(), io::Error> {
+        let applied = AppliedState::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
+        if applied.last.map(|last| last.index) != Some(snapshot.index) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the snapshot's contents do not match its index",
+            ));
+        }
+        let upto = applied.last;
+        self.probe.emit(|of| ProbeEvent::Installing { replica: of, last_included: upto });
+        self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
+        self.shared.update_snapshot(LatestSnapshot { meta: snapshot_meta(&applied), snapshot });
+        self.applied = applied;
+        self.changed = ChangedScopes::ALL;
+        self.publish(&mut Vec::new());
+        self.probe.emit(|of| ProbeEvent::Installed { replica: of, last_included: upto, end: 0 });
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        let current = locked(&self.shared.current).clone();
+        Ok(current.map(|current| Snapshot { meta: current.meta, snapshot: current.snapshot }))
+    }
+}
+
+/// Writes a copy of the state as a snapshot while the state machine continues to apply entries.
+pub(crate) struct MetadataSnapshotBuilder {
+    applied: AppliedState,
+    shared: Arc<StateMachineShared>,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
+    type SnapshotData = MetadataSnapshot;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        let Some(last) = self.applied.last else {
+            return Err(io::Error::other("no entry has been applied yet"));
+        };
+        let meta = snapshot_meta(&self.applied);
+        let existing = locked(&self.shared.current).clone().filter(|current| current.meta == meta);
+        if let Some(current) = existing {
+            return Ok(Snapshot { meta, snapshot: current.snapshot });
+        }
+        // With many groups a snapshot has tens of megabytes, so encode it off the threads that serve
+        // requests.
+        let applied = self.applied.clone();
+        let bytes = self
+            .shared
+            .files
+            .run_blocking(move || applied.encode_snapshot())
+            .await
+            .map_err(io::Error::other)?;
+        let snapshot = MetadataSnapshot { index: last.index, bytes: bytes.into() };
+        self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
+        self.shared.update_snapshot(LatestSnapshot { meta: meta.clone(), snapshot: snapshot.clone() });
+        Ok(Snapshot { meta, snapshot })
+    }
+}
+
+/// Transfers metadata snapshots between brokers. The sender offers the index, length and checksum, and the
+/// receiver pulls the bytes in ranges.
+///
+/// | bytes | offer | request of a range |
+/// |---|---|---|
+/// | 0..8 | index, u64 little endian | index |
+/// | 8..16 | length, u64 | position, u64 |
+/// | 16..20 | CRC-32C, u32 | length, u32, at most 1 MiB |
+pub(crate) struct MetadataSnapshotTransfer(pub(crate) Arc<StateMachineShared>);
+
+/// Maximum size of a snapshot that is pulled: the size limit of the first envelope, plus the size limit of
+/// all consumer groups, plus the same amount again because groups grow when their topics do.
+const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (TOTAL_GROUP_BYTES_MAX as u64);
+
+impl SnapshotExchange for MetadataSnapshotTransfer {
+    fn offer(&self, data: &TypeErased) -> Bytes {
+        let data: &MetadataSnapshot = data.downcast_ref();
+        let mut offer = BytesMut::with_capacity(20);
+        offer.put_u64_le(data.index);
+        offer.put_u64_le(data.bytes.len() as u64);
+        offer.put_u32_le(crc32c::crc32c(&data.bytes));
+        offer.freeze()
+    }
+
+    fn receive(
+        &self,
+        _from: BrokerId,
+        _meta: SnapshotMeta,
+        mut offer: Bytes,
+        pull: RangePuller,
+    ) -> BoxFuture<'static, io::Result<TypeErased>> {
+        async move {
+            if offer.len() != 20 {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid metadata snapshot offer"));
+            }
+            let (index, length, crc) = (offer.get_u64_le(), offer.get_u64_le(), offer.get_u32_le());
+            if length > SNAPSHOT_MAX {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the metadata snapshot is too large"));
+            }
+            let mut bytes = BytesMut::new();
+            while (bytes.len() as u64) < length {
+                let position = bytes.len() as u64;
+                let range_len = u32::try_from((length - position).min(MAX_RANGE_BYTES as u64)).unwrap_or(0);
+                let mut request = BytesMut::with_capacity(20);
+                request.put_u64_le(index);
+                request.put_u64_le(position);
+                request.put_u32_le(range_len);
+                let range = pull.pull(request.freeze()).await?;
+                if range.len() as u64 != u64::from(range_len) {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "the snapshot range has the wrong length",
+                    ));
+                }
+                bytes.extend_from_slice(&range);
+            }
+            if crc32c::crc32c(&bytes) != crc {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the metadata snapshot has an invalid checksum",
+                ));
+            }
+            Ok(TypeErased::new(MetadataSnapshot { index, bytes: bytes.freeze() }))
+        }
+        .boxed()
+    }
+
+    fn read_range(&self, mut request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+        let current = locked(&self.0.current).clone();
+        async move {
+            let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
+            if request.len() != 20 {
+                return Err(invalid("invalid snapshot range request"));
+            }
+            let (index, position, length) =
+                (request.get_u64_le(), request.get_u64_le(), request.get_u32_le());
+            let current = current.ok_or_else(|| invalid("no snapshot is available"))?;
+            if current.meta.last_log_id.map(|id| id.index) != Some(index) {
+                return Err(invalid("the snapshot was replaced by a newer one"));
+            }
+            let start =
+                usize::try_from(position).map_err(|_| invalid("the range is outside the snapshot"))?;
+            let length = usize::try_from(length).ok().filter(|length| *length <= MAX_RANGE_BYTES);
+            let end = length.and_then(|length| start.checked_add(length));
+            let end = end.filter(|end| *end <= current.snapshot.bytes.len());
+            let end = end.ok_or_else(|| invalid("the range is outside the snapshot"))?;
+            Ok(current.snapshot.bytes.slice(start..end))
+        }
+        .boxed()
+    }
+}

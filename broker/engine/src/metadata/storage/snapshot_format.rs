@@ -1,0 +1,348 @@
+//! The snapshot format of the metadata state. The field order of the structs is part of the format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raft_store::codec::CodecError;
+use raft_store::{LogPosition, Membership, StoredMembership, entry};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wire::ids::{BrokerId, GroupId, ReplicaId, TopicId};
+
+use super::codec::{self, DecodeError};
+use super::tagged_fields::TaggedFields;
+use crate::metadata::command::StoredQueue;
+use crate::metadata::image::{
+    BrokerEntry, BrokerStartEntry, MetadataImage, MetadataMember, Partition, Topic,
+};
+use crate::metadata::job::Job;
+use crate::metadata::secret_text::SecretText;
+use crate::metadata::state::{IdCounters, MetadataState};
+use crate::metadata::topic::attributes::TopicAttributes;
+use crate::queue::Queue;
+use crate::transaction::{TransactionMetadata, TransactionRegistry};
+
+mod groups;
+
+use groups::GroupsDecoder;
+
+/// The cluster's identity, id counters and Raft membership, as stored in a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredCluster {
+    cluster_id: Uuid,
+    name: String,
+    feature_level: u32,
+    counters: IdCounters,
+    /// Term and index of the membership entry, or `None` before the first one.
+    membership_log_id: Option<(u64, u64)>,
+    /// The membership, encoded by `raft_store::entry`.
+    membership: Vec<u8>,
+}
+
+/// The first part of a snapshot: the cluster, brokers, topics and partitions as of one log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredSnapshot {
+    /// Term and index of the last entry that the snapshot includes.
+    last: (u64, u64),
+    cluster: StoredCluster,
+    brokers: Vec<BrokerEntry>,
+    /// The topics, each with its partition count.
+    topics: Vec<(Topic, u32)>,
+    /// The partitions of all topics, ordered by Raft group.
+    partitions: Vec<(TopicId, Partition)>,
+    purged: BTreeMap<TopicId, u64>,
+}
+
+/// The metadata state, together with the Raft membership and the position of the last applied entry.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AppliedState {
+    pub(crate) state: MetadataState,
+    pub(crate) last: Option<LogPosition>,
+    pub(crate) membership: StoredMembership,
+}
+
+impl AppliedState {
+    /// Sets the Raft membership and copies it into the image.
+    pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
+        let member = |id: u64| {
+            let broker = membership.get_node(&id).map(|node| node.broker).unwrap_or_default();
+            MetadataMember { replica: ReplicaId(id), broker: BrokerId(broker) }
+        };
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let learners = membership.membership().learner_ids().map(member).collect();
+        self.state.set_membership(voters.into_iter().map(member).collect(), learners);
+        self.membership = membership;
+    }
+
+    /// Encodes this state as a snapshot. Replicas that applied the same entries produce identical bytes.
+    ///
+    /// # Errors
+    /// If the first part of the snapshot, or a single consumer group, exceeds 16 MiB.
+    pub(crate) fn encode_snapshot(&self) -> Result<Vec<u8>, CodecError> {
+        let image = self.state.image();
+        let last = self.last.unwrap_or_default();
+        let mut partitions = Vec::with_capacity(image.groups.len());
+        for (topic, index) in image.groups.values() {
+            partitions.extend(image.partition(*topic, *index).map(|p| (*topic, Partition::clone(p))));
+        }
+        let snapshot = StoredSnapshot {
+            last: (last.term, last.index),
+            cluster: self.stored_cluster(),
+            brokers: image.brokers.values().map(|broker| BrokerEntry::clone(broker)).collect(),
+            topics: image
+                .topics
+                .values()
+                .map(|topic| (Topic::clone(topic), partition_count(topic)))
+                .collect(),
+            partitions,
+            purged: BTreeMap::clone(&image.purged),
+        };
+        let mut bytes = codec::encode(codec::SNAPSHOT, &snapshot)?;
+        groups::append(&image.consumer_groups, &mut bytes)?;
+        if !image.starts.is_empty() {
+            let starts: Vec<BrokerStartEntry> = image.starts.values().copied().collect();
+            bytes.extend(codec::encode(codec::STARTS, &starts)?);
+        }
+        let tagged_fields = image.brokers.values().filter(|broker| !broker.tagged_fields.is_empty());
+        let tagged_fields: Vec<(Vec<u8>, &TaggedFields)> =
+            tagged_fields.map(|broker| (broker_key(broker.id), &broker.tagged_fields)).collect();
+        if !tagged_fields.is_empty() {
+            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &tagged_fields)?);
+        }
+        let with_attributes: Vec<&Arc<Topic>> =
+            image.topics.values().filter(|topic| !topic.attributes.is_empty()).collect();
+        for chunk in with_attributes.chunks(TOPIC_ATTRIBUTES_PER_PART) {
+            let fields = |topic: &&Arc<Topic>| Ok((topic_key(topic.id), topic.attributes.to_fields()?));
+            let chunk: Vec<(Vec<u8>, TaggedFields)> =
+                chunk.iter().map(fields).collect::<Result<_, CodecError>>()?;
+            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &chunk)?);
+        }
+        let group_fields: Vec<(Vec<u8>, &TaggedFields)> =
+            image.group_fields.iter().map(|(id, fields)| (group_key(id), fields)).collect();
+        for chunk in group_fields.chunks(GROUP_FIELDS_PER_PART) {
+            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &chunk)?);
+        }
+        for queue in image.queues.values() {
+            bytes.extend(codec::encode(codec::QUEUE, &stored_queue(queue)?)?);
+        }
+        let security_entries: Vec<(&String, &SecretText)> = image.security_entries.iter().collect();
+        for chunk in security_entries.chunks(SECURITY_ENTRIES_PER_PART) {
+            bytes.extend(codec::encode(codec::SECURITY, &chunk)?);
+        }
+        if !image.fenced_replicas.is_empty() {
+            bytes.extend(codec::encode(codec::FENCED_REPLICAS, &*image.fenced_replicas)?);
+        }
+        groups::append_classic(&image.consumer_groups, &mut bytes)?;
+        if !image.jobs.is_empty() || !image.removed_brokers.is_empty() {
+            let jobs: Vec<&Job> = image.jobs.values().map(|job| &**job).collect();
+            bytes.extend(codec::encode(codec::JOBS, &(jobs, &*image.removed_brokers))?);
+        }
+        append_transactions(&image.transactions, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Decodes a snapshot.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (first, mut rest) = raft_store::codec::split_first(bytes)?;
+        let mut snapshot: StoredSnapshot = codec::decode(codec::SNAPSHOT, first)?;
+        let last = LogPosition { term: snapshot.last.0, index: snapshot.last.1 };
+        let purged = Arc::new(std::mem::take(&mut snapshot.purged));
+        let mut decoder = SnapshotDecoder {
+            image: MetadataImage { purged, ..MetadataImage::default() },
+            ..SnapshotDecoder::default()
+        };
+        while !rest.is_empty() {
+            let (part, remaining) = raft_store::codec::split_first(rest)?;
+            decoder.decode_part(part)?;
+            rest = remaining;
+        }
+        decoder.assemble(last, snapshot)
+    }
+
+    fn stored_cluster(&self) -> StoredCluster {
+        let image = self.state.image();
+        let mut membership = Vec::new();
+        entry::encode_membership(self.membership.membership(), &mut membership);
+        StoredCluster {
+            cluster_id: image.cluster_id,
+            name: image.cluster_name.clone(),
+            feature_level: image.feature_level,
+            counters: self.state.counters(),
+            membership_log_id: self
+                .membership
+                .log_id()
+                .as_ref()
+                .map(LogPosition::from_log_id)
+                .map(|p| (p.term, p.index)),
+            membership,
+        }
+    }
+}
+
+/// Number of security entries per snapshot part. A part can hold 250 entries of the maximum size.
+const SECURITY_ENTRIES_PER_PART: usize = 200;
+
+/// Number of topics whose attributes share one snapshot part. With labels of the maximum size, a part can
+/// hold 1,600.
+const TOPIC_ATTRIBUTES_PER_PART: usize = 1_000;
+
+/// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
+const GROUP_FIELDS_PER_PART: usize = 64;
+
+/// Weight at which a snapshot part of transactions is closed. Each partition and offset counts as one, plus
+/// one for each transaction and one for every 256 bytes of its id.
+const TRANSACTION_WEIGHT_PER_PART: usize = 20_000;
+
+fn append_transactions(transactions: &TransactionRegistry, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+    let (mut part, mut weight) = (Vec::new(), 0);
+    for (id, transaction) in transactions.iter() {
+        part.push((id, &**transaction));
+        weight += 1 + id.len() / 256 + transaction.weight();
+        if weight >= TRANSACTION_WEIGHT_PER_PART {
+            bytes.extend(codec::encode(codec::TRANSACTIONS, &std::mem::take(&mut part))?);
+            weight = 0;
+        }
+    }
+    if !part.is_empty() {
+        bytes.extend(codec::encode(codec::TRANSACTIONS, &part)?);
+    }
+    Ok(())
+}
+
+/// Returns the key under which a broker's tagged fields are stored. Keys consist of a type tag and the
+/// big-endian id.
+fn broker_key(id: BrokerId) -> Vec<u8> {
+    [b"b", id.0.to_be_bytes().as_slice()].concat()
+}
+
+fn topic_key(id: TopicId) -> Vec<u8> {
+    [b"t", id.0.as_bytes().as_slice()].concat()
+}
+
+fn group_key(id: &GroupId) -> Vec<u8> {
+    [b"g", id.0.as_bytes()].concat()
+}
+
+fn stored_queue(queue: &Queue) -> Result<StoredQueue, CodecError> {
+    // Settings are plain values, which serde_json can always write.
+    StoredQueue::new(queue).map_err(|_| CodecError::TooLong)
+}
+
+fn partition_count(topic: &Topic) -> u32 {
+    u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX)
+}
+
+/// Accumulates the parts that follow the first part of a snapshot.
+#[derive(Default)]
+struct SnapshotDecoder {
+    image: MetadataImage,
+    consumer_groups: GroupsDecoder,
+    /// Tagged fields, by the key of the broker, topic or group that they belong to.
+    tagged_fields: BTreeMap<Vec<u8>, TaggedFields>,
+}
+
+impl SnapshotDecoder {
+    fn decode_part(&mut self, part: &[u8]) -> Result<(), DecodeError> {
+        let image = &mut self.image;
+        match codec::kind(part)? {
+            codec::STARTS => {
+                let starts: Vec<BrokerStartEntry> = codec::decode(codec::STARTS, part)?;
+                Arc::make_mut(&mut image.starts)
+                    .extend(starts.into_iter().map(|start| (start.broker, start)));
+            }
+            codec::TAGGED_FIELDS => {
+                self.tagged_fields
+                    .extend(codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part)?);
+            }
+            codec::QUEUE => {
+                let stored: StoredQueue = codec::decode(codec::QUEUE, part)?;
+                let queue =
+                    stored.to_queue().map_err(|_| DecodeError::Inconsistent("invalid queue settings"))?;
+                Arc::make_mut(&mut image.queues).insert(stored.name, Arc::new(queue));
+            }
+            codec::SECURITY => {
+                let entries: Vec<(String, SecretText)> = codec::decode(codec::SECURITY, part)?;
+                Arc::make_mut(&mut image.security_entries).extend(entries);
+            }
+            codec::FENCED_REPLICAS => {
+                image.fenced_replicas = Arc::new(codec::decode(codec::FENCED_REPLICAS, part)?)
+            }
+            codec::JOBS => {
+                let (jobs, removed): (Vec<Job>, _) = codec::decode(codec::JOBS, part)?;
+                image.jobs = Arc::new(jobs.into_iter().map(|job| (job.number, Arc::new(job))).collect());
+                image.removed_brokers = Arc::new(removed);
+            }
+            codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
+            codec::TRANSACTIONS => {
+                let stored: Vec<(String, TransactionMetadata)> = codec::decode(codec::TRANSACTIONS, part)?;
+                stored.into_iter().for_each(|(id, transaction)| image.transactions.put(&id, transaction));
+            }
+            _ => self.consumer_groups.decode_part(part)?,
+        }
+        Ok(())
+    }
+
+    fn assemble(mut self, last: LogPosition, snapshot: StoredSnapshot) -> Result<AppliedState, DecodeError> {
+        let StoredSnapshot { cluster, brokers, topics, partitions, .. } = snapshot;
+        let image = &mut self.image;
+        for broker in brokers {
+            let tagged_fields = self.tagged_fields.remove(&broker_key(broker.id)).unwrap_or_default();
+            image.brokers.insert(broker.id, Arc::new(broker.with_tagged_fields(tagged_fields)));
+        }
+        let mut by_topic: BTreeMap<TopicId, BTreeMap<u32, Arc<Partition>>> = BTreeMap::new();
+        let groups = Arc::make_mut(&mut image.groups);
+        for (topic, partition) in partitions {
+            let is_new = groups.insert(partition.group, (topic, partition.index)).is_none();
+            let topic_partitions = by_topic.entry(topic).or_default();
+            if !is_new || topic_partitions.insert(partition.index.0, Arc::new(partition)).is_some() {
+                return Err(DecodeError::Inconsistent("duplicate partition"));
+            }
+        }
+        let names = Arc::make_mut(&mut image.names);
+        for (mut topic, count) in topics {
+            let partitions = by_topic.remove(&topic.id).unwrap_or_default();
+            if !partitions.keys().copied().eq(0..count) {
+                return Err(DecodeError::Inconsistent("a topic is missing partitions"));
+            }
+            if topic.deleted_ms.is_none() && names.insert(topic.name.clone(), topic.id).is_some() {
+                return Err(DecodeError::Inconsistent("duplicate topic name"));
+            }
+            topic.partitions = partitions.into_values().collect();
+            topic.attributes = Arc::new(TopicAttributes::from_fields(
+                self.tagged_fields.remove(&topic_key(topic.id)).unwrap_or_default(),
+            ));
+            Arc::make_mut(&mut image.topics).insert(topic.id, Arc::new(topic));
+        }
+        if !by_topic.is_empty() {
+            return Err(DecodeError::Inconsistent("a partition belongs to an unknown topic"));
+        }
+        image.consumer_groups = self.consumer_groups.assemble()?;
+        let fields = |id: &GroupId| Some((id.clone(), self.tagged_fields.remove(&group_key(id))?));
+        image.group_fields = Arc::new(image.consumer_groups.all().keys().filter_map(fields).collect());
+        if !self.tagged_fields.is_empty() {
+            return Err(DecodeError::Inconsistent(
+                "tagged fields belong to an unknown broker, topic or group",
+            ));
+        }
+        let membership = read_membership(&cluster)?;
+        (image.version, image.feature_level) = (last.index, cluster.feature_level);
+        (image.cluster_id, image.cluster_name) = (cluster.cluster_id, cluster.name);
+        let state = MetadataState::from_image(self.image, cluster.counters);
+        let mut applied = AppliedState { state, last: Some(last), membership: StoredMembership::default() };
+        applied.set_membership(membership);
+        Ok(applied)
+    }
+}
+
+fn read_membership(cluster: &StoredCluster) -> Result<StoredMembership, DecodeError> {
+    let mut rest = cluster.membership.as_slice();
+    let membership: Membership = entry::decode_membership(&mut rest).map_err(DecodeError::Membership)?;
+    let log_id = cluster.membership_log_id.map(|(term, index)| LogPosition { term, index }.log_id());
+    Ok(StoredMembership::new(log_id, membership))
+}
+
+#[cfg(test)]
+mod tests;

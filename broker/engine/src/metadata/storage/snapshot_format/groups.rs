@@ -1,0 +1,173 @@
+//! The snapshot format of consumer groups. Groups are stored in envelopes after the first one, with their
+//! offsets split into blocks. The field order of the structs is part of the format.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_store::codec::CodecError;
+use serde::{Deserialize, Serialize};
+use wire::ids::{GroupId, PartitionIndex, TopicId};
+
+use crate::group::classic::ClassicGroup;
+use crate::group::{ConsumerGroupRegistry, Group, GroupEntry, OffsetAndMetadata, TopicOffsets};
+use crate::metadata::storage::codec;
+use crate::metadata::storage::codec::DecodeError;
+
+/// Target size of a snapshot part, in bytes. A part is closed before an item would exceed this size. A larger
+/// item gets its own part.
+const MAX_PART_BYTES: usize = 4 << 20;
+
+/// Number of consecutive partitions whose offsets are stored in one block.
+const PARTITIONS_PER_BLOCK: u32 = 256;
+
+/// A group's committed offsets for one block of a topic's partitions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredOffsets {
+    group: GroupId,
+    topic: TopicId,
+    offsets: Vec<(PartitionIndex, OffsetAndMetadata)>,
+}
+
+/// A snapshot part that holds consumer groups and their offsets.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct StoredPart {
+    groups: Vec<(GroupId, Group)>,
+    offsets: Vec<StoredOffsets>,
+}
+
+/// Appends the consumer groups to a snapshot. Appends nothing if there are no groups.
+///
+/// # Errors
+/// If a single group exceeds the maximum envelope size.
+pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
+    let mut writer = PartWriter { part: StoredPart::default(), bytes: 0, snapshot };
+    for (id, entry) in groups.all() {
+        writer.reserve(entry.group.bytes())?;
+        writer.part.groups.push((id.clone(), Group::clone(&entry.group)));
+        for (topic, topic_offsets) in &entry.offsets {
+            let topic_offsets: Vec<(&PartitionIndex, &OffsetAndMetadata)> = topic_offsets.iter().collect();
+            let in_same_block = |(left, _): &(&PartitionIndex, _), (right, _): &(&PartitionIndex, _)| {
+                left.0 / PARTITIONS_PER_BLOCK == right.0 / PARTITIONS_PER_BLOCK
+            };
+            for block in topic_offsets.chunk_by(in_same_block) {
+                writer.reserve(block.iter().map(|(_, committed)| committed.bytes()).sum())?;
+                let offsets = block
+                    .iter()
+                    .map(|(index, committed)| (**index, OffsetAndMetadata::clone(committed)))
+                    .collect();
+                writer.part.offsets.push(StoredOffsets { group: id.clone(), topic: *topic, offsets });
+            }
+        }
+    }
+    writer.flush()
+}
+
+/// Appends the members that use Kafka's classic group protocol, with several groups per part.
+///
+/// # Errors
+/// If a single group exceeds the maximum envelope size.
+pub(super) fn append_classic(
+    groups: &ConsumerGroupRegistry,
+    snapshot: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    let mut part: Vec<(&GroupId, &ClassicGroup)> = Vec::new();
+    let mut bytes = 0;
+    let classic = groups.all().iter().filter_map(|(id, entry)| Some((id, entry.classic.as_deref()?)));
+    for (id, group) in classic {
+        let group_bytes = id.0.len() + group.bytes();
+        if bytes + group_bytes > MAX_PART_BYTES && !part.is_empty() {
+            snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
+            part.clear();
+            bytes = 0;
+        }
+        bytes += group_bytes;
+        part.push((id, group));
+    }
+    if !part.is_empty() {
+        snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
+    }
+    Ok(())
+}
+
+/// Packs groups and offset blocks into snapshot parts.
+struct PartWriter<'a> {
+    part: StoredPart,
+    bytes: usize,
+    snapshot: &'a mut Vec<u8>,
+}
+
+impl PartWriter<'_> {
+    /// Accounts for the next item, and flushes the current part first if the item would not fit.
+    fn reserve(&mut self, item_bytes: usize) -> Result<(), CodecError> {
+        if self.bytes + item_bytes > MAX_PART_BYTES {
+            self.flush()?;
+        }
+        self.bytes += item_bytes;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), CodecError> {
+        let part = std::mem::take(&mut self.part);
+        self.bytes = 0;
+        if part != StoredPart::default() {
+            self.snapshot.extend(codec::encode(codec::GROUPS, &part)?);
+        }
+        Ok(())
+    }
+}
+
+/// Accumulates the consumer group parts of a snapshot during decoding.
+#[derive(Default)]
+pub(super) struct GroupsDecoder {
+    groups: BTreeMap<GroupId, Group>,
+    classic: BTreeMap<GroupId, ClassicGroup>,
+    offsets: BTreeMap<GroupId, BTreeMap<TopicId, TopicOffsets>>,
+}
+
+impl GroupsDecoder {
+    /// Decodes one envelope of groups and offsets.
+    pub(super) fn decode_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
+        let part: StoredPart = codec::decode(codec::GROUPS, envelope)?;
+        for (id, group) in part.groups {
+            if self.groups.insert(id, group).is_some() {
+                return Err(DecodeError::Inconsistent("duplicate consumer group"));
+            }
+        }
+        for stored in part.offsets {
+            let topic_offsets =
+                self.offsets.entry(stored.group).or_default().entry(stored.topic).or_default();
+            for (index, committed) in stored.offsets {
+                if topic_offsets.insert(index, committed).is_some() {
+                    return Err(DecodeError::Inconsistent("duplicate committed offset"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Decodes one envelope of members that use the classic group protocol.
+    pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
+        self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
+        Ok(())
+    }
+
+    /// Builds the groups from the decoded parts.
+    pub(super) fn assemble(mut self) -> Result<ConsumerGroupRegistry, DecodeError> {
+        let mut entries = BTreeMap::new();
+        for (id, group) in self.groups {
+            let offsets = self.offsets.remove(&id).unwrap_or_default();
+            let offsets =
+                offsets.into_iter().map(|(topic, topic_offsets)| (topic, Arc::new(topic_offsets))).collect();
+            let classic = self.classic.remove(&id);
+            entries.insert(id, GroupEntry::new(group, offsets).with_classic(classic));
+        }
+        if !self.classic.is_empty() {
+            return Err(DecodeError::Inconsistent("members belong to an unknown consumer group"));
+        }
+        if self.offsets.is_empty() {
+            Ok(ConsumerGroupRegistry::from_stored(entries))
+        } else {
+            Err(DecodeError::Inconsistent("offsets belong to an unknown consumer group"))
+        }
+    }
+}

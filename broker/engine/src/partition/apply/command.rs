@@ -1,0 +1,543 @@
+//! Encoding of the commands in a partition's Raft entries.
+//!
+//! The proposer encodes a command once. The same bytes go to the WAL, to the followers and to `apply`, which
+//! slices the batches out of them without copying. Offsets and leader epochs are *not* part of a command:
+//! `apply` assigns them.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use partition_log::CompactionBounds;
+use raft_store::EntryData;
+use wire::ids::{Offset, ProducerId};
+use wire::record::append_checksum;
+
+/// Format version that this build writes.
+const VERSION: u8 = 1;
+/// Length of the header before the first item.
+pub(crate) const HEADER_LEN: usize = 16;
+/// Length of the header before each item.
+pub(crate) const ITEM_HEADER_LEN: usize = 4;
+
+/// Length of a command whose only content is one number.
+const NUMBER_COMMAND_LEN: usize = HEADER_LEN + ITEM_HEADER_LEN + 8;
+
+const KIND_APPEND: u8 = 1;
+const KIND_SET_LOG_START: u8 = 2;
+const KIND_EXPIRE_PRODUCERS: u8 = 3;
+const KIND_QUEUES: u8 = 4;
+const KIND_SET_INITIAL_OFFSET: u8 = 5;
+const KIND_ADOPT_PRODUCER: u8 = 6;
+const KIND_COMPACT: u8 = 7;
+const KIND_TRANSACTIONS: u8 = 8;
+const KIND_EXPIRE_INTERNAL_KEYS: u8 = 9;
+/// Length of an `AdoptProducer` item: producer id, epoch and next sequence number.
+const ADOPT_ITEM_LEN: usize = 8 + 2 + 4;
+/// Length of a `Compact` item: two target bounds and the offset that all replicas have compacted.
+const COMPACT_ITEM_LEN: usize = 3 * 8;
+
+/// Header flag of an append that encodes [`IdleProducerPolicy::Keep`].
+const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
+
+/// A decoded Raft entry body of a partition.
+///
+/// | offset | size | field, little endian |
+/// |---|---|---|
+/// | 0 | 1 | version = 1 |
+/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys |
+/// | 2 | 2 | flags: 1 = [`IdleProducerPolicy::Keep`], appends only |
+/// | 4 | 8 | time_ms i64: cluster time of the proposal |
+/// | 12 | 4 | item count |
+/// | 16 | … | count × (length u32, bytes) |
+///
+/// An append has one RecordBatch v2 per item. Every other command has exactly one item:
+///
+/// - set log start, set initial offset: the offset (u64)
+/// - adopt producer: producer id (u64), epoch (u16) and next sequence number (u32)
+/// - compact: three offsets (u64)
+/// - expire producers, expire internal keys: the cutoff in Unix milliseconds (i64)
+/// - queues: the ack state changes, in an envelope defined in [`crate::queue`]
+/// - transactions: an envelope of [`TransactionChange`](crate::partition::TransactionChange)s
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// Appends record batches to the log, in order.
+    Append {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// Whether this append may expire idle producers.
+        idle_policy: IdleProducerPolicy,
+        /// One RecordBatch v2 each, validated before the proposal.
+        batches: Vec<Bytes>,
+    },
+    /// Advances the log start offset. Segments entirely below it are deleted.
+    SetLogStart {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The new log start offset. Has no effect if it is below the current one.
+        log_start: Offset,
+    },
+    /// Expires idle idempotent producers. Proposed only at a feature level that supports it.
+    ExpireProducers {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// Cutoff time: a producer expires if its last batch was in an entry older than this.
+        before_ms: i64,
+    },
+    /// Like [`Command::ExpireProducers`], but only for the broker's internal idempotency keys. Requires
+    /// feature level 12.
+    ExpireInternalKeys {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// Cutoff time: keys written before it expire.
+        before_ms: i64,
+    },
+    /// Updates the ack state of the queues on this partition. Proposed only at a feature level that supports
+    /// it.
+    Queues {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The ack state changes, encoded by [`crate::queue::encode_changes`].
+        changes: Bytes,
+    },
+    /// Sets the offset of the partition's first record. Has no effect if the partition ever had a record.
+    /// Proposed only at a feature level that supports it.
+    SetInitialOffset {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// Offset that the first record will get.
+        offset: Offset,
+    },
+    /// Registers an unknown producer so that it can continue from a non-zero sequence number. Proposed only
+    /// at a feature level that supports it.
+    AdoptProducer {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The producer id.
+        producer: ProducerId,
+        /// The producer epoch.
+        epoch: u16,
+        /// Sequence number of the producer's next record.
+        next_sequence: u32,
+    },
+    /// Requests a compaction round, or records that all replicas completed one. Proposed only at a feature
+    /// level that supports it.
+    Compact {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The bounds up to which every replica must compact.
+        target: CompactionBounds,
+        /// All replicas have compacted the log below this offset.
+        completed_by_all: Offset,
+    },
+    /// Opens or ends transactions. Proposed only at a feature level that supports it.
+    Transactions {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The encoded transaction changes, in an envelope.
+        changes: Bytes,
+    },
+}
+
+/// Whether an append expires idle producers, based on the time in its entry. Only some appends run the check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdleProducerPolicy {
+    /// Idle producers expire. This is the only behavior at older feature levels.
+    Expire,
+    /// Idle producers are kept. Entries carry a timestamp even when the leader's clock is unreliable, so that
+    /// timestamp alone must not remove any state.
+    Keep,
+}
+
+/// Returns how many bytes of an entry body will be stored in segments. Zero for all commands except appends.
+pub(crate) fn stored_bytes(body: &Bytes) -> usize {
+    if body.get(1) == Some(&KIND_APPEND) { body.len() } else { 0 }
+}
+
+/// Error from decoding an entry body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CommandError {
+    /// The format is newer than this build.
+    #[error("unsupported entry body version {0}: this build supports version {VERSION}")]
+    Version(u8),
+    /// Unknown kind of command.
+    #[error("unknown entry body kind {0}")]
+    Kind(u8),
+    /// Unknown flags.
+    #[error("entry body has unknown flags {0:#06x}")]
+    Flags(u16),
+    /// The body is shorter than its fields declare.
+    #[error("entry body is truncated: got {actual} bytes, expected {expected}")]
+    Truncated {
+        /// Actual length.
+        actual: usize,
+        /// Declared length.
+        expected: usize,
+    },
+    /// There are bytes after the last item, or an item has a wrong length.
+    #[error("entry body is malformed: its items do not match the command kind")]
+    Malformed,
+}
+
+impl Command {
+    /// Encodes the command with a single allocation.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Self::Append { time_ms, idle_policy, batches } => {
+                encode_append(*time_ms, *idle_policy, batches).body
+            }
+            Self::SetLogStart { time_ms, log_start } => {
+                encode_number(KIND_SET_LOG_START, *time_ms, log_start.0.to_le_bytes())
+            }
+            Self::ExpireProducers { time_ms, before_ms } => {
+                encode_number(KIND_EXPIRE_PRODUCERS, *time_ms, before_ms.to_le_bytes())
+            }
+            Self::ExpireInternalKeys { time_ms, before_ms } => {
+                encode_number(KIND_EXPIRE_INTERNAL_KEYS, *time_ms, before_ms.to_le_bytes())
+            }
+            Self::SetInitialOffset { time_ms, offset } => {
+                encode_number(KIND_SET_INITIAL_OFFSET, *time_ms, offset.0.to_le_bytes())
+            }
+            Self::AdoptProducer { time_ms, producer, epoch, next_sequence } => {
+                let mut body =
+                    encode_header((KIND_ADOPT_PRODUCER, 0), *time_ms, 1, ITEM_HEADER_LEN + ADOPT_ITEM_LEN);
+                body.put_u32_le(u32::try_from(ADOPT_ITEM_LEN).unwrap_or(u32::MAX));
+                body.put_u64_le(producer.0);
+                body.put_u16_le(*epoch);
+                body.put_u32_le(*next_sequence);
+                body.freeze()
+            }
+            Self::Compact { time_ms, target, completed_by_all } => {
+                let mut body =
+                    encode_header((KIND_COMPACT, 0), *time_ms, 1, ITEM_HEADER_LEN + COMPACT_ITEM_LEN);
+                body.put_u32_le(u32::try_from(COMPACT_ITEM_LEN).unwrap_or(u32::MAX));
+                [target.end, target.tombstone_end, *completed_by_all]
+                    .iter()
+                    .for_each(|offset| body.put_u64_le(offset.0));
+                body.freeze()
+            }
+            Self::Queues { time_ms, changes } | Self::Transactions { time_ms, changes } => {
+                let kind = if matches!(self, Self::Queues { .. }) { KIND_QUEUES } else { KIND_TRANSACTIONS };
+                let mut body = encode_header((kind, 0), *time_ms, 1, ITEM_HEADER_LEN + changes.len());
+                // An envelope has at most 16 MiB.
+                body.put_u32_le(u32::try_from(changes.len()).unwrap_or(u32::MAX));
+                body.put_slice(changes);
+                body.freeze()
+            }
+        }
+    }
+
+    /// Decodes a body; batches are slices of it.
+    ///
+    /// # Errors
+    /// [`CommandError`] if the body is invalid. Declared lengths are checked before any allocation.
+    pub fn decode(body: &Bytes) -> Result<Self, CommandError> {
+        let Some((head, _)) = body.split_first_chunk::<HEADER_LEN>() else {
+            return Err(CommandError::Truncated { actual: body.len(), expected: HEADER_LEN });
+        };
+        let [version, kind, f0, f1, t0, t1, t2, t3, t4, t5, t6, t7, c0, c1, c2, c3] = *head;
+        if version != VERSION {
+            return Err(CommandError::Version(version));
+        }
+        let idle_policy = match (u16::from_le_bytes([f0, f1]), kind) {
+            (0, _) => IdleProducerPolicy::Expire,
+            (FLAG_KEEP_IDLE_PRODUCERS, KIND_APPEND) => IdleProducerPolicy::Keep,
+            (flags, _) => return Err(CommandError::Flags(flags)),
+        };
+        let time_ms = i64::from_le_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
+        let count = u32::from_le_bytes([c0, c1, c2, c3]);
+        let batches = split_items(body, count)?;
+        match kind {
+            KIND_APPEND => Ok(Self::Append { time_ms, idle_policy, batches }),
+            KIND_SET_LOG_START => {
+                let log_start = Offset(u64::from_le_bytes(single_item(&batches)?));
+                Ok(Self::SetLogStart { time_ms, log_start })
+            }
+            KIND_EXPIRE_PRODUCERS => {
+                Ok(Self::ExpireProducers { time_ms, before_ms: i64::from_le_bytes(single_item(&batches)?) })
+            }
+            KIND_EXPIRE_INTERNAL_KEYS => Ok(Self::ExpireInternalKeys {
+                time_ms,
+                before_ms: i64::from_le_bytes(single_item(&batches)?),
+            }),
+            KIND_SET_INITIAL_OFFSET => Ok(Self::SetInitialOffset {
+                time_ms,
+                offset: Offset(u64::from_le_bytes(single_item(&batches)?)),
+            }),
+            KIND_ADOPT_PRODUCER => {
+                let [p0, p1, p2, p3, p4, p5, p6, p7, e0, e1, n0, n1, n2, n3] = single_item(&batches)?;
+                Ok(Self::AdoptProducer {
+                    time_ms,
+                    producer: ProducerId(u64::from_le_bytes([p0, p1, p2, p3, p4, p5, p6, p7])),
+                    epoch: u16::from_le_bytes([e0, e1]),
+                    next_sequence: u32::from_le_bytes([n0, n1, n2, n3]),
+                })
+            }
+            KIND_COMPACT => {
+                let item: [u8; COMPACT_ITEM_LEN] = single_item(&batches)?;
+                let offset = |at: usize| {
+                    Offset(u64::from_le_bytes(item[at..].first_chunk().copied().unwrap_or_default()))
+                };
+                let target = CompactionBounds { end: offset(0), tombstone_end: offset(8) };
+                Ok(Self::Compact { time_ms, target, completed_by_all: offset(16) })
+            }
+            KIND_QUEUES => match batches.as_slice() {
+                [changes] => Ok(Self::Queues { time_ms, changes: changes.clone() }),
+                _ => Err(CommandError::Malformed),
+            },
+            KIND_TRANSACTIONS => match batches.as_slice() {
+                [changes] => Ok(Self::Transactions { time_ms, changes: changes.clone() }),
+                _ => Err(CommandError::Malformed),
+            },
+            other => Err(CommandError::Kind(other)),
+        }
+    }
+}
+
+fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
+    let mut body = encode_header((kind, 0), time_ms, 1, NUMBER_COMMAND_LEN - HEADER_LEN);
+    body.put_u32_le(8);
+    body.put_slice(&number);
+    assert_eq!(body.len(), NUMBER_COMMAND_LEN, "older brokers require this exact length");
+    body.freeze()
+}
+
+/// Returns the single fixed-length item of a command.
+fn single_item<const N: usize>(items: &[Bytes]) -> Result<[u8; N], CommandError> {
+    let [item] = items else { return Err(CommandError::Malformed) };
+    item.as_ref().try_into().map_err(|_| CommandError::Malformed)
+}
+
+/// Encodes an append of validated batches without building a [`Command`] first.
+pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerPolicy, batches: &[Bytes]) -> EntryData {
+    let items_len: usize = batches.iter().map(|batch| ITEM_HEADER_LEN + batch.len()).sum();
+    let count = u32::try_from(batches.len()).unwrap_or(u32::MAX);
+    let flags = match idle_policy {
+        IdleProducerPolicy::Expire => 0,
+        IdleProducerPolicy::Keep => FLAG_KEEP_IDLE_PRODUCERS,
+    };
+    let mut body = encode_header((KIND_APPEND, flags), time_ms, count, items_len);
+    let mut crc = crc32c::crc32c(&body);
+    for batch in batches {
+        // A batch is at most 8 MiB (validated before), so its length always fits.
+        let length = u32::try_from(batch.len()).unwrap_or(u32::MAX).to_le_bytes();
+        body.put_slice(&length);
+        body.put_slice(batch);
+        crc = crc32c::crc32c_append(crc, &length);
+        crc = match batch.split_first_chunk() {
+            Some((header, records)) => append_checksum(crc, header, records),
+            None => crc32c::crc32c_append(crc, batch),
+        };
+    }
+    assert_eq!(body.len(), HEADER_LEN + items_len, "encoded length must match the preallocated size");
+    EntryData { body: body.freeze(), crc: Some(crc), durable_token: None }
+}
+
+fn encode_header((kind, flags): (u8, u16), time_ms: i64, count: u32, items_len: usize) -> BytesMut {
+    let mut body = BytesMut::with_capacity(HEADER_LEN + items_len);
+    body.put_u8(VERSION);
+    body.put_u8(kind);
+    body.put_u16_le(flags);
+    body.put_i64_le(time_ms);
+    body.put_u32_le(count);
+    body
+}
+
+fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandError> {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let min_len = count.saturating_mul(ITEM_HEADER_LEN).saturating_add(HEADER_LEN);
+    if body.len() < min_len {
+        return Err(CommandError::Truncated { actual: body.len(), expected: min_len });
+    }
+    let mut items = Vec::with_capacity(count);
+    let mut position = HEADER_LEN;
+    for _ in 0..count {
+        let Some((raw, _)) =
+            body.get(position..).and_then(|rest| rest.split_first_chunk::<ITEM_HEADER_LEN>())
+        else {
+            return Err(CommandError::Truncated {
+                actual: body.len(),
+                expected: position.saturating_add(ITEM_HEADER_LEN),
+            });
+        };
+        let length = usize::try_from(u32::from_le_bytes(*raw)).unwrap_or(usize::MAX);
+        let start = position.saturating_add(ITEM_HEADER_LEN);
+        let end = start.saturating_add(length);
+        if end > body.len() {
+            return Err(CommandError::Truncated { actual: body.len(), expected: end });
+        }
+        items.push(body.slice(start..end));
+        position = end;
+    }
+    if position == body.len() { Ok(items) } else { Err(CommandError::Malformed) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use wire::record::{Compression, RecordBatchBuilder};
+
+    use super::*;
+
+    #[test]
+    fn append_matches_golden_bytes() {
+        let command = Command::Append {
+            time_ms: 0x0102_0304_0506_0708,
+            idle_policy: IdleProducerPolicy::Expire,
+            batches: vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
+        };
+        let golden =
+            [1, 1, 0, 0, 8, 7, 6, 5, 4, 3, 2, 1, 2, 0, 0, 0, 2, 0, 0, 0, b'a', b'b', 1, 0, 0, 0, b'c'];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn keep_idle_producers_flag_is_valid_only_on_append() {
+        let command =
+            Command::Append { time_ms: 1, idle_policy: IdleProducerPolicy::Keep, batches: Vec::new() };
+        let golden = [1, 1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+        let mut other = Command::SetLogStart { time_ms: 1, log_start: Offset(1) }.encode().to_vec();
+        other[2] = 1;
+        assert_eq!(Command::decode(&Bytes::from(other)), Err(CommandError::Flags(1)));
+    }
+
+    #[test]
+    fn append_checksum_matches_encoded_body() {
+        let batch = |size: usize| {
+            let mut builder = RecordBatchBuilder::new(Compression::None);
+            builder.push(5, Some(b"key"), Some(&vec![7; size]), &[]);
+            builder.build().expect("batch should build")
+        };
+        let data = encode_append(
+            1_700_000_000_000,
+            IdleProducerPolicy::Keep,
+            &[batch(100), batch(100_000), Bytes::from_static(b"x")],
+        );
+        assert_eq!(data.crc, Some(crc32c::crc32c(&data.body)));
+    }
+
+    #[test]
+    fn set_log_start_matches_golden_bytes() {
+        let command = Command::SetLogStart { time_ms: 1, log_start: Offset(258) };
+        let golden = [1, 2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn compact_matches_golden_bytes() {
+        let target = CompactionBounds { end: Offset(3), tombstone_end: Offset(2) };
+        let command = Command::Compact { time_ms: 4, target, completed_by_all: Offset(258) };
+        let golden = [
+            &[1, 7, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 24, 0, 0, 0][..],
+            &[3, 0, 0, 0, 0, 0, 0, 0],
+            &[2, 0, 0, 0, 0, 0, 0, 0],
+            &[2, 1, 0, 0, 0, 0, 0, 0],
+        ]
+        .concat();
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+    }
+
+    #[test]
+    fn expire_internal_keys_matches_golden_bytes() {
+        let command = Command::ExpireInternalKeys { time_ms: 1, before_ms: 2 };
+        let golden = [1, 9, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn expire_producers_matches_golden_bytes() {
+        let command = Command::ExpireProducers { time_ms: 1, before_ms: -2 };
+        let golden = [
+            1, 3, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 254, 255, 255, 255, 255, 255, 255,
+            255,
+        ];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn set_initial_offset_matches_golden_bytes() {
+        let command = Command::SetInitialOffset { time_ms: 1, offset: Offset(258) };
+        let golden = [1, 5, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn adopt_producer_matches_golden_bytes() {
+        let command =
+            Command::AdoptProducer { time_ms: 1, producer: ProducerId(258), epoch: 3, next_sequence: 4 };
+        let mut golden = vec![1, 6, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 14, 0, 0, 0];
+        golden.extend([2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 4, 0, 0, 0]);
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+    }
+
+    #[test]
+    fn queues_command_matches_golden_bytes() {
+        let command = Command::Queues { time_ms: 1, changes: Bytes::from_static(b"abc") };
+        let golden = [1, 4, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0, b'a', b'b', b'c'];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn transactions_command_matches_golden_bytes() {
+        let command = Command::Transactions { time_ms: 1, changes: Bytes::from_static(b"abc") };
+        let golden = [1, 8, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0, b'a', b'b', b'c'];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
+    }
+
+    #[test]
+    fn oversized_item_count_is_rejected_before_allocation() {
+        let mut body =
+            Command::Append { time_ms: 0, idle_policy: IdleProducerPolicy::Expire, batches: Vec::new() }
+                .encode()
+                .to_vec();
+        body[12..16].copy_from_slice(&u32::MAX.to_le_bytes());
+        assert!(matches!(Command::decode(&Bytes::from(body)), Err(CommandError::Truncated { .. })));
+    }
+
+    #[test]
+    fn newer_version_is_reported_in_error() {
+        let mut body = Command::SetLogStart { time_ms: 0, log_start: Offset(1) }.encode().to_vec();
+        body[0] = 2;
+        assert_eq!(Command::decode(&Bytes::from(body)), Err(CommandError::Version(2)));
+    }
+
+    proptest! {
+        #[test]
+        fn decoding_random_bytes_never_panics(body in proptest::collection::vec(any::<u8>(), 0..256)) {
+            drop(Command::decode(&Bytes::from(body)));
+        }
+
+        #[test]
+        fn decoding_corrupt_body_never_panics(at in 0usize..40, value in any::<u8>()) {
+            let command = Command::Append {
+                time_ms: 7,
+                idle_policy: IdleProducerPolicy::Expire,
+                batches: vec![Bytes::from_static(b"0123456789")],
+            };
+            let mut body = command.encode().to_vec();
+            if let Some(byte) = body.get_mut(at) {
+                *byte = value;
+            }
+            drop(Command::decode(&Bytes::from(body)));
+        }
+
+        #[test]
+        fn append_round_trips(
+            time_ms in any::<i64>(),
+            batches in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..8),
+        ) {
+            let batches = batches.into_iter().map(Bytes::from).collect();
+            let command = Command::Append { time_ms, idle_policy: IdleProducerPolicy::Keep, batches };
+            prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! The applied state of one replica: its partition log and the Raft position that it corresponds to.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use arc_swap::ArcSwap;
+use disk::mutant::{self, Mutant};
+use disk::{Disk, locked};
+use partition_log::{LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheck};
+use raft_store::{LogId, LogPosition, StoredMembership};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use wire::ids::{Offset, RaftGroupId, ReplicaId};
+use wire::record::{BatchHeader, ProducerStamp};
+
+use crate::metadata::Metadata;
+use crate::partition::fetch::high_watermark::HighWatermark;
+use crate::partition::produce::batch_result::BatchOutcome;
+use crate::partition::replication::learner_disk_full::LearnerDiskFull;
+use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
+use crate::partition::storage::manifest::Manifest;
+use crate::partition::transaction::state::{AbortedRange, PartitionTransactions};
+use crate::queue::QueueAckStates;
+use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
+
+/// The applied state, protected by the lock.
+#[derive(Debug)]
+pub(crate) struct AppliedState {
+    /// The partition log.
+    pub log: PartitionLog,
+    /// The last applied entry; always updated together with the log (I7).
+    pub applied: Option<LogId>,
+    /// Members as of the last applied entry.
+    pub membership: StoredMembership,
+    /// What was applied since the last flush began; `None` if nothing was.
+    pub unflushed: Option<UnflushedEntries>,
+    /// The entry after `applied`, if resource exhaustion interrupted its application.
+    pub partial: Option<PartialEntry>,
+    /// Ack state of each queue on this partition.
+    pub ack_states: QueueAckStates,
+    /// Compaction progress.
+    pub compaction: CompactionState,
+    /// Statistics of the compaction rounds run by this replica.
+    pub compaction_stats: CompactionStats,
+    /// The open and aborted transactions.
+    pub transactions: PartitionTransactions,
+}
+
+/// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
+/// applied, the log is in an intermediate state that must not be persisted.
+#[derive(Debug)]
+pub(crate) struct PartialEntry {
+    /// Offset of its first record. Records from there on are not readable yet.
+    pub from: Offset,
+    /// Outcomes of the batches that were already applied.
+    pub outcomes: Vec<BatchOutcome>,
+}
+
+/// Applied entries that are not flushed yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct UnflushedEntries {
+    /// When the first of them was applied.
+    pub since: Instant,
+    /// Size of the entries.
+    pub bytes: u64,
+}
+
+impl AppliedState {
+    /// Records that an entry of this size was applied.
+    pub(crate) fn record_unflushed(&mut self, bytes: usize) {
+        let unflushed =
+            self.unflushed.get_or_insert_with(|| UnflushedEntries { since: Instant::now(), bytes: 0 });
+        unflushed.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
+    }
+
+    /// Checks a producer's batch. Returns the outcome if the batch must not be appended, or `None` if it
+    /// should be.
+    pub(crate) fn check_producer(
+        &self,
+        stamp: &ProducerStamp,
+        is_transactional: bool,
+    ) -> Option<BatchOutcome> {
+        if let Some(outcome) = self.transactions.check_batch(stamp, is_transactional) {
+            return Some(outcome);
+        }
+        match self.log.producers().check(stamp) {
+            SequenceCheck::Append => None,
+            SequenceCheck::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
+            SequenceCheck::OutOfOrder { expected } => {
+                Some(BatchOutcome::OutOfOrder { expected, found: stamp.first_sequence })
+            }
+            SequenceCheck::Fenced { current } => Some(BatchOutcome::Fenced { current }),
+            SequenceCheck::UnknownProducer => Some(BatchOutcome::UnknownProducer),
+        }
+    }
+
+    /// Returns the offset from which batches are unchanged since they were appended. Compaction may have
+    /// rewritten earlier batches.
+    pub(crate) fn uncompacted_start(&self) -> Offset {
+        self.log.log_start().max(self.compaction.target.end)
+    }
+
+    /// Offset after the last record of the last applied entry.
+    pub(crate) fn end(&self) -> Offset {
+        self.partial.as_ref().map_or_else(|| self.log.next_offset(), |partial| partial.from)
+    }
+
+    /// Returns the last stable offset: no open transaction has records below it.
+    pub(crate) fn stable_offset(&self) -> Offset {
+        if mutant::is_active(Mutant::UncommittedSeen) {
+            return self.end();
+        }
+        self.transactions.stable_offset(self.end()).max(self.log.log_start())
+    }
+
+    /// The state as of the last applied entry.
+    pub(crate) fn manifest(&self) -> Manifest {
+        let ack_states = match mutant::is_active(Mutant::AckStateNotInSnapshot) {
+            true => QueueAckStates::default(),
+            false => self.ack_states.clone(),
+        };
+        Manifest {
+            last_applied: self.applied,
+            membership: self.membership.clone(),
+            ack_states,
+            compaction: self.compaction,
+            transactions: self.transactions.clone(),
+            // Read this first, so that a concurrent segment replacement is counted in the next manifest.
+            replacements: self.log.replacement_count(),
+            state: self.log.state(),
+        }
+    }
+}
+
+/// Records the first corruption found in a replica's stored records.
+#[derive(Debug)]
+pub(crate) struct CorruptionTracker {
+    first_error: Mutex<Option<String>>,
+    /// Notified when corruption is first found.
+    notify: Arc<Notify>,
+}
+
+impl CorruptionTracker {
+    /// Creates a tracker that signals `notify` when corruption is first found.
+    pub(crate) fn new(notify: Arc<Notify>) -> Self {
+        Self { first_error: Mutex::default(), notify }
+    }
+
+    /// Records a read error if it indicates corruption.
+    pub(crate) fn record(&self, error: &LogError) {
+        if !matches!(error, LogError::Corrupt { .. }) {
+            return;
+        }
+        let mut first_error = locked(&self.first_error);
+        if first_error.is_none() {
+            *first_error = Some(error.to_string());
+            self.notify.notify_one();
+        }
+    }
+
+    /// Returns the description of the first corruption found, if any.
+    pub(crate) fn reason(&self) -> Option<String> {
+        locked(&self.first_error).clone()
+    }
+}
+
+/// Identifies the replica that a log belongs to.
+#[derive(Debug, Clone)]
+pub(crate) struct ReplicaIdentity {
+    /// The replica's Raft group.
+    pub group: RaftGroupId,
+    /// The replica's id in the group.
+    pub replica: ReplicaId,
+    /// The directory that holds the replica's files.
+    pub dir: PathBuf,
+}
+
+/// The external dependencies of a replica's log.
+#[derive(Debug)]
+pub(crate) struct ReplicaLogEnv {
+    /// The replica that owns the log.
+    pub identity: ReplicaIdentity,
+    /// Filesystem access.
+    pub disk: Arc<dyn Disk>,
+    /// Stops the broker after a fatal error.
+    pub fatal: Fatal,
+    /// Provides the cluster's feature level.
+    pub metadata: Metadata,
+    /// Bytes applied since the last flush, for the whole broker.
+    pub dirty: Arc<AtomicU64>,
+    /// Notified when stored records turn out to be corrupt.
+    pub corruption_found: Arc<Notify>,
+    /// Notified when a compaction round is requested.
+    pub compaction_requested: Arc<Notify>,
+    /// Reports this replica's events to an observer, such as a test.
+    pub probe: ReplicaProbe,
+}
+
+/// The log of one replica, shared by `apply`, readers and the flusher.
+#[derive(Debug)]
+pub(crate) struct ReplicaLog {
+    pub env: ReplicaLogEnv,
+    inner: Mutex<AppliedState>,
+    reader: ArcSwap<LogReader>,
+    /// Records below this offset are readable and belong to no open transaction (Kafka's last stable offset).
+    pub high_watermark: HighWatermark,
+    /// The end of the applied records. Differs from `high_watermark` only while a transaction is open.
+    pub end: HighWatermark,
+    aborted: ArcSwap<Vec<AbortedRange>>,
+    /// Term of the last applied entry. A leader knows the true high watermark once an entry of its own term
+    /// is applied.
+    applied_term: AtomicU64,
+    applied_index: AtomicU64,
+    /// True while another replica may have removed tombstones whose keys this replica has not compacted yet.
+    needs_compaction: AtomicBool,
+    /// Corruption found in the stored records.
+    pub corruption: CorruptionTracker,
+    /// Disk-full reports from a learner, received while this replica is the leader.
+    pub learner_disk_full: LearnerDiskFull,
+    /// The newest state on disk.
+    durable: Mutex<Option<Arc<Manifest>>>,
+    /// Held while the replica's files and checkpoint are updated.
+    pub files: Arc<tokio::sync::Mutex<()>>,
+    /// The state files that the latest checkpoints reference, oldest first and at most two. Each element is
+    /// the file's Raft index and the number of segment replacements by compaction at that time.
+    state_files: Mutex<Vec<(u64, u64)>>,
+}
+
+impl ReplicaLog {
+    /// Creates the log of a replica that was opened with the state `inner`. `durable` is its newest state on
+    /// disk.
+    pub(crate) fn new(env: ReplicaLogEnv, inner: AppliedState, durable: Option<Arc<Manifest>>) -> Self {
+        let log = Self {
+            reader: ArcSwap::from_pointee(inner.log.reader()),
+            high_watermark: HighWatermark::new(inner.stable_offset()),
+            end: HighWatermark::new(inner.log.next_offset()),
+            aborted: ArcSwap::new(inner.transactions.aborted().clone()),
+            applied_term: AtomicU64::new(0),
+            applied_index: AtomicU64::new(0),
+            needs_compaction: AtomicBool::new(false),
+            inner: Mutex::new(inner),
+            state_files: Mutex::new(
+                durable.iter().filter_map(|manifest| Some((manifest.last_applied?.index, 0))).collect(),
+            ),
+            durable: Mutex::new(durable),
+            corruption: CorruptionTracker::new(env.corruption_found.clone()),
+            learner_disk_full: LearnerDiskFull::default(),
+            files: Arc::default(),
+            env,
+        };
+        log.report_opened();
+        log.publish();
+        log
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AppliedState> {
+        // A panic under the lock stops the broker (every task panic is fatal), so a poisoned state is used
+        // only while stopping.
+        locked(&self.inner)
+    }
+
+    pub(crate) fn group(&self) -> RaftGroupId {
+        self.env.identity.group
+    }
+
+    pub(crate) fn reader(&self) -> Arc<LogReader> {
+        self.reader.load_full()
+    }
+
+    pub(crate) fn log_start(&self) -> Offset {
+        self.reader.load().log_start()
+    }
+
+    /// Returns the aborted transactions. The list is complete up to any high watermark read before this call.
+    pub(crate) fn aborted(&self) -> Arc<Vec<AbortedRange>> {
+        self.aborted.load_full()
+    }
+
+    /// Updates the flag that blocks reads until a compaction round has finished.
+    pub(crate) fn update_needs_compaction(&self, inner: &AppliedState) {
+        self.needs_compaction.store(inner.compaction.is_behind(), Ordering::Release);
+    }
+
+    pub(crate) fn needs_compaction(&self) -> bool {
+        self.needs_compaction.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn applied_term(&self) -> u64 {
+        self.applied_term.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Makes the applied records readable.
+    pub(crate) fn publish(&self) {
+        let inner = self.lock();
+        let (end, stable) = (inner.end(), inner.stable_offset());
+        if !Arc::ptr_eq(&self.aborted.load(), inner.transactions.aborted()) {
+            // Publish the aborted transactions before their records become readable.
+            self.aborted.store(inner.transactions.aborted().clone());
+        }
+        let (term, index) = inner.applied.map_or((0, 0), |applied| (applied.leader_id.term, applied.index));
+        self.update_needs_compaction(&inner);
+        drop(inner);
+        assert!(self.end.get() <= end, "published end offset must not exceed the log end");
+        assert!(self.high_watermark.get() <= stable, "high watermark must not decrease");
+        assert!(self.applied_index() <= index, "applied index must not decrease");
+        self.end.advance(end);
+        self.high_watermark.advance(stable);
+        self.env.probe.emit(|of| ProbeEvent::Watermark { replica: of, to: self.high_watermark.get().0 });
+        self.applied_index.store(index, Ordering::Release);
+        self.applied_term.store(term, Ordering::Release);
+    }
+
+    fn report_opened(&self) {
+        if !self.env.probe.is_enabled() {
+            return;
+        }
+        let inner = self.lock();
+        let (applied, end) =
+            (inner.applied.as_ref().map(LogPosition::from_log_id), inner.log.next_offset().0);
+        self.env.probe.emit(|of| ProbeEvent::Opened { replica: of, applied, end });
+        report_stored(&self.env.probe, &inner.log, inner.uncompacted_start(), true);
+    }
+
+    /// Counts bytes that the next flush has to write to disk.
+    pub(crate) fn add_dirty_bytes(&self, bytes: usize) {
+        self.env.dirty.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// The newest state on disk.
+    pub(crate) fn durable(&self) -> Option<Arc<Manifest>> {
+        locked(&self.durable).clone()
+    }
+
+    /// Records that a manifest and all the segments that it references are on disk.
+    pub(crate) fn set_durable(&self, manifest: Arc<Manifest>) {
+        let mut durable = locked(&self.durable);
+        let before = durable.as_ref().and_then(|before| before.last_applied);
+        assert!(
+            before.map(|last| last.index) <= manifest.last_applied.map(|last| last.index),
+            "durable state must not move backward"
+        );
+        *durable = Some(manifest);
+    }
+
+    /// Records the state file of a new checkpoint. Returns the state files that the two retained checkpoints
+    /// reference.
+    pub(crate) fn record_state_file(&self, newest: (u64, u64)) -> Vec<(u64, u64)> {
+        let mut files = locked(&self.state_files);
+        files.retain(|(index, _)| *index != newest.0);
+        files.push(newest);
+        assert!(files.is_sorted(), "state files must be recorded in index order");
+        let excess = files.len().saturating_sub(2);
+        files.drain(..excess);
+        files.clone()
+    }
+
+    /// Makes an installed log visible to readers. Readers that still use the old one can finish.
+    pub(crate) fn publish_installed(&self, manifest: Arc<Manifest>) {
+        self.reader.store(Arc::new(self.lock().log.reader()));
+        if let Some(last) = manifest.last_applied {
+            self.record_state_file((last.index, 0));
+        }
+        self.set_durable(manifest);
+        self.publish();
+    }
+
+    /// Returns true if a snapshot replaced the files that `reader` uses. Waits for an installation in
+    /// progress. Errors from such a reader do not indicate corruption.
+    pub(crate) async fn is_replaced(&self, reader: &Arc<LogReader>) -> bool {
+        let _files = self.files.lock().await;
+        !Arc::ptr_eq(reader, &self.reader())
+    }
+
+    /// Advances the log start offset to the leader's before this replica has applied the corresponding entry.
+    /// That entry then has no effect, because the log start offset never decreases. The next flush deletes
+    /// the files.
+    pub(crate) fn advance_log_start_early(&self, log_start: Offset) -> io::Result<()> {
+        let mut inner = self.lock();
+        if inner.partial.is_none() && log_start > inner.log.log_start() {
+            inner.log.set_log_start(log_start).map_err(io::Error::other)?;
+            inner.record_unflushed(0);
+            tracing::info!(raft_group = %self.group(), %log_start, "dropping expired records early to free disk space");
+        }
+        Ok(())
+    }
+
+    /// Stops the broker.
+    pub(crate) fn stop_broker(&self, reason: &str) {
+        self.env.fatal.stop(reason);
+    }
+
+    /// Fails if the broker is stopping after a fatal error. After a failed sync, nothing may rely on the
+    /// affected files: the next sync of the same file would succeed, although its data would be lost in a
+    /// power failure (I3).
+    pub(crate) fn ensure_no_fatal_error(&self) -> io::Result<()> {
+        match self.env.fatal.reason() {
+            None => Ok(()),
+            Some(reason) => {
+                Err(io::Error::other(format!("the broker is stopping after a fatal error: {reason}")))
+            }
+        }
+    }
+}
+
+/// Reports the batches from offset `from` onward to the probe, as a consumer would read them.
+pub(crate) fn report_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset, read_back: bool) {
+    let end = log.next_offset();
+    if !probe.is_enabled() || from >= end {
+        return;
+    }
+    // Unreadable records are reported to the consumers that read them.
+    let Ok(ReadOutcome::Data(batches)) = log.reader().read(from, end, usize::MAX, false) else { return };
+    for batch in batches {
+        let Ok(header) = BatchHeader::parse(&batch) else { continue };
+        let (base, digest) = (header.base_offset, crc32c::crc32c(&batch));
+        let next = header.next_offset().0;
+        probe.emit(|of| ProbeEvent::Stored { replica: of, base, next, digest, read_back });
+    }
+}

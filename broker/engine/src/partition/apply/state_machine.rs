@@ -1,0 +1,484 @@
+//! Applies committed entries to the partition log: drops duplicates, assigns offsets and epochs, and moves
+//! the high watermark.
+//!
+//! **Invariant (I8):** the effect of an entry depends only on the entries before it. Its time is part of the
+//! entry.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::Io;
+use disk::mutant::{self, Mutant};
+use futures::{Stream, StreamExt};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
+use partition_log::{LogError, WalBatchLocation};
+use raft_store::codec::CodecError;
+use raft_store::{BrokerRef, CommittedLeaderId, EntryLocation, LogId, LogPosition, StoredMembership, Wal};
+use tokio::time::{Instant, timeout};
+use wire::ids::{LeaderEpoch, Offset};
+use wire::record::BatchHeader;
+
+use super::command::{Command, CommandError, HEADER_LEN, ITEM_HEADER_LEN, IdleProducerPolicy, stored_bytes};
+use super::replica_log::{AppliedState, PartialEntry, ReplicaLog, report_stored};
+use crate::partition::leader_epoch::leader_epoch;
+use crate::partition::produce::batch_result::{BatchOutcome, PartitionReply};
+use crate::partition::replication::snapshot_install::install;
+use crate::partition::storage::disk_guard::ExhaustedResource;
+use crate::partition::storage::disk_wait::DiskWaiter;
+use crate::partition::storage::manifest::Manifest;
+use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
+use crate::queue::decode_changes;
+use crate::raft::{SnapshotMeta, TypeConfig, TypeErased};
+use crate::runtime::{ProbeEvent, format_error_chain};
+
+/// Idle time after which a producer expires, measured by entry timestamps. Equal to the default retention, so
+/// that a producer is known for as long as its records exist.
+pub(crate) const PRODUCER_EXPIRY_MS: i64 = 7 * 24 * 3600 * 1000;
+/// Idle producers are expired at every entry whose Raft index is a multiple of this value, which is
+/// deterministic across replicas and restarts.
+const EXPIRY_CHECK_ENTRIES: u64 = 1024;
+/// Maximum number of entries applied before the high watermark advances and responses are sent. Bounds
+/// latency when many entries are applied in a row.
+const MAX_APPLY_BATCH: usize = 64;
+
+/// How long to wait for the local WAL to persist a committed entry. After a timeout, batches are written to
+/// both the WAL and the segment for `DOUBLE_WRITE_PERIOD`.
+const LOCAL_WAL_TIMEOUT: Duration = Duration::from_millis(500);
+const DOUBLE_WRITE_PERIOD: Duration = Duration::from_secs(5);
+
+/// An entry's reply, and the channel to its proposer.
+type PendingReply = (ApplyResponder<TypeConfig>, PartitionReply);
+
+/// The openraft state machine of a partition.
+#[derive(Debug)]
+pub struct PartitionStateMachine {
+    log: Arc<ReplicaLog>,
+    wal: Wal,
+    io: Io,
+    disk_wait: DiskWaiter,
+    /// Set after the local disk was slow. Until this time, `apply` does not wait for the WAL and writes
+    /// batches to the segment as well.
+    double_write_until: Option<Instant>,
+}
+
+impl PartitionStateMachine {
+    pub(crate) fn new(log: Arc<ReplicaLog>, wal: Wal, io: Io, disk_wait: DiskWaiter) -> Self {
+        Self { log, wal, io, disk_wait, double_write_until: None }
+    }
+
+    /// Returns the entry's location in the WAL, if the segment can reference its batches there instead of
+    /// writing them again. A majority may persist the entry before this broker does, in which case this waits
+    /// briefly for the local WAL.
+    async fn wal_location(&mut self, entry: &raft_store::Entry) -> Option<EntryLocation> {
+        let EntryPayload::Normal(data) = &entry.payload else { return None };
+        if !self.log.lock().log.prefers_wal_extent(data.body.len()) {
+            return None;
+        }
+        let (group, index) = (self.log.group().0, entry.log_id.index);
+        let location = self.wal.entry_location(group, index);
+        if location.is_some() || self.double_write_until.is_some_and(|until| Instant::now() < until) {
+            return location;
+        }
+        if !matches!(timeout(LOCAL_WAL_TIMEOUT, self.wal.wait_durable()).await, Ok(Ok(()))) {
+            self.double_write_until = Some(Instant::now() + DOUBLE_WRITE_PERIOD);
+        }
+        self.wal.entry_location(group, index)
+    }
+
+    /// Applies one entry as soon as there is disk space for it.
+    async fn apply_when_space_available(
+        &mut self,
+        entry: &raft_store::Entry,
+        replies: &mut Vec<PendingReply>,
+    ) -> io::Result<PartitionReply> {
+        let needed_bytes = match &entry.payload {
+            EntryPayload::Normal(data) => stored_bytes(&data.body),
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        };
+        let mut stall_guard = None;
+        loop {
+            let location = self.wal_location(entry).await;
+            let (resource, reason) =
+                if self.disk_wait.try_allocate(u64::try_from(needed_bytes).unwrap_or(u64::MAX)).await {
+                    match self.apply_entry(entry, location.as_ref()) {
+                        Ok(reply) => return Ok(reply),
+                        Err(error) => match error.exhausted_resource() {
+                            Some(resource) => (resource, format_error_chain(&error)),
+                            None => return Err(self.stop_broker(&error)),
+                        },
+                    }
+                } else {
+                    (ExhaustedResource::DiskSpace, "no disk space is left outside the reserve".to_owned())
+                };
+            // Publish the entries applied so far, so that they do not wait for this one.
+            self.publish(replies);
+            self.disk_wait.wait_for_retry(self.log.group(), (resource, &reason), &mut stall_guard).await?;
+        }
+    }
+
+    /// Applies one entry. If an earlier attempt ran out of resources, resumes where that attempt stopped.
+    fn apply_entry(
+        &self,
+        entry: &raft_store::Entry,
+        location: Option<&EntryLocation>,
+    ) -> Result<PartitionReply, ApplyError> {
+        let mut inner = self.log.lock();
+        let (log_id, before) = (entry.log_id, inner.end());
+        let next = inner.applied.map_or(0, |applied| applied.index + 1);
+        assert!(
+            log_id.index == next || mutant::is_active(Mutant::AppliedNotAtomic),
+            "entries must be applied in index order"
+        );
+        let mut bytes = 0;
+        let reply = match &entry.payload {
+            EntryPayload::Blank => PartitionReply::default(),
+            EntryPayload::Membership(membership) => {
+                inner.membership = StoredMembership::new(Some(log_id), membership.clone());
+                PartitionReply::default()
+            }
+            EntryPayload::Normal(data) => {
+                bytes = data.body.len();
+                let term = match mutant::is_active(Mutant::EpochOfReplica) {
+                    true => self.log.applied_term(),
+                    false => log_id.leader_id.term,
+                };
+                apply_command(&mut inner, log_id.index, leader_epoch(term), &data.body, location)?
+            }
+        };
+        assert!(inner.partial.is_none(), "entry must be fully applied");
+        assert!(inner.end() >= before, "applying an entry must not decrease the log end offset");
+        self.log.add_dirty_bytes(bytes);
+        if !mutant::is_active(Mutant::AppliedNotAtomic) || log_id.index.is_multiple_of(2) {
+            inner.applied = Some(log_id);
+        }
+        inner.record_unflushed(bytes);
+        if inner.compaction.target != inner.compaction.completed {
+            self.log.env.compaction_requested.notify_one();
+        }
+        self.report_applied(&inner, &log_id, before);
+        Ok(reply)
+    }
+
+    /// Reports the effect of an entry to the probe.
+    fn report_applied(&self, inner: &AppliedState, log_id: &LogId, before: Offset) {
+        let (probe, position) = (&self.log.env.probe, LogPosition::from_log_id(log_id));
+        report_stored(probe, &inner.log, before, false);
+        probe.emit(|of| ProbeEvent::Applied { replica: of, position, end: inner.log.next_offset().0 });
+    }
+
+    /// Makes the applied records readable before responding to their producers, so that a producer can read
+    /// its own writes.
+    fn publish(&self, replies: &mut Vec<PendingReply>) {
+        self.log.publish();
+        for (responder, reply) in replies.drain(..) {
+            responder.send(TypeErased::new(reply));
+        }
+    }
+
+    /// Stops the broker when an entry cannot be applied. A stopped replica can be repaired, whereas a
+    /// diverged one would spread its errors.
+    fn stop_broker(&self, error: &dyn std::error::Error) -> io::Error {
+        let reason = format_error_chain(error);
+        self.log.stop_broker(&format!("failed to apply an entry of group {}: {reason}", self.log.group()));
+        io::Error::other(reason)
+    }
+}
+
+/// Why an entry was not applied.
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error("failed to decode entry body")]
+    Body(#[from] CommandError),
+    #[error("failed to store records")]
+    Log(#[from] LogError),
+    #[error("failed to decode queue or transaction changes")]
+    Queues(#[from] CodecError),
+}
+
+impl ApplyError {
+    /// Returns the exhausted resource if that is the only cause of the error.
+    fn exhausted_resource(&self) -> Option<ExhaustedResource> {
+        match self {
+            Self::Log(error) if error.is_resource_exhausted() => Some(ExhaustedResource::from_error(error)),
+            Self::Log(_) | Self::Body(_) | Self::Queues(_) => None,
+        }
+    }
+}
+
+fn apply_command(
+    inner: &mut AppliedState,
+    index: u64,
+    epoch: LeaderEpoch,
+    body: &Bytes,
+    location: Option<&EntryLocation>,
+) -> Result<PartitionReply, ApplyError> {
+    match Command::decode(body)? {
+        Command::Append { time_ms, idle_policy, batches } => {
+            if let Some(before_ms) = expiry_cutoff(idle_policy, index, time_ms) {
+                inner.log.producers_mut().expire(before_ms);
+            }
+            let from = inner.end();
+            let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
+            let already_applied = outcomes.len();
+            assert!(already_applied <= batches.len(), "partial outcomes must belong to this entry");
+            let mut position = HEADER_LEN;
+            let mut copy = location.map(durable_copy_at);
+            for (batch_index, batch) in batches.into_iter().enumerate() {
+                position += ITEM_HEADER_LEN;
+                if let (Some(copy), Some(location)) = (&mut copy, location) {
+                    copy.offset = location.offset + position as u64;
+                }
+                position += batch.len();
+                if batch_index < already_applied {
+                    continue;
+                }
+                match apply_batch(inner, batch, epoch, time_ms, copy.as_ref()) {
+                    Ok(outcome) => outcomes.push(outcome),
+                    Err(error) => {
+                        inner.partial = (!outcomes.is_empty()).then_some(PartialEntry { from, outcomes });
+                        return Err(error.into());
+                    }
+                }
+            }
+            assert_eq!(position, body.len(), "batches must span the whole entry body");
+            Ok(PartitionReply { outcomes })
+        }
+        Command::SetLogStart { log_start, .. } => {
+            inner.log.set_log_start(log_start)?;
+            assert!(
+                inner.log.log_start() <= inner.log.next_offset(),
+                "log start offset must not exceed the log end offset"
+            );
+            inner.ack_states.truncate_before(log_start.0);
+            inner.transactions.prune_aborted(log_start);
+            Ok(PartitionReply::default())
+        }
+        Command::ExpireProducers { before_ms, .. } => {
+            inner.log.producers_mut().expire(before_ms);
+            Ok(PartitionReply::default())
+        }
+        Command::ExpireInternalKeys { before_ms, .. } => {
+            inner.log.producers_mut().expire_internal(before_ms);
+            Ok(PartitionReply::default())
+        }
+        Command::AdoptProducer { time_ms, producer, epoch, next_sequence: next } => {
+            let end = inner.log.next_offset();
+            inner.log.producers_mut().adopt((producer, epoch), next, end, time_ms);
+            Ok(PartitionReply::default())
+        }
+        Command::SetInitialOffset { offset: at, .. } => apply_initial_offset(inner, at),
+        Command::Compact { time_ms, target, completed_by_all } => {
+            let end = inner.log.next_offset();
+            inner.compaction.apply_request((target, completed_by_all), end, time_ms);
+            // All replicas have compacted away the aborted records below this offset.
+            inner.transactions.prune_aborted(inner.compaction.completed_by_all);
+            Ok(PartitionReply::default())
+        }
+        Command::Queues { changes, .. } => {
+            for (queue, change) in decode_changes(&changes)? {
+                inner.ack_states.apply(queue, &change);
+            }
+            Ok(PartitionReply::default())
+        }
+        Command::Transactions { time_ms, changes } => {
+            apply_transaction_changes(inner, epoch, &changes, time_ms)
+        }
+    }
+}
+
+fn apply_initial_offset(inner: &mut AppliedState, offset: Offset) -> Result<PartitionReply, ApplyError> {
+    let was_set = inner.log.set_initial_offset(offset)?;
+    if was_set {
+        inner.ack_states.truncate_before(offset.0);
+    }
+    let outcome = BatchOutcome::Appended { base_offset: offset };
+    Ok(PartitionReply { outcomes: was_set.then_some(outcome).into_iter().collect() })
+}
+
+fn apply_transaction_changes(
+    inner: &mut AppliedState,
+    epoch: LeaderEpoch,
+    changes: &[u8],
+    time_ms: i64,
+) -> Result<PartitionReply, ApplyError> {
+    let from = inner.end();
+    let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
+    for change in decode_transaction_changes(changes)?.iter().skip(outcomes.len()) {
+        match apply_transaction_change(inner, change, epoch, time_ms) {
+            Ok(outcome) => outcomes.push(outcome),
+            Err(error) => {
+                inner.partial = (!outcomes.is_empty()).then_some(PartialEntry { from, outcomes });
+                return Err(error.into());
+            }
+        }
+    }
+    Ok(PartitionReply { outcomes })
+}
+
+fn apply_transaction_change(
+    inner: &mut AppliedState,
+    change: &TransactionChange,
+    epoch: LeaderEpoch,
+    time_ms: i64,
+) -> Result<BatchOutcome, LogError> {
+    let base_offset = inner.log.next_offset();
+    match change {
+        TransactionChange::Open { producer, number } => {
+            if !inner.transactions.begin(*producer, *number, time_ms) {
+                return Ok(BatchOutcome::NotInTransaction);
+            }
+        }
+        TransactionChange::End(end) => {
+            let has_records = inner.transactions.first_offset(end).is_some();
+            if has_records {
+                inner.log.append(Bytes::from(end.marker.clone()), epoch, time_ms)?;
+            }
+            inner.transactions.end(end, has_records.then_some(base_offset), time_ms);
+        }
+    }
+    Ok(BatchOutcome::Appended { base_offset })
+}
+
+/// Returns the cutoff time for the producers that an append expires, or `None` if it expires none.
+fn expiry_cutoff(idle_policy: IdleProducerPolicy, index: u64, time_ms: i64) -> Option<i64> {
+    let expires = idle_policy == IdleProducerPolicy::Expire && index.is_multiple_of(EXPIRY_CHECK_ENTRIES);
+    expires.then(|| time_ms.saturating_sub(PRODUCER_EXPIRY_MS))
+}
+
+/// Describes the durable copy of an entry body in the WAL.
+fn durable_copy_at(location: &EntryLocation) -> WalBatchLocation {
+    WalBatchLocation { file: location.file, path: location.path.clone(), offset: location.offset }
+}
+
+fn apply_batch(
+    inner: &mut AppliedState,
+    batch: Bytes,
+    epoch: LeaderEpoch,
+    time_ms: i64,
+    copy: Option<&WalBatchLocation>,
+) -> Result<BatchOutcome, LogError> {
+    let Ok(header) = BatchHeader::parse(&batch) else { return Ok(BatchOutcome::Corrupt) };
+    let stamp = header.producer();
+    let unchecked =
+        mutant::is_active(Mutant::DuplicatesAfterFailover) && inner.log.epochs().latest() != Some(epoch);
+    if let Some(stamp) = &stamp
+        && !unchecked
+        && let Some(outcome) = inner.check_producer(stamp, header.is_transactional())
+    {
+        return Ok(outcome);
+    }
+    let end = inner.log.next_offset();
+    let appended = inner.log.append_parsed((header, batch), epoch, time_ms, copy)?;
+    assert_eq!(appended.base_offset, end, "offsets must be contiguous");
+    let offsets = header.next_offset().0 - header.base_offset;
+    assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
+    if let Some(stamp) = &stamp {
+        inner.log.producers_mut().record(stamp, appended.base_offset, time_ms);
+        if header.is_transactional() {
+            inner.transactions.record_batch(stamp.id, appended.base_offset);
+        }
+    }
+    Ok(BatchOutcome::Appended { base_offset: appended.base_offset })
+}
+
+impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
+    type SnapshotData = Arc<Manifest>;
+    type SnapshotBuilder = DurableSnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let inner = self.log.lock();
+        Ok((inner.applied, inner.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
+    {
+        let mut replies = Vec::new();
+        let mut unpublished = 0;
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let reply = self.apply_when_space_available(&entry, &mut replies).await?;
+            replies.extend(responder.map(|responder| (responder, reply)));
+            unpublished += 1;
+            if unpublished == MAX_APPLY_BATCH {
+                self.publish(&mut replies);
+                unpublished = 0;
+            }
+        }
+        self.publish(&mut replies);
+        Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<DurableSnapshotBuilder> {
+        (force || self.log.durable().is_some()).then(|| DurableSnapshotBuilder { log: self.log.clone() })
+    }
+
+    async fn get_snapshot_builder(&mut self) -> DurableSnapshotBuilder {
+        DurableSnapshotBuilder { log: self.log.clone() }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _meta: &SnapshotMeta,
+        snapshot: Arc<Manifest>,
+    ) -> Result<(), io::Error> {
+        let result = install(&self.log, &self.wal, &self.io, &self.disk_wait, snapshot).await;
+        result.map_err(|error| match error.kind() {
+            // The replica was stopped while it waited for disk space.
+            io::ErrorKind::StorageFull => error,
+            _ => self.stop_broker(&error),
+        })
+    }
+
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>>>, io::Error> {
+        Ok(self.log.durable().map(to_snapshot))
+    }
+}
+
+/// Returns the newest state on disk as a snapshot. Snapshots are never built separately: the flusher writes
+/// state files, and the newest one is the snapshot, so it may lag behind what is applied.
+#[derive(Debug)]
+pub struct DurableSnapshotBuilder {
+    log: Arc<ReplicaLog>,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for DurableSnapshotBuilder {
+    type SnapshotData = Arc<Manifest>;
+
+    async fn build_snapshot(
+        &mut self,
+    ) -> Result<Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>>, io::Error> {
+        self.log
+            .durable()
+            .map(to_snapshot)
+            .ok_or_else(|| io::Error::other("replica has no durable state yet"))
+    }
+}
+
+fn to_snapshot(manifest: Arc<Manifest>) -> Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>> {
+    let meta =
+        SnapshotMeta { last_log_id: manifest.last_applied, last_membership: manifest.membership.clone() };
+    Snapshot { meta, snapshot: manifest }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn append_expires_producers_only_with_expire_policy() {
+        let now_ms = 2 * PRODUCER_EXPIRY_MS;
+        assert_eq!(
+            expiry_cutoff(IdleProducerPolicy::Expire, EXPIRY_CHECK_ENTRIES, now_ms),
+            Some(PRODUCER_EXPIRY_MS)
+        );
+        assert_eq!(expiry_cutoff(IdleProducerPolicy::Expire, EXPIRY_CHECK_ENTRIES + 1, now_ms), None);
+        assert_eq!(expiry_cutoff(IdleProducerPolicy::Keep, EXPIRY_CHECK_ENTRIES, now_ms), None);
+    }
+}

@@ -1,0 +1,350 @@
+//! Reconciles the replicas on this broker with the metadata image: opens, initializes, configures and removes
+//! them.
+//!
+//! A new image triggers reconciliation only for groups that changed and groups with unfinished work, so the
+//! cost of creating a topic does not depend on the number of existing topics. A periodic full pass catches
+//! changes that no image reports.
+//!
+//! Large changes are processed in batches, each with the newest image, so that a new topic does not wait
+//! until every partition of another topic is open.
+//!
+//! **Invariant (I11):** data is removed only when the image explicitly permits it
+//! (`MetadataImage::may_remove`). Replicas that are merely absent from the image are left alone.
+//!
+//! **Invariant (I4):** no replica is opened from an image that does not know this broker's current disk. Such
+//! an image may list replicas whose votes and entries were lost with an earlier disk, and an empty replica
+//! would respond under their ids.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use disk::locked;
+use futures::StreamExt;
+use partition_log::LogConfig;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wire::ids::{RaftGroupId, ReplicaId, TopicId};
+
+use super::{corruption, open, retired, unclean_recovery};
+use crate::metadata::image::{LocalReplica, MetadataImage};
+use crate::partition::context::{RetiredReplica, SharedContext};
+use crate::partition::replica::Replica;
+
+/// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
+const MAX_CONCURRENT_OPENS: usize = 32;
+/// Each batch takes up to this many of the newest changed groups, plus up to this many from the backlog.
+const BATCH_SIZE: usize = 128;
+/// Interval at which groups with unfinished work, such as a failed open, are retried when no new image
+/// arrives.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between full passes over all groups.
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// For each group, the replica that this broker should run.
+type DesiredReplicas = BTreeMap<RaftGroupId, LocalReplica>;
+
+/// State kept between reconciliation passes.
+struct Reconciler {
+    /// The last reconciled image; `None` before the first pass.
+    image: Option<Arc<MetadataImage>>,
+    /// Groups that still have to be reconciled.
+    backlog: BTreeSet<RaftGroupId>,
+    /// Groups with unfinished work that a new image would not trigger.
+    unfinished: BTreeSet<RaftGroupId>,
+    /// When all `unfinished` groups are retried next. If there are only a few, each new image also retries
+    /// them.
+    next_retry: Instant,
+    /// When the next full pass is due.
+    next_full_pass: Instant,
+}
+
+/// Runs until the token is cancelled.
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let mut images = shared.metadata.watch_topology();
+    // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
+    shared.disk_guard.refresh().await;
+    shared.detect_hard_links().await;
+    retired::find_retired(&shared).await;
+    let mut reconciler = Reconciler::default();
+    loop {
+        let image = images.borrow_and_update().clone();
+        let mut next = Instant::now() + RETRY_INTERVAL;
+        if image.is_formed() && shared.metadata.has_own_incarnation(&image) {
+            reconciler.reconcile_next_batch(&shared, image).await;
+            if reconciler.backlog.is_empty() {
+                shared.mark_ready();
+            }
+            next = reconciler.next_deadline();
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            changed = images.changed() => if changed.is_err() { return },
+            () = shared.corruption_found.notified() => reconciler.next_full_pass = Instant::now(),
+            () = tokio::time::sleep_until(next) => {}
+        }
+    }
+}
+
+impl Default for Reconciler {
+    fn default() -> Self {
+        let now = Instant::now();
+        let (backlog, unfinished) = (BTreeSet::new(), BTreeSet::new());
+        Self { image: None, backlog, unfinished, next_retry: now, next_full_pass: now }
+    }
+}
+
+impl Reconciler {
+    async fn reconcile_next_batch(&mut self, shared: &Arc<SharedContext>, image: Arc<MetadataImage>) {
+        let changed = match self.image.take().filter(|previous| self.can_use_diff(shared, previous, &image)) {
+            Some(previous) => {
+                let mut groups = image.groups_changed_since(&previous);
+                let is_new = !Arc::ptr_eq(&previous, &image);
+                if Instant::now() >= self.next_retry || (is_new && self.unfinished.len() <= BATCH_SIZE) {
+                    self.next_retry = Instant::now() + RETRY_INTERVAL;
+                    groups.append(&mut self.unfinished);
+                }
+                groups
+            }
+            None => {
+                self.next_full_pass = Instant::now() + FULL_PASS_INTERVAL;
+                all_groups(shared, &image)
+            }
+        };
+        let batch = self.next_batch(changed);
+        self.unfinished.retain(|group| !batch.contains(group));
+        self.unfinished.append(&mut reconcile_groups(shared, &image, batch).await);
+        self.image = Some(image);
+    }
+
+    /// Adds the `changed` groups to the backlog and returns the next batch to reconcile.
+    fn next_batch(&mut self, mut changed: BTreeSet<RaftGroupId>) -> BTreeSet<RaftGroupId> {
+        // Group ids are assigned in order, so the highest belong to the newest topic.
+        let mut batch: BTreeSet<RaftGroupId> =
+            std::iter::from_fn(|| changed.pop_last()).take(BATCH_SIZE).collect();
+        self.backlog.append(&mut changed);
+        batch.extend(std::iter::from_fn(|| self.backlog.pop_first()).take(BATCH_SIZE));
+        assert!(batch.len() <= 2 * BATCH_SIZE, "batches must be small so that newer images are not delayed");
+        batch
+    }
+
+    /// Returns when to run the next pass if no new image arrives.
+    fn next_deadline(&self) -> Instant {
+        if !self.backlog.is_empty() {
+            Instant::now()
+        } else if self.unfinished.is_empty() {
+            self.next_full_pass
+        } else {
+            self.next_full_pass.min(self.next_retry)
+        }
+    }
+
+    /// Returns true if it is enough to reconcile the groups that differ between the two images.
+    fn can_use_diff(&self, shared: &SharedContext, previous: &MetadataImage, image: &MetadataImage) -> bool {
+        let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
+        Instant::now() < self.next_full_pass && lost_below(previous) == lost_below(image)
+    }
+}
+
+/// Returns every group that has, or should have, a replica or files on this broker.
+fn all_groups(shared: &SharedContext, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
+    let mut groups: BTreeSet<RaftGroupId> =
+        locked(&shared.recovered).keys().copied().map(RaftGroupId).collect();
+    groups.extend(shared.replicas.all_by_group().iter().map(|replica| replica.group()));
+    groups.extend(image.local_replicas(shared.broker).iter().map(|local| local.partition.group));
+    groups
+}
+
+/// Reconciles `groups` with the image. Returns the groups that have unfinished work.
+async fn reconcile_groups(
+    shared: &Arc<SharedContext>,
+    image: &Arc<MetadataImage>,
+    groups: BTreeSet<RaftGroupId>,
+) -> BTreeSet<RaftGroupId> {
+    for replica in groups.iter().filter_map(|group| shared.replicas.get_by_group(*group)) {
+        corruption::replace_if_corrupt(shared, image, &replica).await;
+    }
+    let desired = desired_replicas(shared, image, &groups);
+    for group in &groups {
+        remove_obsolete(shared, image, *group, desired.get(group)).await;
+    }
+    retired::remove_files(shared, image).await;
+    let locals: Vec<LocalReplica> = desired.values().cloned().collect();
+    let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
+        .buffer_unordered(MAX_CONCURRENT_OPENS);
+    while running.next().await.is_some() {}
+    groups.into_iter().filter(|group| !is_reconciled(shared, *group, desired.get(group))).collect()
+}
+
+/// Returns true if a group needs no more work: either no replica is desired and none is open, or the desired
+/// replica is open, is not corrupt, and its partition has had a leader.
+fn is_reconciled(shared: &SharedContext, group: RaftGroupId, desired: Option<&LocalReplica>) -> bool {
+    match (shared.replicas.get_by_group(group), desired) {
+        (None, None) => true,
+        (Some(open), Some(local)) => {
+            open.id() == local.replica.id
+                && local.partition.leader.is_some()
+                && open.core().log.corruption.reason().is_none()
+        }
+        _ => false,
+    }
+}
+
+/// Returns the replica to run for each group. If the image lists two on this broker, the newer one replaces
+/// the older one as soon as that is safe.
+fn desired_replicas(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    groups: &BTreeSet<RaftGroupId>,
+) -> DesiredReplicas {
+    let mut desired = DesiredReplicas::new();
+    for local in groups.iter().flat_map(|group| image.local_replicas_of(*group, shared.broker)) {
+        let group = local.partition.group;
+        let selected = match desired.remove(&group) {
+            Some(other) => {
+                let (older, newer) =
+                    if other.replica.id < local.replica.id { (other, local) } else { (local, other) };
+                if corruption::can_retire(shared, &older) { newer } else { older }
+            }
+            None => local,
+        };
+        desired.insert(group, selected);
+    }
+    desired
+}
+
+fn apply_topic_config(replica: &Replica, local: &LocalReplica) {
+    let core = replica.core();
+    core.restoring.store(local.topic.is_restoring(), Ordering::Relaxed);
+    if local.topic.deleted_ms.is_some() {
+        if !core.deleted.swap(true, Ordering::Relaxed) {
+            // A deleted topic is no longer read. Its files are kept until their retention ends, but its cache
+            // can be freed.
+            let mut inner = core.log.lock();
+            let config = LogConfig { tail_cache_bytes: 0, ..inner.log.config().clone() };
+            inner.log.configure(config);
+        }
+        return;
+    }
+    // The topic may have been undeleted.
+    let was_undeleted = core.deleted.swap(false, Ordering::Relaxed);
+    if **core.topic_name.load() != local.topic.name {
+        core.topic_name.store(Arc::new(local.topic.name.clone()));
+    }
+    let cleanup = local.topic.cleanup_policy();
+    if was_undeleted || **core.config.load() != local.topic.config || **core.cleanup.load() != cleanup {
+        core.log.lock().log.configure(open::log_config(&local.topic, core.base_log_config.clone()));
+        core.config.store(Arc::new(local.topic.config.clone()));
+        core.cleanup.store(Arc::new(cleanup));
+        tracing::info!(partition = %replica.name(), "applied new topic configuration");
+    }
+}
+
+/// Opens a desired replica if necessary and applies its configuration from the image.
+async fn reconcile_replica(shared: &Arc<SharedContext>, local: LocalReplica) {
+    let group = local.partition.group;
+    match shared.replicas.get_by_group(group) {
+        Some(replica) => apply_topic_config(&replica, &local),
+        None => open_replica(shared, &local).await,
+    }
+    if let Some(replica) = shared.replicas.get_by_group(group)
+        && (unclean_recovery::force_single_voter(shared, &replica, &local).await
+            || unclean_recovery::take_over_initialization(shared, &replica, &local).await)
+    {
+        open_replica(shared, &local).await;
+    }
+    if let Some(replica) = shared.replicas.get_by_group(group) {
+        open::initialize_group(shared, &replica, &local).await;
+    }
+}
+
+async fn open_replica(shared: &Arc<SharedContext>, local: &LocalReplica) {
+    let group = local.partition.group;
+    match open::open(shared, local).await {
+        Ok(replica) => {
+            locked(&shared.failures).remove(&group);
+            shared.replicas.insert(replica);
+        }
+        Err(open::OpenError::Corrupt(reason)) => corruption::replace_unopened(shared, local, &reason).await,
+        Err(error) => shared.record_failure(group, &error.to_string()),
+    }
+}
+
+/// Closes and deletes replicas that the image allows to be removed, whether they are open or were only found
+/// by recovery.
+async fn remove_obsolete(
+    shared: &Arc<SharedContext>,
+    image: &MetadataImage,
+    group: RaftGroupId,
+    desired: Option<&LocalReplica>,
+) {
+    if let Some(replica) = shared.replicas.get_by_group(group) {
+        if desired.is_some_and(|local| local.replica.id == replica.id()) {
+            return;
+        }
+        let topic = replica.core().topic;
+        if image.may_remove(topic, group, replica.id()) {
+            // The replica was still being added when it was replaced. Raft may already count it as a voter.
+            if let Some(reason) = replica.core().log.corruption.reason() {
+                corruption::report_unfit(shared, group, replica.id(), &reason);
+            }
+            shared.close(&replica).await;
+            delete_replica(shared, RetiredReplica { topic, group, replica: replica.id() }).await;
+        } else if desired.is_some() {
+            corruption::step_down_and_retire(shared, &replica).await;
+        }
+    }
+    let found =
+        locked(&shared.recovered).get(&group.0).map(|found| (TopicId(found.topic), ReplicaId(found.replica)));
+    if let Some((topic, replica)) = found
+        && image.may_remove(topic, group, replica)
+        && shared.replicas.get_by_group(group).is_none()
+    {
+        delete_replica(shared, RetiredReplica { topic, group, replica }).await;
+    }
+}
+
+async fn delete_replica(shared: &SharedContext, old: RetiredReplica) {
+    if let Err(error) = retired::retire(shared, old).await {
+        tracing::warn!(raft_group = %old.group, error = %error, "failed to delete replica from the WAL");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn groups(ids: std::ops::Range<u64>) -> BTreeSet<RaftGroupId> {
+        ids.map(RaftGroupId).collect()
+    }
+
+    #[test]
+    fn new_topic_does_not_wait_for_large_topic() {
+        let mut reconciler = Reconciler::default();
+        let mut done = reconciler.next_batch(groups(1..2_001));
+        assert_eq!(done.len(), 2 * BATCH_SIZE);
+        let batch = reconciler.next_batch(groups(2_001..2_002));
+        assert!(batch.contains(&RaftGroupId(2_001)) && batch.len() == BATCH_SIZE + 1);
+        done.extend(batch);
+        let mut batch_count = 2;
+        while !reconciler.backlog.is_empty() {
+            let batch = reconciler.next_batch(BTreeSet::new());
+            assert!(batch.is_disjoint(&done), "no group is reconciled twice");
+            done.extend(batch);
+            batch_count += 1;
+        }
+        assert_eq!((done, batch_count), (groups(1..2_002), 15));
+    }
+
+    #[test]
+    fn stream_of_new_topics_does_not_starve_backlog() {
+        let mut reconciler = Reconciler::default();
+        let mut done = reconciler.next_batch(groups(1..1_001));
+        for next in 0..10 {
+            done.extend(reconciler.next_batch(groups(2_000 + next * 1_000..3_000 + next * 1_000)));
+        }
+        assert!(done.is_superset(&groups(1..1_001)));
+    }
+}

@@ -1,0 +1,141 @@
+//! Expires the state of idle idempotent producers, including in partitions that receive no new records. Only
+//! the leader proposes the expiry, and every replica applies the entry.
+//!
+//! Idle time is measured in cluster time, so a broker with a wrong clock cannot expire producers. While
+//! cluster time is uncertain, all producers are kept.
+//!
+//! If an expired producer retries a batch that was already written, the batch is duplicated. Producers are
+//! therefore kept for longer than any client retries, unless there are too many to fit in memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::metadata::feature_level;
+use crate::partition::apply::command::Command;
+use crate::partition::apply::state_machine::PRODUCER_EXPIRY_MS;
+use crate::partition::context::SharedContext;
+use crate::partition::replica::Replica;
+
+/// Interval between expiry checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout for one proposal.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// From this many producers on (summed over the partitions of this broker), producers expire as soon as they
+/// can have nothing left to retry: the SDK retries a batch for at most one day (`delivery_timeout_ms`). Each
+/// producer uses 50 to 300 bytes.
+const PRODUCER_SOFT_LIMIT: usize = 1_000_000;
+const SOFT_LIMIT_EXPIRY_MS: i64 = 24 * 3600 * 1000;
+/// From this many producers on, protecting the broker's memory takes priority. The expiry is still much
+/// longer than the default delivery timeout of two minutes.
+const PRODUCER_HARD_LIMIT: usize = 4_000_000;
+const HARD_LIMIT_EXPIRY_MS: i64 = 15 * 60 * 1000;
+
+/// Runs until the token is cancelled.
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+        }
+        if shared.metadata.image().feature_level < feature_level::SECOND_RELEASE {
+            continue;
+        }
+        let Ok(now_ms) = shared.groups.peers().time().for_removal() else { continue };
+        let replicas = shared.replicas.all_by_group();
+        let (mut total, mut internal) = (0, 0);
+        for replica in &replicas {
+            let inner = replica.core().log.lock();
+            total += inner.log.producers().len();
+            internal += inner.log.producers().internal_len();
+        }
+        // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
+        // window of clients.
+        let known = total - internal;
+        let (internal_expiry_ms, expiry_ms) = (expiry_for_count(total), expiry_for_count(known));
+        if expiry_ms == HARD_LIMIT_EXPIRY_MS {
+            tracing::warn!(
+                known,
+                "too many producers, expiring them after 15 idle minutes: a batch retried later than \
+                     that may be duplicated"
+            );
+        }
+        let check_replica = |replica: Arc<Replica>| async move {
+            let oldest_ms = replica.core().log.lock().log.producers().oldest_ms();
+            let time_ms = replica.core().now_ms();
+            if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, expiry_ms) {
+                propose_expiry(&replica, &Command::ExpireProducers { time_ms, before_ms }, before_ms).await;
+            } else if internal_expiry_ms < expiry_ms {
+                let oldest_ms = replica.core().log.lock().log.producers().oldest_internal_ms();
+                if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, internal_expiry_ms) {
+                    propose_expiry(&replica, &Command::ExpireInternalKeys { time_ms, before_ms }, before_ms)
+                        .await;
+                }
+            }
+        };
+        shared.for_each_leader(check_replica).await;
+    }
+}
+
+/// Returns the idle time in milliseconds after which producers expire, given the number of known producers.
+fn expiry_for_count(producer_count: usize) -> i64 {
+    match producer_count {
+        PRODUCER_HARD_LIMIT.. => HARD_LIMIT_EXPIRY_MS,
+        PRODUCER_SOFT_LIMIT.. => SOFT_LIMIT_EXPIRY_MS,
+        _ => PRODUCER_EXPIRY_MS,
+    }
+}
+
+/// Returns the cutoff time for expiring producers, or `None` if no expiry is due. To avoid one entry per
+/// producer, the oldest producer is kept up to a seventh longer than `expiry_ms`, so that others expire with
+/// it.
+fn expiry_cutoff(oldest_ms: Option<i64>, now_ms: i64, expiry_ms: i64) -> Option<i64> {
+    let before_ms = now_ms.saturating_sub(expiry_ms);
+    oldest_ms.filter(|oldest| *oldest < before_ms.saturating_sub(expiry_ms / 7)).map(|_| before_ms)
+}
+
+async fn propose_expiry(replica: &Replica, command: &Command, before_ms: i64) {
+    let body = command.encode();
+    match replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await {
+        Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "expired idle producers"),
+        Err(error) => {
+            tracing::debug!(partition = %replica.name(), error = %error, "failed to expire idle producers, will retry")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: i64 = 24 * 3600 * 1000;
+
+    #[test]
+    fn expiry_shortens_as_producer_count_grows() {
+        let cases = [
+            (0, 7 * DAY_MS),
+            (PRODUCER_SOFT_LIMIT - 1, 7 * DAY_MS),
+            (PRODUCER_SOFT_LIMIT, DAY_MS),
+            (PRODUCER_HARD_LIMIT, 900_000),
+        ];
+        for (known, expiry_ms) in cases {
+            assert_eq!(expiry_for_count(known), expiry_ms, "{known}");
+        }
+    }
+
+    #[test]
+    fn idle_producers_expire_in_batches() {
+        let now = 100 * DAY_MS;
+        assert_eq!(expiry_cutoff(None, now, 7 * DAY_MS), None);
+        assert_eq!(
+            expiry_cutoff(Some(now - 8 * DAY_MS), now, 7 * DAY_MS),
+            None,
+            "expiry is delayed to batch it with other producers"
+        );
+        assert_eq!(expiry_cutoff(Some(now - 8 * DAY_MS - 1), now, 7 * DAY_MS), Some(now - 7 * DAY_MS));
+        assert_eq!(expiry_cutoff(Some(i64::MIN), i64::MIN, 7 * DAY_MS), None);
+    }
+}

@@ -1,0 +1,378 @@
+//! Combines queued produce requests into Raft entries and proposes them. An entry takes all queued batches up
+//! to its size limit, and the next one fills up while earlier entries are in flight. There is no linger
+//! delay: under load, waiting for an in-flight slot has the same effect.
+//!
+//! There is one task per replica. Entries are proposed and completed in order, so a producer's batches are
+//! never reordered.
+//!
+//! A group that cannot commit must not hold memory that other partitions on the broker need. Queued requests
+//! are therefore rejected once the majority is lost, and proposed requests release their buffer space as soon
+//! as their entry is on disk and no caller is waiting for it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesOrdered;
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
+use openraft::impls::OneshotResponder;
+use openraft::raft::ClientWriteResult;
+use raft_store::{DurableToken, EntryData, LogPosition};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use wire::api_error::ApiError;
+use wire::ids::RaftIndex;
+use wire::limits::ENTRY_BYTES_MAX;
+
+use super::batch_result::{BatchOutcome, PartitionReply, request_outcome};
+use super::batching::fits_in_entry;
+use super::receipt::Acks;
+use super::request_queue::{PendingWrite, REPLICA_ITEMS_MAX, WriteResult, outcome_unknown, timeout_error};
+use crate::metadata::feature_level;
+use crate::partition::apply::command::{ITEM_HEADER_LEN, IdleProducerPolicy, encode_append};
+use crate::partition::leader_epoch::leader_epoch;
+use crate::partition::replica_core::ReplicaCore;
+use crate::raft::TypeConfig;
+
+/// Maximum number of entries in flight. Eight give the same throughput as 256 with far fewer messages,
+/// because requests are then combined into larger entries under load.
+const IN_FLIGHT_MAX: usize = 8;
+/// Maximum number of attempts to propose an entry that is rejected because the leader lease expired.
+const MAX_PROPOSE_ATTEMPTS: u32 = 5;
+/// Timeout for one renewal of the leader lease.
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Interval between checks for expired or abandoned requests while entries are stalled.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+type RaftWriteResult = Result<ClientWriteResult<TypeConfig>, GroupStopped>;
+
+/// The Raft group stopped without responding.
+#[derive(Debug)]
+struct GroupStopped;
+
+/// A Raft entry being proposed, with the requests that it contains.
+struct Proposal {
+    requests: Vec<PendingWrite>,
+    /// The entry body. Cleared once the entry is in the local log, after which it is never proposed again.
+    data: EntryData,
+    attempts: u32,
+    times: ProposalTimes,
+}
+
+/// Timestamps of a proposal, for latency statistics.
+#[derive(Debug, Clone, Copy)]
+struct ProposalTimes {
+    enqueued: Instant,
+    proposed: Instant,
+    /// When the entry reached the local disk, if that happened before Raft responded.
+    on_disk: Option<Instant>,
+}
+
+impl ProposalTimes {
+    /// Returns the values to add to [`ReplicaCore::writes`].
+    fn to_counters(self, batches: usize) -> [u64; 5] {
+        let now = Instant::now();
+        let us = |from: Instant, to: Instant| {
+            u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX)
+        };
+        let on_disk = self.on_disk.unwrap_or(now);
+        let batches = u64::try_from(batches).unwrap_or(u64::MAX);
+        [1, batches, us(self.enqueued, self.proposed), us(self.proposed, on_disk), us(self.enqueued, now)]
+    }
+}
+
+/// A proposal with the result that Raft returned for it.
+struct CompletedProposal {
+    entry: Proposal,
+    result: RaftWriteResult,
+}
+
+/// Proposes the batches of one replica.
+pub(crate) struct Proposer {
+    core: Arc<ReplicaCore>,
+    queue: mpsc::Receiver<PendingWrite>,
+    /// Requests taken from the queue but not yet added to an entry.
+    buffered: VecDeque<PendingWrite>,
+    in_flight: FuturesOrdered<BoxFuture<'static, CompletedProposal>>,
+    /// Entries rejected because the leader lease expired. They are retried in order once nothing is in
+    /// flight.
+    retries: VecDeque<Proposal>,
+    /// True if an entry later than those in `retries` was accepted, so retrying them would reorder batches.
+    retry_would_reorder: bool,
+}
+
+impl Proposer {
+    /// Creates a proposer that takes requests from `queue`.
+    pub(crate) fn new(core: Arc<ReplicaCore>, queue: mpsc::Receiver<PendingWrite>) -> Self {
+        Self {
+            core,
+            queue,
+            buffered: VecDeque::new(),
+            in_flight: FuturesOrdered::new(),
+            retries: VecDeque::new(),
+            retry_would_reorder: false,
+        }
+    }
+
+    /// Runs until the replica stops. Queued requests are then rejected, and requests in flight get an unknown
+    /// outcome.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        loop {
+            let has_capacity = self.retries.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                Some(finished) = self.in_flight.next(), if !self.in_flight.is_empty() => self.handle_result(finished).await,
+                first = next_request(&mut self.buffered, &mut self.queue), if has_capacity => match first {
+                    Some(first) => self.propose_next(first).await,
+                    None => break,
+                },
+                () = tokio::time::sleep(STALL_CHECK_INTERVAL), if !has_capacity => self.fail_stalled_requests(),
+            }
+        }
+        self.close().await;
+    }
+
+    /// Fails queued requests whose deadline has passed, or all queued requests if the majority is lost.
+    fn fail_stalled_requests(&mut self) {
+        while self.buffered.len() < REPLICA_ITEMS_MAX
+            && let Ok(request) = self.queue.try_recv()
+        {
+            self.buffered.push_back(request);
+        }
+        let (now, lacks_majority) = (Instant::now(), self.core.lacks_majority());
+        self.buffered.retain_mut(|request| {
+            if lacks_majority {
+                request.reject(&self.core.no_majority_error());
+            } else if request.deadline <= now && request.ticket.withdraw() {
+                request.respond(Err(timeout_error()));
+            } else {
+                return true;
+            }
+            false
+        });
+    }
+
+    /// Combines `first` and the requests queued behind it into one entry, and proposes that entry.
+    async fn propose_next(&mut self, first: PendingWrite) {
+        let mut requests = self.collect_requests(first);
+        if requests.is_empty() {
+            return;
+        }
+        let can_keep_idle = self.core.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
+        let idle_policy = if can_keep_idle { IdleProducerPolicy::Keep } else { IdleProducerPolicy::Expire };
+        let batches: Vec<Bytes> =
+            requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();
+        let data = encode_append(self.core.now_ms(), idle_policy, &batches);
+        // The entry holds a copy, so the request buffers can be reused long before the entry commits.
+        drop(batches);
+        let now = Instant::now();
+        let enqueued = requests.iter().map(|request| request.enqueued_at).min().unwrap_or(now);
+        let entry = Proposal {
+            requests,
+            data,
+            attempts: 0,
+            times: ProposalTimes { enqueued, proposed: now, on_disk: None },
+        };
+        if self.in_flight.is_empty() {
+            self.core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
+        }
+        self.propose(entry).await;
+    }
+
+    fn collect_requests(&mut self, first: PendingWrite) -> Vec<PendingWrite> {
+        let mut bytes = 0;
+        let mut requests = Vec::new();
+        let mut next = Some(first);
+        while let Some(mut request) = next.take() {
+            let size = request.bytes + request.count * ITEM_HEADER_LEN;
+            if !fits_in_entry(bytes, size) {
+                self.buffered.push_front(request);
+                break;
+            }
+            if request.ticket.claim() {
+                bytes += size;
+                requests.push(request);
+            } else {
+                request.respond(Err(timeout_error()));
+            }
+            next = self.buffered.pop_front().or_else(|| self.queue.try_recv().ok());
+        }
+        assert!(requests.len() <= 1 || bytes <= ENTRY_BYTES_MAX, "combined requests must fit into one entry");
+        requests
+    }
+
+    async fn propose(&mut self, mut entry: Proposal) {
+        assert!(
+            self.in_flight.len() < IN_FLIGHT_MAX,
+            "in-flight limit must not be exceeded, even by retries"
+        );
+        entry.attempts += 1;
+        let (token, on_disk) = DurableToken::new();
+        let (responder, result) = OneshotResponder::new_pair();
+        let data = EntryData { durable_token: Some(token), ..entry.data.clone() };
+        assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
+        self.core.record_proposed_bytes(data.body.len());
+        if self.core.group.client_write_ff(data, Some(responder)).await.is_err() {
+            for request in &mut entry.requests {
+                request.respond(Err(self.core.stopped_error()));
+            }
+            return;
+        }
+        self.in_flight.push_back(Box::pin(await_result(entry, result, on_disk)));
+    }
+
+    async fn handle_result(&mut self, finished: CompletedProposal) {
+        let CompletedProposal { mut entry, result } = finished;
+        match result {
+            Ok(Ok(response)) => {
+                self.retry_would_reorder |= !self.retries.is_empty();
+                let position = durable_result(LogPosition::from_log_id(&response.log_id));
+                let reply: PartitionReply = response.data.downcast();
+                self.core.writes.add(entry.times.to_counters(reply.outcomes.len()), 0);
+                respond_applied(&mut entry, position, &reply.outcomes);
+            }
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => self.handle_rejection(entry, &forward),
+            Ok(Err(error)) => fail_all(&mut entry, &outcome_unknown(&error.to_string())),
+            Err(GroupStopped) => fail_all(&mut entry, &outcome_unknown("the replica stopped")),
+        }
+        if self.in_flight.is_empty() && !self.retries.is_empty() {
+            self.propose_retries().await;
+        }
+    }
+
+    /// Handles an entry that Raft rejected before appending it. This is a definite failure, unless the leader
+    /// lease only needs to be renewed.
+    fn handle_rejection(&mut self, mut entry: Proposal, forward: &ForwardToLeader<TypeConfig>) {
+        let can_retry = forward.reason == ForwardReason::LeaseExpired && !entry.data.body.is_empty();
+        if can_retry && entry.attempts < MAX_PROPOSE_ATTEMPTS {
+            self.retries.push_back(entry);
+            return;
+        }
+        let error = self.core.not_leader_error(forward.leader_id);
+        fail_all(&mut entry, &error);
+    }
+
+    async fn propose_retries(&mut self) {
+        let entries = std::mem::take(&mut self.retries);
+        if std::mem::take(&mut self.retry_would_reorder) {
+            let error = self.core.not_leader_error(None);
+            for mut entry in entries {
+                fail_all(&mut entry, &error);
+            }
+            return;
+        }
+        self.core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
+        for entry in entries {
+            self.propose(entry).await;
+        }
+    }
+
+    async fn close(&mut self) {
+        self.queue.close();
+        let stopped = self.core.stopped_error();
+        while let Some(mut request) = self.buffered.pop_front().or_else(|| self.queue.try_recv().ok()) {
+            request.respond(Err(stopped.clone()));
+        }
+        for mut entry in self.retries.drain(..) {
+            fail_all(&mut entry, &stopped);
+        }
+        // Dropping the entries in flight drops their reply channels, which callers treat as an unknown
+        // outcome.
+        self.in_flight.clear();
+    }
+}
+
+async fn next_request(
+    buffered: &mut VecDeque<PendingWrite>,
+    queue: &mut mpsc::Receiver<PendingWrite>,
+) -> Option<PendingWrite> {
+    match buffered.pop_front() {
+        Some(request) => Some(request),
+        None => queue.recv().await,
+    }
+}
+
+/// Waits for Raft's result. Responds to `acks=leader` requests earlier, as soon as the entry is on the
+/// leader's disk. From then on, only requests whose callers are still waiting hold buffer space.
+async fn await_result(
+    mut entry: Proposal,
+    mut result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
+    on_disk: oneshot::Receiver<LogPosition>,
+) -> CompletedProposal {
+    let needs_local_sync = entry.requests.iter().any(|request| request.acks == Acks::Leader);
+    // If `on_disk` fails, the entry was not appended, and Raft's result gives the reason.
+    let position = tokio::select! {
+        biased;
+        position = on_disk => position.ok(),
+        // A majority may persist the entry before the local disk does.
+        result = &mut result, if !needs_local_sync => {
+            return CompletedProposal { entry, result: result.map_err(|_| GroupStopped) };
+        }
+    };
+    if let Some(position) = position {
+        entry.times.on_disk = Some(Instant::now());
+        entry.data = EntryData::new(Bytes::new());
+        for request in entry.requests.iter_mut().filter(|request| request.acks == Acks::Leader) {
+            request.respond(Ok(durable_result(position)));
+        }
+        loop {
+            entry.requests.iter_mut().for_each(PendingWrite::release_if_unawaited);
+            if let Ok(result) = timeout(STALL_CHECK_INTERVAL, &mut result).await {
+                return CompletedProposal { entry, result: result.map_err(|_| GroupStopped) };
+            }
+        }
+    }
+    let result = result.await.map_err(|_| GroupStopped);
+    CompletedProposal { entry, result }
+}
+
+/// The result for an entry that is on disk but not applied yet.
+fn durable_result(position: LogPosition) -> WriteResult {
+    let (epoch, index) = (leader_epoch(position.term), RaftIndex(position.index));
+    WriteResult { epoch, index, base_offset: None, duplicate: false }
+}
+
+/// Responds to each request with the outcomes of its own batches.
+fn respond_applied(entry: &mut Proposal, position: WriteResult, mut outcomes: &[BatchOutcome]) {
+    let count: usize = entry.requests.iter().map(|request| request.count).sum();
+    assert_eq!(outcomes.len(), count, "expected one outcome per batch");
+    for request in &mut entry.requests {
+        let (own, others) = outcomes.split_at(request.count);
+        outcomes = others;
+        request.respond(request_outcome(own).map(|(base_offset, duplicate)| WriteResult {
+            base_offset,
+            duplicate,
+            ..position
+        }));
+    }
+}
+
+fn fail_all(entry: &mut Proposal, error: &ApiError) {
+    for request in &mut entry.requests {
+        request.reject(error);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn raft_result_does_not_wait_for_local_disk() {
+        let ((token, on_disk), (raft, receiver)) = (DurableToken::new(), oneshot::channel());
+        let (now, data) = (Instant::now(), EntryData::new(Bytes::new()));
+        let times = ProposalTimes { enqueued: now, proposed: now, on_disk: None };
+        let entry = Proposal { requests: Vec::new(), data, attempts: 1, times };
+        let error = ClientWriteError::ForwardToLeader(ForwardToLeader::empty());
+        assert!(raft.send(Err(error)).is_ok());
+        assert!(await_result(entry, receiver, on_disk).now_or_never().is_some());
+        drop(token);
+    }
+}

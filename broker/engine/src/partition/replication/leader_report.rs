@@ -1,0 +1,71 @@
+//! Reports to the metadata group which partitions this broker leads, and in which epoch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::metadata::command::{Command, LeaderReport};
+use crate::metadata::image::MetadataImage;
+use crate::partition::context::SharedContext;
+use crate::partition::replica::Replica;
+
+/// How long reports are batched, because elections come in bursts when a broker fails.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// Interval between checks of all replicas, in case a notification was missed.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of reports in one proposal.
+const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
+/// Timeout for one proposal, after which it is retried.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reports leadership changes until `stop` is cancelled.
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let mut next_scan = Instant::now();
+    loop {
+        let changed = shared.leadership_changed.notified();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = changed => tokio::time::sleep(BATCH_DELAY).await,
+            () = tokio::time::sleep_until(next_scan) => {}
+        }
+        let changed_groups = shared.take_changed_leaders();
+        let replicas = if Instant::now() >= next_scan {
+            next_scan = Instant::now() + FULL_SCAN_INTERVAL;
+            shared.replicas.all_by_group()
+        } else {
+            changed_groups.into_iter().filter_map(|group| shared.replicas.get_by_group(group)).collect()
+        };
+        let image = shared.metadata.image();
+        let reports: Vec<LeaderReport> = replicas
+            .iter()
+            .filter_map(|replica| pending_report(replica, &image))
+            .take(MAX_REPORTS_PER_PROPOSAL)
+            .collect();
+        if reports.is_empty() {
+            continue;
+        }
+        let count = reports.len();
+        match shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_TIMEOUT).await {
+            Ok(_) => tracing::debug!(count, "reported partition leaders"),
+            Err(error) => {
+                tracing::debug!(count, error = %error, "failed to report partition leaders, will retry")
+            }
+        }
+    }
+}
+
+/// Returns a report if this replica is the leader and the image does not show that yet.
+fn pending_report(replica: &Replica, image: &MetadataImage) -> Option<LeaderReport> {
+    if !replica.is_leader() {
+        return None;
+    }
+    let (_, partition) = image.group(replica.group())?;
+    let report =
+        LeaderReport { group: replica.group(), replica: replica.id(), epoch: replica.leader_epoch() };
+    let known = partition.leader == Some(report.replica) && partition.leader_epoch == report.epoch;
+    let stale = partition.leader_epoch > report.epoch || partition.replica(report.replica).is_none();
+    (!known && !stale).then_some(report)
+}

@@ -1,0 +1,750 @@
+//! Changes that a partition leader makes to its Raft group: leadership transfers to the preferred replica,
+//! and replica reassignment.
+//!
+//! Each group has at most one change in progress (I10). Groups do not wait for each other, except that
+//! leadership transfers are rate limited.
+//!
+//! A group that is led by its preferred replica and needs no changes is skipped until its Raft state or the
+//! cluster state changes, so idle partitions cost almost nothing.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use disk::locked;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{ChangeMembers, RaftMetrics};
+use raft_store::BrokerRef;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
+
+use super::isr_report::ClusterView;
+use super::transfer_backoff::TransferBackoff;
+use crate::metadata::command::Command;
+use crate::metadata::feature_level;
+use crate::metadata::image::{BrokerEntry, MetadataImage, Partition, Replica as MetaReplica};
+use crate::metadata::job::JobSpec;
+use crate::partition::context::SharedContext;
+use crate::partition::replica::Replica;
+use crate::partition::replica_core::ReplicaCore;
+use crate::raft::{GroupStatus, PeerLiveness, RaftHandle, RaftMember, TypeConfig};
+
+/// Interval between checks of the groups that this broker leads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Check interval during a reassignment. It takes four steps, and waiting between them would dominate for
+/// small partitions.
+const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of groups changed concurrently. Each change waits for the disks of a majority,
+/// independently of the others.
+const MAX_CONCURRENT_CHANGES: usize = 32;
+/// Delay before a new leader resumes its predecessor's unfinished membership change.
+const RESUME_CHANGE_DELAY: Duration = Duration::from_secs(3);
+/// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
+/// discover each new leader.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
+/// Unused transfer slots stay available for this long, because a busy broker checks its groups less often.
+const TRANSFER_BURST_WINDOW: Duration = Duration::from_millis(200);
+/// Timeout for one leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for a membership change. A slower change continues in the background and is checked again
+/// later.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the target broker of a reassignment may be offline before the reassignment is cancelled. Longer
+/// than a restart, because the copy would start over on another broker.
+const TARGET_OFFLINE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one renewal of the leader lease.
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A learner that lags by at most this many entries may be promoted to voter.
+const MAX_PROMOTION_LAG: u64 = 64;
+
+/// Signals changes to a group's Raft metrics.
+type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
+/// Groups that need no changes.
+type IdleGroups = BTreeMap<RaftGroupId, MetricsReceiver>;
+
+/// Rate limits the leadership transfers of this broker.
+#[derive(Default)]
+struct TransferLimiter {
+    backoff: TransferBackoff,
+    /// Earliest time at which the next transfer may start.
+    next: Option<Instant>,
+    /// Groups waiting for a transfer slot. They are not checked until one is available.
+    waiting: BTreeSet<RaftGroupId>,
+}
+
+impl TransferLimiter {
+    /// Takes a transfer slot for `group`. If none is available, queues the group and returns false.
+    fn try_acquire(&mut self, group: RaftGroupId) -> bool {
+        let now = Instant::now();
+        let next = self.next_slot(now);
+        let acquired = next <= now;
+        if acquired {
+            self.next = Some(next + TRANSFER_INTERVAL);
+        } else {
+            self.waiting.insert(group);
+        }
+        acquired
+    }
+
+    /// Wakes one waiting group per available slot. Waking all of them would recheck thousands of groups for
+    /// each slot.
+    fn wake_waiting(&mut self) {
+        let now = Instant::now();
+        let mut next = self.next_slot(now);
+        while next <= now && self.waiting.pop_first().is_some() {
+            next += TRANSFER_INTERVAL;
+        }
+    }
+
+    fn next_slot(&self, now: Instant) -> Instant {
+        let window_start = now.checked_sub(TRANSFER_BURST_WINDOW).unwrap_or(now);
+        self.next.map_or(now, |next| next.max(window_start))
+    }
+}
+
+/// Drives leadership transfers and reassignments until `stop` is cancelled.
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let limiter = Mutex::default();
+    let mut idle = IdleGroups::new();
+    let liveness = shared.groups.peers().subscribe();
+    let mut view = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+    // Track all three values, because the rejection reason describes only one exhausted resource.
+    let storage_state =
+        || (shared.disk_guard.rejects_produce(), shared.is_wal_full(), shared.rejection_reason());
+    let mut last_storage = storage_state();
+    let (mut due, mut checks) = (VecDeque::<Arc<Replica>>::new(), FuturesUnordered::new());
+    // Groups being checked, each with a flag that stays true while the cluster state relevant to it is
+    // unchanged.
+    let mut busy: BTreeMap<RaftGroupId, bool> = BTreeMap::new();
+    loop {
+        while checks.len() < MAX_CONCURRENT_CHANGES
+            && let Some(replica) = due.pop_front()
+        {
+            busy.insert(replica.group(), true);
+            checks.push(check_group(&shared, view.image.clone(), replica, &limiter));
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            Some((group, idle_metrics)) = checks.next() => {
+                let is_current = busy.remove(&group).unwrap_or_default();
+                idle.extend(idle_metrics.filter(|_| is_current).map(|metrics| (group, metrics)));
+                continue;
+            }
+            _ = ticks.tick() => {}
+        }
+        let latest = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+        let storage = storage_state();
+        let changed = latest.changed_since(&view).filter(|_| storage == last_storage);
+        let has_changed =
+            |group: &RaftGroupId| changed.as_ref().is_none_or(|changed| changed.contains(group));
+        idle.retain(|group, _| !has_changed(group));
+        busy.iter_mut().for_each(|(group, is_current)| *is_current &= !has_changed(group));
+        (view, last_storage) = (latest, storage);
+        let mut open = shared.replicas.all_by_group();
+        let has_waiting = {
+            let mut limiter = locked(&limiter);
+            let has_waiting = !limiter.waiting.is_empty();
+            limiter.waiting.retain(|group| !has_changed(group));
+            limiter.wake_waiting();
+            open.retain(|replica| !limiter.waiting.contains(&replica.group()));
+            has_waiting
+        };
+        open.retain(|replica| replica.is_leader() && !is_idle(&mut idle, replica));
+        let is_moving = |replica: &Arc<Replica>| {
+            // Without a majority no progress is possible, and faster checks would only repeat the same
+            // warning.
+            !replica.core().lacks_majority()
+                && view.image.group(replica.group()).is_some_and(|(_, partition)| partition.is_moving())
+        };
+        if has_waiting || open.iter().any(is_moving) {
+            ticks.reset_after(ACTIVE_CHECK_INTERVAL);
+        }
+        open.retain(|replica| !busy.contains_key(&replica.group()));
+        due = open.into();
+    }
+}
+
+/// Makes the changes that a group needs. If it needs none, returns a receiver that signals later changes to
+/// its Raft metrics.
+async fn check_group(
+    shared: &Arc<SharedContext>,
+    image: Arc<MetadataImage>,
+    replica: Arc<Replica>,
+    limiter: &Mutex<TransferLimiter>,
+) -> (RaftGroupId, Option<MetricsReceiver>) {
+    // Subscribe before the check, so that changes during the check are not missed.
+    let mut metrics = replica.core().group.metrics();
+    drop(metrics.borrow_and_update());
+    let is_settled = advance_group(shared, &image, &replica, limiter).await;
+    (replica.group(), is_settled.then_some(metrics))
+}
+
+/// Returns true if the group needed no changes and its state has not changed since.
+fn is_idle(idle: &mut IdleGroups, replica: &Replica) -> bool {
+    let Some(metrics) = idle.get_mut(&replica.group()) else { return false };
+    // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll would
+    // wrongly report no change.
+    let has_changed = unconstrained(metrics.changed()).now_or_never().is_some();
+    if has_changed || replica.core().log.corruption.reason().is_some() {
+        idle.remove(&replica.group());
+        return false;
+    }
+    true
+}
+
+/// Makes the changes that a group led by this replica needs. Returns true if none are needed and none will
+/// become due merely because time passes.
+async fn advance_group(
+    shared: &Arc<SharedContext>,
+    image: &MetadataImage,
+    replica: &Replica,
+    limiter: &Mutex<TransferLimiter>,
+) -> bool {
+    let Some((_, partition)) = image.group(replica.group()) else { return false };
+    let Some(status) = shared.groups.status(replica.group()).filter(GroupStatus::is_leader) else {
+        return false;
+    };
+    if let Some(adding) = partition.adding {
+        // Wait until the image shows the current leader. From then on, reports from an earlier leader about
+        // the new replica are rejected.
+        if partition.leader != Some(replica.id()) || partition.leader_epoch != replica.leader_epoch() {
+            return false;
+        }
+        advance_reassignment(shared, image, replica, (partition, adding), (&status, limiter)).await;
+    } else if let Some(leaver) = partition.removing {
+        advance_removal(shared, image, replica, (partition, leaver), (&status, limiter)).await;
+    } else if remove_stray_members(replica, image, partition, &status).await {
+    } else if let Some(to) = transfer_target(shared, (image, partition), &status, replica, limiter) {
+        if try_transfer(shared, replica, (partition, to), limiter).await && to == partition.preferred {
+            locked(limiter).backoff.record_attempt(replica.group(), Instant::now());
+        }
+    } else {
+        // A leader that must step down can also go idle: a new candidate shows up as a change in the Raft
+        // metrics, the image or the peer states.
+        let stays = partition.preferred == replica.id() || must_step_down(shared, image, replica);
+        return stays && !status.membership_changing;
+    }
+    false
+}
+
+/// The next step of replacing a replica.
+#[derive(Debug, PartialEq, Eq)]
+enum ReassignmentStep {
+    /// Add the new replica as a learner.
+    AddLearner,
+    /// The new replica is still catching up.
+    Wait,
+    /// Set the voters to exactly these replicas.
+    SetVoters(BTreeSet<u64>),
+    /// Report completion to the metadata group.
+    Complete,
+    /// The new replica can never join: remove it as a learner and report the cancellation to the metadata
+    /// group.
+    Cancel,
+}
+
+/// Returns the next step toward a membership in which `new` is a voter and no voter satisfies `is_leaving`.
+/// Every step is idempotent, so a new leader continues where its predecessor stopped.
+fn next_step(
+    status: &GroupStatus,
+    new: ReplicaId,
+    is_leaving: impl Fn(ReplicaId) -> bool,
+) -> ReassignmentStep {
+    let Some(member) = status.members.iter().find(|member| member.replica == new) else {
+        return ReassignmentStep::AddLearner;
+    };
+    let all_removed = !status.members.iter().any(|member| member.is_voter && is_leaving(member.replica));
+    if member.is_voter && all_removed && !status.membership_changing {
+        return ReassignmentStep::Complete;
+    }
+    let matched = status.matched.get(&new).copied().flatten();
+    let is_caught_up =
+        matched.is_some_and(|matched| matched + MAX_PROMOTION_LAG >= status.last_index.unwrap_or(0));
+    if !member.is_voter && !is_caught_up {
+        return ReassignmentStep::Wait;
+    }
+    let voters = status.members.iter().filter(|member| member.is_voter && !is_leaving(member.replica));
+    ReassignmentStep::SetVoters(voters.map(|member| member.replica.0).chain([new.0]).collect())
+}
+
+/// Returns true if a member should be removed from the group, because it is being replaced or belongs to an
+/// abandoned reassignment. If such members kept their votes, lost disks would accumulate until they
+/// outnumbered the live ones. A member whose id is newer than the image is kept.
+fn is_obsolete(image: &MetadataImage, partition: &Partition, id: ReplicaId) -> bool {
+    let unlisted = id < image.next_replica && partition.replica(id).is_none();
+    unlisted || partition.removing == Some(id)
+}
+
+async fn advance_reassignment(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    replica: &Replica,
+    (partition, new): (&Partition, MetaReplica),
+    (status, limiter): (&GroupStatus, &Mutex<TransferLimiter>),
+) {
+    // The previous leader may have left a change unfinished; it is resumed after a delay.
+    if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
+        return;
+    }
+    let is_voter = status.members.iter().any(|member| member.replica == new.id && member.is_voter);
+    let is_full = is_out_of_space(shared, new.broker);
+    let is_too_large = replica.core().log.learner_disk_full.is_persistent(new.id);
+    let mut step = match next_step(status, new.id, |id| is_obsolete(image, partition, id)) {
+        _ if !is_voter && cannot_join(shared, image, new) => ReassignmentStep::Cancel,
+        _ if !is_voter
+            && (is_full || is_too_large)
+            && has_alternative_target(shared, image, partition, new) =>
+        {
+            ReassignmentStep::Cancel
+        }
+        // Delay the promotion, because a replica on a full disk may soon fall behind. A lost voter is
+        // replaced immediately, though, because one more failure would take the partition offline.
+        ReassignmentStep::SetVoters(_)
+            if !is_voter && is_full && !replaces_lost_voter(shared, image, partition, status) =>
+        {
+            ReassignmentStep::Wait
+        }
+        step => step,
+    };
+    if let ReassignmentStep::SetVoters(voters) = &mut step
+        && !voters.contains(&replica.id().0)
+    {
+        // A leader does not remove itself: it transfers leadership first. A sole voter first adds the new
+        // replica as a second voter.
+        if let Some(to) = best_successor(shared, image, partition, status) {
+            try_transfer(shared, replica, (partition, to), limiter).await;
+            return;
+        }
+        if is_voter && (is_full || cannot_join(shared, image, new)) {
+            // The new replica cannot take over, and the partition would depend on it while it votes, so
+            // remove it from the voters.
+            *voters = member_ids(
+                status.members.iter().filter(|member| member.is_voter && member.replica != new.id),
+            );
+        } else if status.members.iter().filter(|member| member.is_voter).count() > 1 {
+            return;
+        } else {
+            voters.insert(replica.id().0);
+        }
+    }
+    let change = execute_step(shared, replica, (partition, new), (status, &step));
+    match timeout(CHANGE_TIMEOUT, change).await {
+        Ok(Ok(())) if step == ReassignmentStep::Wait => {}
+        Ok(Ok(())) => {
+            tracing::info!(partition = %replica.name(), new = %new.id, ?step, "completed reassignment step")
+        }
+        Ok(Err(error)) => {
+            tracing::warn!(partition = %replica.name(), new = %new.id, error, "reassignment step failed, will retry")
+        }
+        Err(_) => {
+            tracing::warn!(partition = %replica.name(), new = %new.id, "reassignment step timed out waiting for a majority")
+        }
+    }
+}
+
+/// Returns true if an outgoing voter is already unavailable, because its broker is unresponsive or lost its
+/// disk.
+fn replaces_lost_voter(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    status: &GroupStatus,
+) -> bool {
+    let peers = shared.groups.peers();
+    let is_lost = |member: &RaftMember| {
+        let replica = MetaReplica { id: member.replica, broker: member.broker };
+        let is_local = member.replica == status.replica;
+        image.is_lost(replica) || !is_local && peers.liveness(member.broker) != PeerLiveness::Alive
+    };
+    let is_leaving = |member: &&RaftMember| member.is_voter && is_obsolete(image, partition, member.replica);
+    status.members.iter().filter(is_leaving).any(is_lost)
+}
+
+/// Executes one step of a reassignment.
+async fn execute_step(
+    shared: &SharedContext,
+    replica: &Replica,
+    (partition, new): (&Partition, MetaReplica),
+    (status, step): (&GroupStatus, &ReassignmentStep),
+) -> Result<(), String> {
+    let core = replica.core();
+    match step {
+        ReassignmentStep::Wait => Ok(()),
+        ReassignmentStep::AddLearner => {
+            let node = BrokerRef { broker: new.broker.0 };
+            let result = with_fresh_lease(core).await.add_learner(new.id.0, node, false).await;
+            result.map(drop).map_err(|error| error.to_string())
+        }
+        ReassignmentStep::SetVoters(voters) => {
+            let result = with_fresh_lease(core).await.change_membership(voters.clone(), false).await;
+            result.map(drop).map_err(|error| error.to_string())
+        }
+        ReassignmentStep::Cancel => {
+            if status.members.iter().any(|member| member.replica == new.id) {
+                let change = ChangeMembers::RemoveNodes(BTreeSet::from([new.id.0]));
+                let result = with_fresh_lease(core).await.change_membership(change, false).await;
+                result.map_err(|error| error.to_string())?;
+            }
+            let (group, epoch) = (replica.group(), partition.leader_epoch);
+            let command = Command::CancelAddReplica { group, new: new.id, epoch };
+            let result = shared.metadata.propose(command, CHANGE_TIMEOUT).await;
+            result.map(drop).map_err(|error| error.to_string())
+        }
+        ReassignmentStep::Complete => {
+            let command = Command::CompleteReplace { group: replica.group(), new: new.id };
+            let result = shared.metadata.propose(command, CHANGE_TIMEOUT).await;
+            result.map(drop).map_err(|error| error.to_string())
+        }
+    }
+}
+
+/// Returns true if a broker rejects records because it is low on disk space, and not merely because it has
+/// just started.
+fn is_out_of_space(shared: &SharedContext, broker: BrokerId) -> bool {
+    let hello = shared.groups.peers().hello(broker);
+    hello.is_some_and(|hello| hello.rejects_writes && hello.low_on_disk)
+}
+
+/// Returns true if another broker could host a replica that does not fit on its target. A replica that is
+/// tied to its target keeps its partial copy and waits instead, because otherwise it would be copied over and
+/// over.
+fn has_alternative_target(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    new: MetaReplica,
+) -> bool {
+    let is_explicit_move =
+        |spec: &JobSpec| matches!(spec, JobSpec::Reassign { group, .. } if *group == partition.group);
+    let is_rebuild = partition.replicas.iter().any(|replica| replica.broker == new.broker);
+    let can_host = |broker: &BrokerEntry| {
+        let hello = shared.groups.peers().hello(broker.id);
+        let has_space = hello.is_some_and(|hello| !hello.rejects_writes && !hello.low_on_disk);
+        has_space && broker.is_eligible() && partition.replica_on(broker.id).is_none()
+    };
+    image.feature_level >= feature_level::SECOND_RELEASE
+        && !is_rebuild
+        && !image.running_jobs().any(|job| is_explicit_move(&job.start.spec))
+        && image.brokers.values().any(|broker| can_host(broker))
+}
+
+/// Returns true if a new replica can never join, because its broker is removed, draining or offline for too
+/// long, or lost its disk.
+fn cannot_join(shared: &SharedContext, image: &MetadataImage, new: MetaReplica) -> bool {
+    let offline_too_long = |since_ms: i64| {
+        // `since_ms` is in cluster time, so compare it with cluster time.
+        let offline_ms = shared.groups.peers().time().now_ms().saturating_sub(since_ms);
+        u64::try_from(offline_ms)
+            .is_ok_and(|offline_ms| Duration::from_millis(offline_ms) >= TARGET_OFFLINE_TIMEOUT)
+    };
+    let broker = image.broker(new.broker);
+    image.feature_level >= feature_level::SECOND_RELEASE
+        && (image.is_lost(new)
+            || broker
+                .is_none_or(|broker| broker.draining || broker.fenced && offline_too_long(broker.since_ms)))
+}
+
+/// Performs the next step of removing a replica without a replacement.
+async fn advance_removal(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    replica: &Replica,
+    (partition, leaver): (&Partition, ReplicaId),
+    (status, limiter): (&GroupStatus, &Mutex<TransferLimiter>),
+) {
+    if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
+        return;
+    }
+    if leaver == replica.id() {
+        // Transfer leadership first. The next leader removes this replica.
+        if let Some(to) = best_successor(shared, image, partition, status) {
+            try_transfer(shared, replica, (partition, to), limiter).await;
+        }
+        return;
+    }
+    let remaining: Vec<&RaftMember> = status
+        .members
+        .iter()
+        .filter(|member| member.is_voter && !is_obsolete(image, partition, member.replica))
+        .collect();
+    // The change also needs a majority of the remaining voters.
+    let peers = shared.groups.peers();
+    let is_alive = |member: &&&RaftMember| {
+        member.replica == replica.id() || peers.liveness(member.broker) == PeerLiveness::Alive
+    };
+    if !status.membership_changing && 2 * remaining.iter().filter(is_alive).count() <= remaining.len() {
+        return;
+    }
+    let change = async {
+        if status.members.iter().any(|member| member.replica == leaver) || status.membership_changing {
+            let voters = member_ids(remaining.iter().copied());
+            let change = ChangeMembers::ReplaceAllVoters(voters);
+            let result = with_fresh_lease(replica.core()).await.change_membership(change, false).await;
+            result.map(drop).map_err(|error| error.to_string())
+        } else {
+            let command = Command::CompleteDrop { group: replica.group(), replica: leaver };
+            let result = shared.metadata.propose(command, CHANGE_TIMEOUT).await;
+            result.map(drop).map_err(|error| error.to_string())
+        }
+    };
+    match timeout(CHANGE_TIMEOUT, change).await {
+        Ok(Ok(())) => tracing::info!(partition = %replica.name(), %leaver, "completed replica removal step"),
+        Ok(Err(error)) => {
+            tracing::warn!(partition = %replica.name(), %leaver, error, "failed to remove replica, will retry")
+        }
+        Err(_) => {
+            tracing::warn!(partition = %replica.name(), %leaver, "replica removal timed out waiting for a majority")
+        }
+    }
+}
+
+/// Renews the leader lease and returns the Raft group. openraft rejects membership changes without a valid
+/// lease, and nothing else renews the lease of an idle partition.
+async fn with_fresh_lease(core: &ReplicaCore) -> &RaftHandle {
+    core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
+    &core.group
+}
+
+/// Removes members that an abandoned replacement left behind, and finishes an unfinished membership change.
+/// True if there was anything to do.
+async fn remove_stray_members(
+    replica: &Replica,
+    image: &MetadataImage,
+    partition: &Partition,
+    status: &GroupStatus,
+) -> bool {
+    let stray = |member: &&RaftMember| is_obsolete(image, partition, member.replica);
+    // The previous leader's unfinished change is resumed after a delay.
+    let is_interrupted =
+        status.membership_changing && replica.time_as_leader().is_some_and(|led| led >= RESUME_CHANGE_DELAY);
+    let has_strays = status.members.iter().any(|member| stray(&member));
+    if !is_interrupted && (status.membership_changing || !has_strays) {
+        return false;
+    }
+    let voters: BTreeSet<u64> =
+        member_ids(status.members.iter().filter(|member| member.is_voter && !stray(member)));
+    let has_stray_voters = status.members.iter().any(|member| member.is_voter && stray(&member));
+    let change = if is_interrupted || has_stray_voters {
+        ChangeMembers::ReplaceAllVoters(voters)
+    } else {
+        ChangeMembers::RemoveNodes(member_ids(status.members.iter().filter(stray)))
+    };
+    let change = async { with_fresh_lease(replica.core()).await.change_membership(change, false).await };
+    if let Ok(Err(error)) = timeout(CHANGE_TIMEOUT, change).await {
+        tracing::warn!(partition = %replica.name(), error = %error, "failed to remove stray members");
+    }
+    true
+}
+
+fn member_ids<'a>(members: impl Iterator<Item = &'a RaftMember>) -> BTreeSet<u64> {
+    members.map(|member| member.replica.0).collect()
+}
+
+/// Returns true if this replica should transfer leadership to any other eligible replica.
+fn must_step_down(shared: &SharedContext, image: &MetadataImage, replica: &Replica) -> bool {
+    let draining = image.broker(shared.broker).is_some_and(|broker| broker.draining);
+    // A leader with corrupt records also cannot send them to followers that need them.
+    let is_corrupt = replica.core().log.corruption.reason().is_some();
+    draining || is_corrupt || replica.core().storage_error().is_some() || shared.is_wal_full()
+}
+
+/// Returns the replica that should take over leadership, or `None` if this replica should keep it or no other
+/// is eligible.
+fn transfer_target(
+    shared: &SharedContext,
+    (image, partition): (&MetadataImage, &Partition),
+    status: &GroupStatus,
+    replica: &Replica,
+    limiter: &Mutex<TransferLimiter>,
+) -> Option<ReplicaId> {
+    if must_step_down(shared, image, replica) {
+        return best_successor(shared, image, partition, status);
+    }
+    let preferred = partition.preferred;
+    let wait = locked(limiter).backoff.delay(replica.group(), Instant::now());
+    let backoff_elapsed = replica.time_as_leader().is_some_and(|led| led >= wait);
+    (preferred != replica.id() && backoff_elapsed && can_lead(shared, image, partition, status, preferred))
+        .then_some(preferred)
+}
+
+/// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
+/// otherwise the most up-to-date one.
+pub(crate) fn best_successor(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    status: &GroupStatus,
+) -> Option<ReplicaId> {
+    let mut candidates: Vec<ReplicaId> = partition
+        .all_replicas()
+        .map(|replica| replica.id)
+        .filter(|id| *id != status.replica && partition.removing != Some(*id))
+        .filter(|id| can_lead(shared, image, partition, status, *id))
+        .collect();
+    candidates.sort_by_key(|id| {
+        (*id != partition.preferred, std::cmp::Reverse(status.matched.get(id).copied().flatten()))
+    });
+    candidates.first().copied()
+}
+
+/// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
+/// ISR and is caught up. A transfer to a dead replica would block the group.
+fn can_lead(
+    shared: &SharedContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    status: &GroupStatus,
+    id: ReplicaId,
+) -> bool {
+    let Some(target) = partition.replica(id) else { return false };
+    let peers = shared.groups.peers();
+    let alive = peers.liveness(target.broker) == PeerLiveness::Alive;
+    // A broker that rejects records would immediately transfer leadership again.
+    let rejects_records = peers.hello(target.broker).is_some_and(|hello| hello.rejects_writes);
+    let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible());
+    let is_voter = status.members.iter().any(|member| member.replica == id && member.is_voter);
+    let matched = status.matched.get(&id).copied().flatten();
+    let is_caught_up =
+        matched.is_some_and(|matched| matched + MAX_PROMOTION_LAG >= status.last_index.unwrap_or(0));
+    alive
+        && !rejects_records
+        && eligible
+        && is_voter
+        && is_caught_up
+        && partition.isr.contains(&id)
+        && !image.is_lost(target)
+}
+
+/// Transfers leadership to the best eligible replica, if there is one.
+pub(crate) async fn step_down(shared: &SharedContext, replica: &Replica) {
+    let image = shared.metadata.image();
+    let Some((_, partition)) = image.group(replica.group()) else { return };
+    let Some(status) = shared.groups.status(replica.group()).filter(GroupStatus::is_leader) else { return };
+    if let Some(to) = best_successor(shared, &image, partition, &status) {
+        transfer_leadership(shared, replica, partition, to).await;
+    }
+}
+
+/// Transfers leadership of one group if the rate limit allows it. Returns false if the group has to wait.
+async fn try_transfer(
+    shared: &SharedContext,
+    replica: &Replica,
+    (partition, to): (&Partition, ReplicaId),
+    limiter: &Mutex<TransferLimiter>,
+) -> bool {
+    let acquired = locked(limiter).try_acquire(replica.group());
+    if acquired {
+        transfer_leadership(shared, replica, partition, to).await;
+    }
+    acquired
+}
+
+/// Transfers the leadership of one group.
+async fn transfer_leadership(
+    shared: &SharedContext,
+    replica: &Replica,
+    partition: &Partition,
+    to: ReplicaId,
+) {
+    let broker = partition.replica(to).map(|replica| replica.broker.0);
+    match shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await {
+        Ok(()) => tracing::info!(partition = %replica.name(), broker, "transferred leadership"),
+        Err(error) => {
+            tracing::warn!(partition = %replica.name(), broker, error = %error, "failed to transfer leadership")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::raft::{RaftMember, RaftRole};
+
+    fn status(members: &[(u64, bool)], matched: &[(u64, u64)], changing: bool) -> GroupStatus {
+        GroupStatus {
+            replica: ReplicaId(1),
+            role: RaftRole::Leader,
+            term: 1,
+            leader: None,
+            last_index: Some(1000),
+            committed: None,
+            leader_committed: None,
+            applied: None,
+            snapshot: None,
+            purged: None,
+            members: members
+                .iter()
+                .map(|(id, is_voter)| RaftMember {
+                    replica: ReplicaId(*id),
+                    broker: BrokerId(1),
+                    is_voter: *is_voter,
+                })
+                .collect(),
+            membership_changing: changing,
+            membership_index: None,
+            running: Ok(()),
+            matched: matched
+                .iter()
+                .map(|(id, index)| (ReplicaId(*id), Some(*index)))
+                .collect::<BTreeMap<_, _>>(),
+            quorum_age_ms: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn limiter_wakes_one_group_per_available_slot() {
+        let mut limiter = TransferLimiter::default();
+        let started = (0..100).filter(|id| limiter.try_acquire(RaftGroupId(*id))).count();
+        assert_eq!((started, limiter.waiting.len()), (1, 99));
+        limiter.wake_waiting();
+        assert_eq!(limiter.waiting.len(), 99);
+        tokio::time::advance(2 * TRANSFER_INTERVAL).await;
+        limiter.wake_waiting();
+        assert_eq!(limiter.waiting.len(), 97);
+        assert!([1, 2].into_iter().all(|id| limiter.try_acquire(RaftGroupId(id))));
+        assert!(!limiter.try_acquire(RaftGroupId(3)));
+    }
+
+    #[test]
+    fn reassignment_adds_learner_then_promotes_then_completes() {
+        let (new, is_leaving) = (ReplicaId(4), |id| id == ReplicaId(3));
+        let three = [(1, true), (2, true), (3, true)];
+        let step = |members: &[(u64, bool)], matched| {
+            next_step(&status(members, &[(4, matched)], false), new, is_leaving)
+        };
+        assert_eq!(step(&three, 0), ReassignmentStep::AddLearner);
+        let with_learner = [three.as_slice(), &[(4, false)]].concat();
+        assert_eq!(step(&with_learner, 10), ReassignmentStep::Wait);
+        assert_eq!(step(&with_learner, 990), ReassignmentStep::SetVoters(BTreeSet::from([1, 2, 4])));
+        assert_eq!(step(&[(1, true), (2, true), (4, true)], 990), ReassignmentStep::Complete);
+    }
+
+    #[test]
+    fn interrupted_membership_change_is_resumed() {
+        let joint = status(&[(1, true), (2, true), (3, true), (4, true)], &[(4, 1000)], true);
+        let step = next_step(&joint, ReplicaId(4), |id| id == ReplicaId(3));
+        assert_eq!(step, ReassignmentStep::SetVoters(BTreeSet::from([1, 2, 4])));
+    }
+
+    #[test]
+    fn superseded_replacement_is_removed_from_voters() {
+        // The disk of replica 3 was lost. Replica 4 had begun to replace it when its disk was lost as well.
+        let is_leaving = |id| [ReplicaId(3), ReplicaId(4)].contains(&id);
+        let joint = [(1, true), (2, true), (3, true), (4, true), (5, false)];
+        let step = next_step(&status(&joint, &[(5, 1000)], true), ReplicaId(5), is_leaving);
+        assert_eq!(step, ReassignmentStep::SetVoters(BTreeSet::from([1, 2, 5])));
+        let left = [(1, true), (2, true), (4, true), (5, true)];
+        let step = next_step(&status(&left, &[(5, 1000)], false), ReplicaId(5), is_leaving);
+        assert_eq!(step, ReassignmentStep::SetVoters(BTreeSet::from([1, 2, 5])));
+    }
+}

@@ -1,0 +1,443 @@
+//! Flushes applied data to disk so that the WAL can be truncated.
+//!
+//! A flush fsyncs the segments of each due replica and writes its state file. A single checkpoint then
+//! records all of them, and only after that may Raft purge its log. A later checkpoint deletes WAL files that
+//! are no longer needed. Any error other than resource exhaustion is fatal (I3): nothing is retried on the
+//! same file descriptor.
+//!
+//! A flush costs about a millisecond per replica, however little there is to write. Replicas with little new
+//! data are therefore flushed less often: their entries are in the WAL and are replayed after a restart.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use disk::locked;
+use disk::mutant::{self, Mutant};
+use futures::{StreamExt, stream};
+use openraft::async_runtime::WatchReceiver;
+use partition_log::WRITEBACK_BYTES_MIN;
+use raft_store::{FlushMark, Wal};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use wire::ids::RaftGroupId;
+
+use super::disk_guard::DiskSpaceState;
+use super::manifest::Manifest;
+use super::page_cache::PageCacheLimiter;
+use super::state_file;
+use crate::config::StorageConfig;
+use crate::partition::apply::replica_log::{ReplicaLog, UnflushedEntries};
+use crate::partition::context::SharedContext;
+use crate::partition::replica::Replica;
+use crate::partition::replication::snapshot_install::checkpoint_mark;
+use crate::runtime::format_error_chain;
+
+/// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
+const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
+/// WAL usage above which everything is flushed and purged, including entries that offline followers still
+/// need.
+const WAL_PRESSURE_PERCENT: u64 = 50;
+/// WAL usage above which a warning is logged, at most once per `WARNING_INTERVAL`.
+const NEARLY_FULL_PERCENT: u64 = 90;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// Unflushed bytes that trigger an immediate flush regardless of the interval. Roughly what a disk writes in
+/// one second.
+const DIRTY_BYTES_MAX: u64 = 256 << 20;
+/// A replica is due once its unflushed data reaches the segment size divided by this value (1 MiB by
+/// default).
+const SEGMENT_SIZE_DIVISOR: u64 = 1024;
+/// Replicas with less unflushed data are flushed after 30 to 59 flush intervals, staggered by group id.
+const MIN_DELAY_INTERVALS: u32 = 30;
+/// State files are rewritten in full on every flush and consist mostly of producer state. A replica is
+/// therefore due by size only when its unflushed data is this many times the size of its state.
+const STATE_SIZE_FACTOR: u64 = 4;
+/// The maximum flush delay is multiplied by the state size in units of `STATE_UNIT_BYTES`, up to
+/// `MAX_DELAY_FACTOR`. The factor is capped because a restart replays everything that was not flushed.
+const STATE_UNIT_BYTES: u64 = 64 << 10;
+const MAX_DELAY_FACTOR: u32 = 16;
+/// Maximum number of replicas flushed concurrently, which lets the filesystem journal combine several of them
+/// into one commit.
+const MAX_CONCURRENT_FLUSHES: usize = 8;
+/// Maximum number of WAL files freed after one flush. Up to half the size of each has to be copied.
+const MAX_WAL_FILES_FREED: usize = 4;
+/// Timeout for acquiring a replica's file lock.
+const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
+/// purges the log.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Which replicas to flush.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FlushScope {
+    /// Replicas that are due according to the flush schedule.
+    Due,
+    /// All replicas that applied entries since their last flush.
+    Dirty,
+    /// Like `Dirty`, and Raft may purge all flushed entries, even if followers still need them.
+    Everything,
+}
+
+/// Decides when a replica is due for a flush.
+#[derive(Debug, Clone, Copy)]
+struct FlushSchedule {
+    threshold_bytes: u64,
+    interval: Duration,
+}
+
+impl FlushSchedule {
+    fn from_config(storage: &StorageConfig) -> Self {
+        Self {
+            threshold_bytes: storage.segment_bytes / SEGMENT_SIZE_DIVISOR,
+            interval: Duration::from_millis(storage.flush_interval_ms),
+        }
+    }
+
+    fn is_due(self, group: RaftGroupId, unflushed: UnflushedEntries, state_bytes: u64, now: Instant) -> bool {
+        let intervals =
+            MIN_DELAY_INTERVALS + u32::try_from(group.0 % u64::from(MIN_DELAY_INTERVALS)).unwrap_or(0);
+        let delay_factor =
+            u32::try_from(state_bytes / STATE_UNIT_BYTES).unwrap_or(u32::MAX).clamp(1, MAX_DELAY_FACTOR);
+        unflushed.bytes >= self.threshold_bytes.max(state_bytes * STATE_SIZE_FACTOR)
+            || now.saturating_duration_since(unflushed.since) >= self.interval * intervals * delay_factor
+    }
+}
+
+/// A replica whose state has just been written to disk.
+struct FlushedReplica {
+    replica: Arc<Replica>,
+    manifest: Arc<Manifest>,
+    mark: FlushMark,
+    /// Blocks snapshot installation until the checkpoint is written and old state files are deleted.
+    /// Otherwise the checkpoint could go back to an older state, and the snapshot's state file could be
+    /// deleted as an old one.
+    files_guard: OwnedMutexGuard<()>,
+}
+
+/// Runs the periodic write-back and flush loop until `stop` is cancelled.
+pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+    let interval = Duration::from_millis(shared.storage.flush_interval_ms);
+    let mut write_back = tokio::time::interval(WRITE_BACK_INTERVAL.min(interval));
+    let mut next_flush = Instant::now() + interval;
+    let mut next_warning = Instant::now();
+    let mut recent = PageCacheLimiter::new(shared.storage.page_cache_bytes);
+    // Until its free space is known, the broker advertises that it accepts no records, so that no replicas
+    // are sent to it.
+    shared.disk_guard.refresh().await;
+    update_disk_pressure(&shared).await;
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            _ = write_back.tick() => {}
+        }
+        let under_pressure = wal_usage_exceeds(&shared.wal, WAL_PRESSURE_PERCENT);
+        if under_pressure
+            && wal_usage_exceeds(&shared.wal, NEARLY_FULL_PERCENT)
+            && Instant::now() >= next_warning
+        {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+            let pressure = shared.wal.pressure();
+            tracing::warn!(
+                ?pressure,
+                "write-ahead log is nearly full: producers are blocked until WAL files can be released"
+            );
+        }
+        let over_dirty_limit = shared.dirty.load(Ordering::Relaxed) >= DIRTY_BYTES_MAX;
+        if Instant::now() < next_flush && !under_pressure && !over_dirty_limit {
+            start_write_back(&shared, &mut recent).await;
+            continue;
+        }
+        update_disk_pressure(&shared).await;
+        let scope = match shared.disk_guard.space_state() {
+            // On a full disk, the WAL can gain space only by reusing files that it no longer needs.
+            _ if under_pressure || shared.wal.pressure().disk_full => FlushScope::Everything,
+            DiskSpaceState::Ample => FlushScope::Due,
+            // Space is needed urgently, and a flush deletes expired segments.
+            DiskSpaceState::Low | DiskSpaceState::Refusing | DiskSpaceState::Critical => FlushScope::Dirty,
+        };
+        let result = match flush(&shared, scope).await {
+            Ok(()) => free_sparse_wal_files(&shared).await,
+            failed => failed,
+        };
+        if let Err(reason) = result {
+            shared.env.fatal.stop(reason);
+            return;
+        }
+        next_flush = Instant::now() + interval;
+    }
+}
+
+/// Advertises the disk state to the cluster. When space is low, this shrinks the WAL to what it needs and
+/// causes deleted topics to be purged early.
+async fn update_disk_pressure(shared: &SharedContext) {
+    let is_low_on_space =
+        shared.disk_guard.space_state() > DiskSpaceState::Ample || shared.wal.pressure().disk_full;
+    shared.metadata.report_low_disk(is_low_on_space);
+    shared.metadata.report_rejecting_writes(shared.rejection_reason().is_some());
+    if let Err(error) = shared.wal.set_low_disk_space(is_low_on_space).await {
+        tracing::warn!(%error, "failed to release spare write-ahead log files");
+    }
+    shared.wal.retry_file_creation();
+}
+
+/// True if more than this percentage of the WAL's limit is in use.
+fn wal_usage_exceeds(wal: &Wal, percent: u64) -> bool {
+    let pressure = wal.pressure();
+    pressure.outstanding > pressure.max / 100 * percent
+}
+
+async fn start_write_back(shared: &Arc<SharedContext>, recent: &mut PageCacheLimiter) {
+    if shared.dirty.load(Ordering::Relaxed) < WRITEBACK_BYTES_MIN {
+        return;
+    }
+    for replica in shared.replicas.all_by_group() {
+        let log = &replica.core().log;
+        let reader = log.reader();
+        if !reader.needs_writeback() {
+            continue;
+        }
+        match shared.env.io.run(move || reader.start_writeback()).await {
+            Ok(range) => range.into_iter().for_each(|range| recent.push(range)),
+            Err(error) => {
+                tracing::debug!(raft_group = %replica.group(), error = %error, "failed to start write-back");
+            }
+        }
+    }
+    recent.evict_excess(&shared.env.io).await;
+}
+
+/// Returns the replicas to flush for the given scope.
+fn select_replicas(shared: &SharedContext, scope: FlushScope) -> Vec<Arc<Replica>> {
+    let (schedule, now) = (FlushSchedule::from_config(&shared.storage), Instant::now());
+    // These groups keep old WAL files alive. Flushing them is cheaper than having the WAL rewrite their
+    // entries to free those files.
+    let pinning_wal =
+        if scope == FlushScope::Due { shared.wal.groups_pinning_old_files() } else { BTreeSet::new() };
+    let mut replicas = shared.replicas.all_by_group();
+    replicas.retain(|replica| {
+        let group = replica.group();
+        let (unflushed, state_bytes) = {
+            let inner = replica.core().log.lock();
+            (inner.unflushed, inner.log.producers().encoded_bytes())
+        };
+        let is_due =
+            |unflushed| schedule.is_due(group, unflushed, state_bytes, now) || pinning_wal.contains(&group.0);
+        unflushed.is_some_and(|unflushed| scope != FlushScope::Due || is_due(unflushed))
+    });
+    replicas
+}
+
+/// Flushes the replicas selected by `scope` and records all of them in one checkpoint.
+pub(crate) async fn flush(shared: &Arc<SharedContext>, scope: FlushScope) -> Result<(), String> {
+    let under_pressure = scope == FlushScope::Everything;
+    shared.dirty.store(0, Ordering::Relaxed);
+    let mut flushed = Vec::new();
+    let mut flushes = stream::iter(select_replicas(shared, scope))
+        .map(|replica| flush_replica(shared, replica))
+        .buffered(MAX_CONCURRENT_FLUSHES);
+    while let Some(result) = flushes.next().await {
+        flushed.extend(result.map_err(|error| format!("flush failed: {}", format_error_chain(&error)))?);
+    }
+    if flushed.is_empty() && !under_pressure {
+        return Ok(());
+    }
+    let marks = flushed.iter().map(|flushed| flushed.mark).collect();
+    match shared.wal.checkpoint(marks).await {
+        // Nothing was purged or deleted, so the next flush can safely repeat the work.
+        Err(error) if error.is_resource_exhausted() => {
+            tracing::warn!(
+                error = format_error_chain(&error),
+                "failed to write checkpoint, will retry on the next flush"
+            );
+            flushed.iter().for_each(|flushed| flushed.replica.core().log.lock().record_unflushed(0));
+            return Ok(());
+        }
+        other => other.map_err(|error| format!("checkpoint failed: {}", format_error_chain(&error)))?,
+    };
+    *locked(&shared.last_flush) = Some(Instant::now());
+    let finished =
+        stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(MAX_CONCURRENT_FLUSHES);
+    let checkpointed: Vec<Arc<Replica>> = finished.collect().await;
+    let purged = if under_pressure { shared.replicas.all_by_group() } else { checkpointed };
+    stream::iter(purged)
+        .for_each_concurrent(MAX_CONCURRENT_FLUSHES, |replica| purge_raft_log(replica, under_pressure))
+        .await;
+    Ok(())
+}
+
+/// Writes one replica's state to disk. Returns `None` if the replica has nothing new or was skipped.
+async fn flush_replica(
+    shared: &SharedContext,
+    replica: Arc<Replica>,
+) -> Result<Option<FlushedReplica>, state_file::StateFileError> {
+    let log = replica.core().log.clone();
+    // A timeout means that a snapshot is being installed, which writes its own checkpoint. Compaction
+    // releases the lock between steps.
+    let Ok(files_guard) = timeout(FILE_LOCK_TIMEOUT, log.files.clone().lock_owned()).await else {
+        return Ok(None);
+    };
+    if !shared.is_open(&replica) {
+        return Ok(None);
+    }
+    match shared.env.io.run(move || sync_and_write_state(&log)).await {
+        Err(error) if error.is_resource_exhausted() => {
+            tracing::warn!(raft_group = %replica.group(), error = format_error_chain(&error), "postponing flush: out of disk space or file descriptors");
+            replica.core().log.lock().record_unflushed(0);
+            Ok(None)
+        }
+        result => Ok(result?.map(|(manifest, mark)| FlushedReplica { replica, manifest, mark, files_guard })),
+    }
+}
+
+/// Completes a flush after the checkpoint has recorded the replica's new state.
+async fn finish_flush(shared: &SharedContext, flushed: FlushedReplica) -> Arc<Replica> {
+    let FlushedReplica { replica, manifest, files_guard, .. } = flushed;
+    let log = replica.core().log.clone();
+    log.set_durable(manifest.clone());
+    shared.env.io.run(move || state_file::remove_old_files(&log, &manifest)).await;
+    // A pending snapshot installation may start from here on. Any earlier, the cleanup above would have
+    // deleted its state file.
+    drop(files_guard);
+    drop(replica.core().group.trigger().snapshot().await);
+    replica
+}
+
+/// Copies segment data out of WAL files that are less than half used, then releases those files. This bounds
+/// disk usage to twice the size of the logs.
+async fn free_sparse_wal_files(shared: &Arc<SharedContext>) -> Result<(), String> {
+    // WAL file usage is incomplete until all partitions have been opened.
+    if !shared.is_ready() {
+        return Ok(());
+    }
+    let wal = &shared.wal;
+    let sparse = shared.wal_usage.sparse_files(wal.oldest_existing_file(), wal.file_bytes() / 2);
+    let mut freed = 0;
+    // Process the files sequentially, so that each one frees its space before the next copy needs more.
+    for file in sparse {
+        freed += usize::from(free_wal_file(shared, file).await?);
+        if freed == MAX_WAL_FILES_FREED {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Copies all segment data out of one WAL file. True if a segment released the file.
+async fn free_wal_file(shared: &Arc<SharedContext>, file: u64) -> Result<bool, String> {
+    let mut any_released = false;
+    for replica in shared.replicas.all_by_group() {
+        let log = &replica.core().log;
+        // If the lock is taken, a snapshot is being installed that replaces these segments.
+        let Ok(_files) = log.files.clone().try_lock_owned() else { continue };
+        let reader = log.reader();
+        if !shared.is_open(&replica) || !reader.uses_wal_file(file) {
+            continue;
+        }
+        let result =
+            shared.env.io.run(move || reader.copy_from_wal(file).map(|()| !reader.uses_wal_file(file))).await;
+        match result {
+            Err(error) if !error.is_resource_exhausted() => {
+                return Err(format!(
+                    "failed to copy segment data out of WAL file {file}: {}",
+                    format_error_chain(&error)
+                ));
+            }
+            released => any_released |= released.unwrap_or(false),
+        }
+    }
+    Ok(any_released)
+}
+
+/// Syncs the segments first, then writes the state file that references them.
+fn sync_and_write_state(
+    log: &ReplicaLog,
+) -> Result<Option<(Arc<Manifest>, FlushMark)>, state_file::StateFileError> {
+    let mut inner = log.lock();
+    // Never persist a state that contains a partially applied entry.
+    if inner.partial.is_some() || inner.unflushed.take().is_none() {
+        return Ok(None);
+    }
+    let manifest = Arc::new(inner.manifest());
+    let plan = inner.log.flush_plan().map_err(state_file::StateFileError::Segments)?;
+    drop(inner);
+    // More entries may be applied during the sync. The plan and the manifest are consistent because both were
+    // captured under the same lock.
+    if !mutant::is_active(Mutant::CheckpointBeforeSegmentSync) {
+        plan.run().map_err(state_file::StateFileError::Segments)?;
+    }
+    state_file::write(log.env.disk.as_ref(), &log.env.identity.dir, &manifest)
+        .map_err(state_file::StateFileError::Write)?;
+    Ok(checkpoint_mark(&log.env.identity, &manifest).map(|mark| (manifest, mark)))
+}
+
+/// Lets Raft purge the entries covered by the flushed state. While the WAL has space, a leader keeps entries
+/// that a lagging voter still needs, because entries are cheaper to send than segments.
+async fn purge_raft_log(replica: Arc<Replica>, under_pressure: bool) {
+    let core = replica.core();
+    let Some(index) = core.log.durable().and_then(|durable| Some(durable.last_applied?.index)) else {
+        return;
+    };
+    let deadline = Instant::now() + PURGE_TIMEOUT;
+    let mut metrics = core.group.metrics();
+    let upto = loop {
+        let (covered, upto) = {
+            let current = metrics.borrow_and_update();
+            let covered = current.snapshot.is_some_and(|snapshot| snapshot.index >= index);
+            let slowest = current
+                .replication
+                .iter()
+                .flatten()
+                .map(|(_, matched)| matched.map_or(0, |matched| matched.index))
+                .min();
+            (
+                covered,
+                if under_pressure { index } else { slowest.map_or(index, |slowest| slowest.min(index)) },
+            )
+        };
+        if covered {
+            break upto;
+        }
+        if !matches!(timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+            // The group is stopping or slow; the next flush purges more.
+            return;
+        }
+    };
+    if upto > 0 {
+        drop(core.group.trigger().purge_log(upto).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_writes_delay_flush_and_large_writes_do_not() {
+        let schedule = FlushSchedule::from_config(&StorageConfig::default());
+        let now = Instant::now() + Duration::from_secs(100);
+        let is_due = |group, seconds, bytes| {
+            let since = now - Duration::from_secs(seconds);
+            schedule.is_due(RaftGroupId(group), UnflushedEntries { since, bytes }, 0, now)
+        };
+        assert!(is_due(1, 0, 1 << 20));
+        assert!(!is_due(1, 30, 1000));
+        assert!(is_due(1, 31, 1000));
+        assert!(!is_due(29, 58, 1000), "flushes are staggered by group id");
+        assert!(is_due(29, 59, 0));
+    }
+
+    #[test]
+    fn large_state_raises_flush_threshold_and_delay() {
+        let schedule = FlushSchedule::from_config(&StorageConfig::default());
+        let now = Instant::now() + Duration::from_secs(10_000);
+        let is_due = |seconds, bytes| {
+            let since = now - Duration::from_secs(seconds);
+            schedule.is_due(RaftGroupId(0), UnflushedEntries { since, bytes }, 2 << 20, now)
+        };
+        assert!(!is_due(100, 7 << 20) && is_due(0, 8 << 20));
+        assert!(!is_due(479, 9) && is_due(480, 9));
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads and writes a replica's state files, `state-<raft index>.snap` next to its segments. The two newest
+//! are kept.
+
+use std::path::{Path, PathBuf};
+
+use disk::frame::{FrameError, read_framed, write_framed};
+use disk::{Disk, DiskError};
+use partition_log::LogError;
+
+use super::manifest::{Manifest, ManifestError};
+use crate::partition::apply::replica_log::ReplicaLog;
+
+/// First bytes of a state file.
+const MAGIC: [u8; 8] = *b"ALTRSTAT";
+/// Version of the file's frame; the manifest inside has its own version.
+const VERSION: u16 = 1;
+
+/// Why a state file could not be written or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StateFileError {
+    /// The segments could not be fsynced.
+    #[error("failed to flush segments")]
+    Segments(#[source] LogError),
+    /// The file could not be written.
+    #[error("failed to write state file")]
+    Write(#[source] DiskError),
+    /// The file is missing or corrupt.
+    #[error("failed to read state file {path}")]
+    Read {
+        /// Path of the state file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: FrameError,
+    },
+    /// The content is intact but could not be decoded.
+    #[error("failed to decode state file {path}")]
+    Decode {
+        /// Path of the state file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: ManifestError,
+    },
+}
+
+impl StateFileError {
+    /// Returns true if the error is due to exhausted disk space or file descriptors, so that a retry may
+    /// succeed.
+    pub(crate) fn is_resource_exhausted(&self) -> bool {
+        match self {
+            Self::Segments(error) => error.is_resource_exhausted(),
+            Self::Write(error) => error.is_resource_exhausted(),
+            Self::Read { source: FrameError::Disk(error), .. } => error.is_resource_exhausted(),
+            Self::Read { .. } | Self::Decode { .. } => false,
+        }
+    }
+}
+
+fn state_file_path(dir: &Path, index: u64) -> PathBuf {
+    dir.join(format!("state-{index}.snap"))
+}
+
+fn parse_index(name: &str) -> Option<u64> {
+    name.strip_prefix("state-")?.strip_suffix(".snap")?.parse().ok()
+}
+
+/// Writes a manifest to its state file; durable when this returns.
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<(), DiskError> {
+    let index = manifest.last_applied.map_or(0, |last| last.index);
+    write_framed(disk, &state_file_path(dir, index), MAGIC, VERSION, &manifest.encode())
+}
+
+/// Reads the state file named by a checkpoint.
+pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Manifest, StateFileError> {
+    let path = state_file_path(dir, index);
+    let (_, payload) = read_framed(disk, &path, MAGIC)
+        .map_err(|source| StateFileError::Read { path: path.clone(), source })?;
+    Manifest::decode(&payload).map_err(|source| StateFileError::Decode { path, source })
+}
+
+/// Removes all state files except those that the two retained checkpoints reference, and the compacted-away
+/// segments that neither needs. A state file that cannot be removed wastes a few kilobytes until the next
+/// flush.
+pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &Manifest) {
+    let kept = log.record_state_file((newest.last_applied.map_or(0, |last| last.index), newest.replacements));
+    let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();
+    if let Err(error) = remove_all_except(log.env.disk.as_ref(), &log.env.identity.dir, &indexes) {
+        tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove old state files");
+    }
+    let oldest = kept.first().filter(|_| kept.len() == 2);
+    if let Some((_, replacements)) = oldest
+        && let Err(error) = log.reader().remove_replaced(replacements + 1)
+    {
+        tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove segments replaced by compaction");
+    }
+}
+
+fn remove_all_except(disk: &dyn Disk, dir: &Path, kept: &[u64]) -> Result<(), DiskError> {
+    if kept.len() < 2 {
+        return Ok(());
+    }
+    for entry in disk.list(dir)? {
+        if parse_index(&entry.name).is_some_and(|index| !kept.contains(&index)) {
+            disk.remove(&dir.join(&entry.name))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_name_round_trips_raft_index() {
+        let path = state_file_path(Path::new("/g"), 42);
+        assert_eq!(path, Path::new("/g/state-42.snap"));
+        assert_eq!(parse_index("state-42.snap"), Some(42));
+        assert_eq!(parse_index("state-42.snap.tmp"), None);
+        assert_eq!(parse_index("00000000000000000000.log"), None);
+    }
+}

@@ -1,0 +1,339 @@
+//! Transaction state of a partition: which producers have an open transaction, and which records were
+//! aborted.
+//!
+//! **Invariant:** a transactional batch is stored only between the entry that opens its transaction on this
+//! partition and the entry that ends it. Both entries carry the transaction number, so a delayed one has no
+//! effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raft_store::codec::{self, CodecError};
+use serde::{Deserialize, Serialize};
+use wire::api_error::ApiError;
+use wire::ids::{Offset, ProducerId};
+use wire::record::{ProducerStamp, marker};
+
+use crate::partition::produce::batch_result::BatchOutcome;
+use crate::transaction::{ProducerIdentity, TxnOutcome};
+
+/// Envelope kind of the transaction changes in a Raft entry.
+const KIND_CHANGES: u8 = 22;
+/// Envelope kind of the transaction state in a state file.
+const KIND_STATE: u8 = 23;
+/// Format version of both envelope payloads.
+const VERSION: u8 = 1;
+/// Maximum number of transactions in one envelope.
+const MAX_PER_ENVELOPE: usize = 100_000;
+/// How long an ended transaction is remembered. Longer than any request that refers to it can be in flight.
+const ENDED_RETENTION_MS: i64 = 2 * 3_600_000;
+/// Maximum number of ended transactions that are remembered.
+const ENDED_MAX: usize = 1 << 16;
+
+/// A change to a partition's transaction state. Only append variants and fields, because their order is the
+/// stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransactionChange {
+    /// Opens a transaction, which allows its producer to write to the partition.
+    Open {
+        /// The producer.
+        producer: ProducerIdentity,
+        /// The transaction number.
+        number: u64,
+    },
+    /// Commits or aborts a transaction.
+    End(TransactionEnd),
+}
+
+/// The commit or abort of a transaction. Field order is part of the stored format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionEnd {
+    /// The transaction's producer. Writes with an older epoch are fenced.
+    pub producer: ProducerIdentity,
+    /// The transaction number.
+    pub number: u64,
+    /// Whether the transaction was committed or aborted.
+    pub outcome: TxnOutcome,
+    /// The control batch (transaction marker) that Kafka clients read.
+    pub marker: Vec<u8>,
+}
+
+impl TransactionEnd {
+    /// Creates a transaction end whose marker has the timestamp `time_ms`, in Unix milliseconds.
+    ///
+    /// # Errors
+    /// Fails if the marker cannot be encoded, which does not happen in practice.
+    pub fn new(
+        producer: ProducerIdentity,
+        number: u64,
+        outcome: TxnOutcome,
+        time_ms: i64,
+    ) -> Result<Self, ApiError> {
+        let marker = marker(producer.id, producer.epoch, outcome == TxnOutcome::Commit, time_ms)?;
+        Ok(Self { producer, number, outcome, marker: marker.into() })
+    }
+}
+
+pub(crate) fn encode_changes(changes: &[TransactionChange]) -> Result<Vec<u8>, CodecError> {
+    codec::encode(KIND_CHANGES, VERSION, &changes)
+}
+
+pub(crate) fn decode_transaction_changes(bytes: &[u8]) -> Result<Vec<TransactionChange>, CodecError> {
+    codec::open(bytes, KIND_CHANGES)?.require_version(VERSION)?.decode()
+}
+
+/// A transaction that is open in a partition. Field order is part of the stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OngoingTransaction {
+    /// The transaction number.
+    pub number: u64,
+    /// The producer epoch.
+    pub epoch: u16,
+    /// Offset of the transaction's first record in this partition, if it has one.
+    pub first: Option<u64>,
+    /// Time of the entry that opened the transaction, in Unix milliseconds.
+    pub opened_ms: i64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct EndedTransaction {
+    number: u64,
+    epoch: u16,
+    time_ms: i64,
+}
+
+/// The offset range of an aborted transaction. Field order is part of the stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbortedRange {
+    /// The producer id.
+    pub producer: ProducerId,
+    /// Offset of the transaction's first record.
+    pub first: u64,
+    /// Offset of the abort marker, which follows the last record.
+    pub last: u64,
+    /// The last stable offset right after the abort.
+    pub stable: u64,
+}
+
+/// Transaction state of one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PartitionTransactions {
+    /// Open transactions, by producer id.
+    open: BTreeMap<u64, OngoingTransaction>,
+    /// The most recently ended transaction of each producer, by producer id.
+    ended: BTreeMap<u64, EndedTransaction>,
+    /// Index of `ended` by end time, for expiry.
+    ended_by_time: BTreeSet<(i64, u64)>,
+    /// Aborted transactions, ordered by marker offset.
+    aborted: Arc<Vec<AbortedRange>>,
+}
+
+/// One chunk of the transaction state in a state file. Field order is part of the stored format.
+#[derive(Default, Serialize, Deserialize)]
+struct StateChunk {
+    open: Vec<(u64, OngoingTransaction)>,
+    ended: Vec<(u64, EndedTransaction)>,
+    aborted: Vec<AbortedRange>,
+}
+
+impl PartitionTransactions {
+    /// Returns true if no open, recently ended or aborted transaction is recorded.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.ended.is_empty() && self.aborted.is_empty()
+    }
+
+    /// Returns true if the producer's transaction `number` is open with the same producer epoch.
+    #[must_use]
+    pub fn is_open(&self, producer: ProducerIdentity, number: u64) -> bool {
+        self.open
+            .get(&producer.id.0)
+            .is_some_and(|open| open.epoch == producer.epoch && open.number == number)
+    }
+
+    /// Returns the open transactions, by producer.
+    pub fn open(&self) -> impl Iterator<Item = (ProducerId, &OngoingTransaction)> {
+        self.open.iter().map(|(id, open)| (ProducerId(*id), open))
+    }
+
+    /// Returns the last stable offset, given the log end offset `end`.
+    #[must_use]
+    pub fn stable_offset(&self, end: Offset) -> Offset {
+        self.open.values().filter_map(|open| open.first).min().map_or(end, |first| end.min(Offset(first)))
+    }
+
+    /// Returns the aborted transactions, ordered by marker offset.
+    #[must_use]
+    pub fn aborted(&self) -> &Arc<Vec<AbortedRange>> {
+        &self.aborted
+    }
+
+    /// Checks a batch against the transaction state. Returns the rejection, or `None` if the batch may be
+    /// stored.
+    #[must_use]
+    pub fn check_batch(&self, stamp: &ProducerStamp, is_transactional: bool) -> Option<BatchOutcome> {
+        if let Some(ended) = self.ended.get(&stamp.id.0)
+            && stamp.epoch < ended.epoch
+        {
+            return Some(BatchOutcome::Fenced { current: ended.epoch });
+        }
+        let is_open = self.open.get(&stamp.id.0).map(|open| open.epoch == stamp.epoch);
+        let is_allowed = if is_transactional { is_open == Some(true) } else { is_open.is_none() };
+        (!is_allowed).then_some(BatchOutcome::NotInTransaction)
+    }
+
+    /// Records the offset of a transactional batch if it is the first one of its transaction.
+    pub fn record_batch(&mut self, producer: ProducerId, offset: Offset) {
+        if let Some(open) = self.open.get_mut(&producer.0) {
+            open.first.get_or_insert(offset.0);
+        }
+    }
+
+    /// Opens a transaction. Returns false if it has already ended or the producer has another open
+    /// transaction.
+    pub fn begin(&mut self, producer: ProducerIdentity, number: u64, time_ms: i64) -> bool {
+        let has_ended = self.ended.get(&producer.id.0).is_some_and(|ended| ended.number >= number);
+        let has_other_open = self.open.get(&producer.id.0).is_some_and(|open| open.number != number);
+        if has_ended || has_other_open {
+            return false;
+        }
+        let open = OngoingTransaction { number, epoch: producer.epoch, first: None, opened_ms: time_ms };
+        self.open.entry(producer.id.0).or_insert(open);
+        true
+    }
+
+    /// Returns the first offset of the transaction that `end` refers to, if it is open and has records.
+    #[must_use]
+    pub fn first_offset(&self, end: &TransactionEnd) -> Option<Offset> {
+        let open = self.open.get(&end.producer.id.0).filter(|open| open.number == end.number)?;
+        open.first.map(Offset)
+    }
+
+    /// Records the end of a transaction. `marker` is the offset of its marker, if the transaction had
+    /// records.
+    pub fn end(&mut self, end: &TransactionEnd, marker: Option<Offset>, time_ms: i64) {
+        let (id, number, epoch) = (end.producer.id.0, end.number, end.producer.epoch);
+        let first = self.first_offset(end);
+        assert_eq!(
+            first.is_some(),
+            marker.is_some(),
+            "a marker is written if and only if the transaction has records"
+        );
+        if self.open.get(&id).is_some_and(|open| open.number == number) {
+            self.open.remove(&id);
+        }
+        if let (Some(first), Some(marker), TxnOutcome::Abort) = (first, marker, end.outcome) {
+            let stable = self.stable_offset(Offset(marker.0 + 1)).0;
+            let txn = AbortedRange { producer: end.producer.id, first: first.0, last: marker.0, stable };
+            Arc::make_mut(&mut self.aborted).push(txn);
+        }
+        let previous = self.ended.get(&id).copied();
+        if previous.is_none_or(|previous| previous.number < number) {
+            let epoch = previous.map_or(epoch, |previous| previous.epoch.max(epoch));
+            self.record_ended(id, EndedTransaction { number, epoch, time_ms });
+        }
+        while let Some((oldest_ms, oldest)) = self.ended_by_time.first().copied()
+            && (oldest_ms < time_ms.saturating_sub(ENDED_RETENTION_MS) || self.ended.len() > ENDED_MAX)
+        {
+            self.ended_by_time.pop_first();
+            self.ended.remove(&oldest);
+        }
+    }
+
+    fn record_ended(&mut self, id: u64, ended: EndedTransaction) {
+        self.ended_by_time.insert((ended.time_ms, id));
+        if let Some(before) = self.ended.insert(id, ended)
+            && before.time_ms != ended.time_ms
+        {
+            self.ended_by_time.remove(&(before.time_ms, id));
+        }
+    }
+
+    /// Removes the aborted transactions that ended below `log_start`.
+    pub fn prune_aborted(&mut self, log_start: Offset) {
+        if self.aborted.first().is_some_and(|txn| txn.last < log_start.0) {
+            Arc::make_mut(&mut self.aborted).retain(|txn| txn.last >= log_start.0);
+        }
+    }
+
+    /// Encodes the state for a state file.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let open: Vec<(u64, OngoingTransaction)> = self.open.iter().map(|(id, txn)| (*id, *txn)).collect();
+        let ended: Vec<(u64, EndedTransaction)> = self.ended.iter().map(|(id, txn)| (*id, *txn)).collect();
+        let chunk = StateChunk::default;
+        let open = open.chunks(MAX_PER_ENVELOPE).map(|open| StateChunk { open: open.to_vec(), ..chunk() });
+        let ended =
+            ended.chunks(MAX_PER_ENVELOPE).map(|ended| StateChunk { ended: ended.to_vec(), ..chunk() });
+        let aborted = self
+            .aborted
+            .chunks(MAX_PER_ENVELOPE)
+            .map(|aborted| StateChunk { aborted: aborted.to_vec(), ..chunk() });
+        let mut out = Vec::new();
+        for chunk in open.chain(ended).chain(aborted) {
+            let encoded = codec::encode(KIND_STATE, VERSION, &chunk);
+            assert!(encoded.is_ok(), "a chunk must fit into one envelope");
+            out.extend(encoded.unwrap_or_default());
+        }
+        out
+    }
+
+    /// Decodes the state from a state file.
+    ///
+    /// # Errors
+    /// Fails if the data is corrupt or was written by a newer version.
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
+        let (mut state, mut aborted) = (Self::default(), Vec::new());
+        while !bytes.is_empty() {
+            let (envelope, rest) = codec::split_first(bytes)?;
+            let chunk: StateChunk = codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
+            state.open.extend(chunk.open);
+            chunk.ended.into_iter().for_each(|(id, ended)| state.record_ended(id, ended));
+            aborted.extend(chunk.aborted);
+            bytes = rest;
+        }
+        state.aborted = Arc::new(aborted);
+        Ok(state)
+    }
+}
+
+/// The aborted transactions with records between two offsets.
+pub(crate) fn aborted_between(aborted: &[AbortedRange], from: Offset, upto: Offset) -> Vec<AbortedRange> {
+    let start = aborted.partition_point(|txn| txn.last < from.0);
+    let mut overlapping = Vec::new();
+    for txn in &aborted[start..] {
+        if txn.first < upto.0 {
+            overlapping.push(*txn);
+        }
+        if txn.stable >= upto.0 {
+            // Every transaction that ended later started at or after `upto`.
+            break;
+        }
+    }
+    overlapping
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn changes_match_golden_bytes() {
+        let producer = ProducerIdentity { id: ProducerId(258), epoch: 3 };
+        let end = TransactionEnd::new(producer, 300, TxnOutcome::Commit, 5).unwrap();
+        let changes = [TransactionChange::Open { producer, number: 300 }, TransactionChange::End(end)];
+        let bytes = encode_changes(&changes).unwrap();
+        assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (109, 423_682_016));
+        assert_eq!(decode_transaction_changes(&bytes).unwrap(), changes);
+    }
+
+    proptest! {
+        #[test]
+        fn random_bytes_are_rejected_without_panic(bytes: Vec<u8>) {
+            drop(decode_transaction_changes(&bytes));
+            prop_assert!(bytes.is_empty() || PartitionTransactions::decode(&bytes).is_err());
+        }
+    }
+}

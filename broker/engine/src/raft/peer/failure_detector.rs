@@ -1,0 +1,485 @@
+//! The failure detector: tracks which peers are alive, once per broker rather than once per Raft group.
+//!
+//! Every frame from a peer counts as contact, and heartbeats guarantee a minimum rate of frames. A false
+//! positive costs at most an unnecessary election. It is never unsafe, because only votes decide leadership
+//! (I2).
+//!
+//! False positives close connections and start elections, which adds load and causes more false positives.
+//! Two rules break that loop: time during which this broker was stalled does not count as peer silence, and a
+//! peer that was wrongly declared dead temporarily gets a longer timeout.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use disk::locked;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use wire::ids::BrokerId;
+
+use super::handshake::Hello;
+
+/// Each false positive doubles a peer's timeout, up to this multiple of the configured timeout.
+const MAX_TIMEOUT_FACTOR: u32 = 4;
+/// A peer's timeout returns to the configured value this long after the last false positive.
+const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
+
+/// The state of a peer according to the local failure detector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerLiveness {
+    /// The peer was in contact recently.
+    Alive,
+    /// The peer has been silent for at least half of the failure timeout, or has not been in contact yet.
+    Suspect,
+    /// The peer has been silent for the whole failure timeout, or its process has exited.
+    Dead,
+}
+
+/// The failure detector's current view of one peer.
+#[derive(Debug, Clone)]
+pub struct PeerHealth {
+    /// Whether the peer is alive, suspect or dead.
+    pub liveness: PeerLiveness,
+    /// The peer's latest handshake message.
+    pub hello: Option<Arc<Hello>>,
+    /// True while this broker has an open link to the peer.
+    pub connected: bool,
+    /// Time since the last contact.
+    pub silence: Duration,
+    /// Number of processes seen with this broker ID. Increases with each restart of the peer.
+    pub process_count: u64,
+    /// Total number of links that have been opened to the peer.
+    pub link_count: u64,
+}
+
+/// A handshake was rejected because another live process uses the same broker ID.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node.id {broker} is already in use by the live broker at {peer_addr}: give each broker a unique node.id"
+)]
+pub(crate) struct BrokerIdInUse {
+    pub(crate) broker: BrokerId,
+    /// Peer address of the live process.
+    pub(crate) peer_addr: String,
+}
+
+struct TrackedPeer {
+    last_contact: Instant,
+    /// The part of the time since `last_contact` during which this broker itself was stalled.
+    local_stall: Duration,
+    /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
+    extended_timeout: Option<(u32, Instant)>,
+    liveness: PeerLiveness,
+    hello: Option<Arc<Hello>>,
+    /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
+    open_links: u32,
+    process_count: u64,
+    link_count: u64,
+    /// Incremented whenever the peer is declared dead or restarts. Traffic from older sessions does not count
+    /// as contact.
+    session: u64,
+}
+
+/// Tracks the liveness of all peers.
+pub(crate) struct FailureDetector {
+    dead_timeout: Duration,
+    sweep_interval: Duration,
+    last_sweep: Mutex<Instant>,
+    peers: Mutex<BTreeMap<BrokerId, TrackedPeer>>,
+    changes: watch::Sender<u64>,
+}
+
+impl FailureDetector {
+    /// Creates a detector. The owner must call [`FailureDetector::sweep`] every `sweep_interval`.
+    pub(crate) fn new(dead_timeout: Duration, sweep_interval: Duration) -> Self {
+        Self {
+            dead_timeout,
+            sweep_interval,
+            last_sweep: Mutex::new(Instant::now()),
+            peers: Mutex::default(),
+            changes: watch::Sender::new(0),
+        }
+    }
+
+    fn notify_changed(&self) {
+        self.changes.send_modify(|version| *version += 1);
+    }
+
+    /// Subscribes to changes of any peer's liveness, process or links.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Starts monitoring a broker.
+    pub(crate) fn monitor(&self, broker: BrokerId) {
+        locked(&self.peers).entry(broker).or_insert_with(TrackedPeer::new);
+    }
+
+    /// Stops monitoring a broker that left the cluster.
+    pub(crate) fn remove_peer(&self, broker: BrokerId) {
+        if locked(&self.peers).remove(&broker).is_some() {
+            self.notify_changed();
+        }
+    }
+
+    /// Checks that the broker ID in `hello` is not used by another process. While a process is alive, any
+    /// other process with its ID is rejected, regardless of the data directory. The exception is a process
+    /// that responds at the live process's own address, because it must have replaced that process.
+    pub(crate) fn check_broker_id(
+        &self,
+        hello: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), BrokerIdInUse> {
+        locked(&self.peers)
+            .get(&hello.broker_id)
+            .map_or(Ok(()), |peer| peer.check_broker_id(hello, dialed_addr))
+    }
+
+    /// Records a handshake on a new connection. `dialed_addr` is the address that this broker connected to,
+    /// or `None` for an inbound connection. Returns the session number to pass to
+    /// [`FailureDetector::record_contact`].
+    ///
+    /// # Errors
+    /// [`BrokerIdInUse`], as for [`FailureDetector::check_broker_id`]. The state is unchanged in that case.
+    pub(crate) fn record_handshake(
+        &self,
+        hello: &Arc<Hello>,
+        dialed_addr: Option<&str>,
+    ) -> Result<u64, BrokerIdInUse> {
+        let mut peers = locked(&self.peers);
+        let peer = peers.entry(hello.broker_id).or_insert_with(TrackedPeer::new);
+        peer.check_broker_id(hello, dialed_addr)?;
+        let restarted = peer.hello.as_ref().is_none_or(|old| old.process_id != hello.process_id);
+        let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
+        if restarted {
+            peer.extended_timeout = None;
+        } else if peer.liveness == PeerLiveness::Dead {
+            peer.extend_timeout_if_only_slow(self.dead_timeout);
+        }
+        peer.process_count += u64::from(restarted);
+        // Bytes still in transit from the previous process must not count as contact from this one.
+        peer.session += u64::from(restarted);
+        peer.hello = Some(hello.clone());
+        peer.liveness = PeerLiveness::Alive;
+        peer.record_contact();
+        let session = peer.session;
+        drop(peers);
+        if changed {
+            self.notify_changed();
+        }
+        Ok(session)
+    }
+
+    /// Records contact from a peer. Returns false if the peer was declared dead or restarted since the
+    /// session began, in which case the caller must close the connection.
+    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64) -> bool {
+        let mut peers = locked(&self.peers);
+        let Some(peer) = peers.get_mut(&broker) else { return false };
+        if peer.session != session {
+            return false;
+        }
+        peer.record_contact();
+        let revived = std::mem::replace(&mut peer.liveness, PeerLiveness::Alive) != PeerLiveness::Alive;
+        drop(peers);
+        if revived {
+            self.notify_changed();
+        }
+        true
+    }
+
+    /// Returns true if the peer has not been declared dead or restarted since the session began.
+    pub(crate) fn is_session_current(&self, broker: BrokerId, session: u64) -> bool {
+        locked(&self.peers).get(&broker).is_some_and(|peer| peer.session == session)
+    }
+
+    /// Records that a link to the broker was opened.
+    pub(crate) fn on_link_opened(&self, broker: BrokerId) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.open_links += 1;
+            peer.link_count += 1;
+        }
+        self.notify_changed();
+    }
+
+    /// Records that a link to the broker was closed.
+    pub(crate) fn on_link_closed(&self, broker: BrokerId) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.open_links = peer.open_links.saturating_sub(1);
+        }
+        self.notify_changed();
+    }
+
+    /// Records that the broker's host refused a connection. No process is listening there, so a previously
+    /// seen broker without open links is declared dead.
+    pub(crate) fn on_connection_refused(&self, broker: BrokerId) {
+        let mut peers = locked(&self.peers);
+        let Some(peer) = peers.get_mut(&broker) else { return };
+        let changed = peer.hello.is_some() && peer.open_links == 0 && peer.liveness != PeerLiveness::Dead;
+        if changed {
+            peer.mark_dead();
+        }
+        drop(peers);
+        if changed {
+            tracing::warn!(broker = %broker, "peer marked dead: connection refused");
+            self.notify_changed();
+        }
+    }
+
+    /// Marks silent peers as suspect or dead.
+    pub(crate) fn sweep(&self) {
+        let now = Instant::now();
+        let since_last_sweep =
+            now.saturating_duration_since(std::mem::replace(&mut *locked(&self.last_sweep), now));
+        // A late sweep means that this process was not scheduled, so heartbeats may be waiting unread in its
+        // sockets. Every sweep still counts as one interval, so a CPU-starved broker eventually detects a
+        // real failure.
+        let stall = since_last_sweep.saturating_sub(self.sweep_interval);
+        let mut died = Vec::new();
+        let mut changed = false;
+        for (broker, peer) in locked(&self.peers).iter_mut() {
+            let elapsed = now.saturating_duration_since(peer.last_contact);
+            peer.local_stall = (peer.local_stall + stall).min(elapsed);
+            let silence = elapsed.saturating_sub(peer.local_stall);
+            let timeout = self.dead_timeout * peer.timeout_factor(now);
+            if silence >= timeout && peer.liveness != PeerLiveness::Dead {
+                peer.mark_dead();
+                died.push((*broker, silence));
+            } else if silence >= timeout / 2 && peer.liveness == PeerLiveness::Alive {
+                peer.liveness = PeerLiveness::Suspect;
+                changed = true;
+            }
+        }
+        for (broker, silence) in &died {
+            tracing::warn!(broker = %broker, silent_ms = silence.as_millis(), "peer marked dead: heartbeat timeout");
+        }
+        if changed || !died.is_empty() {
+            self.notify_changed();
+        }
+    }
+
+    /// Returns the liveness of a broker. Unknown brokers are reported as dead.
+    pub(crate) fn liveness(&self, broker: BrokerId) -> PeerLiveness {
+        locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, |peer| peer.liveness)
+    }
+
+    /// Returns the health of all peers.
+    pub(crate) fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
+        let now = Instant::now();
+        locked(&self.peers).iter().map(|(broker, peer)| (*broker, peer.health(now))).collect()
+    }
+
+    pub(crate) fn hello(&self, broker: BrokerId) -> Option<Arc<Hello>> {
+        locked(&self.peers).get(&broker).and_then(|peer| peer.hello.clone())
+    }
+}
+
+impl TrackedPeer {
+    fn new() -> Self {
+        Self {
+            last_contact: Instant::now(),
+            local_stall: Duration::ZERO,
+            extended_timeout: None,
+            liveness: PeerLiveness::Suspect,
+            hello: None,
+            open_links: 0,
+            process_count: 0,
+            link_count: 0,
+            session: 0,
+        }
+    }
+
+    fn check_broker_id(&self, hello: &Hello, dialed_addr: Option<&str>) -> Result<(), BrokerIdInUse> {
+        match &self.hello {
+            Some(holder)
+                if self.liveness != PeerLiveness::Dead
+                    && holder.process_id != hello.process_id
+                    && dialed_addr != Some(holder.peer_addr.as_str()) =>
+            {
+                Err(BrokerIdInUse { broker: hello.broker_id, peer_addr: holder.peer_addr.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn record_contact(&mut self) {
+        self.last_contact = Instant::now();
+        self.local_stall = Duration::ZERO;
+    }
+
+    fn timeout_factor(&self, now: Instant) -> u32 {
+        let current = self.extended_timeout.filter(|(_, raised)| now < *raised + EXTENDED_TIMEOUT_PERIOD);
+        current.map_or(1, |(factor, _)| factor)
+    }
+
+    /// Called when a process that was declared dead reconnects. If the maximum timeout would have covered its
+    /// silence, the detection was a false positive and the timeout is doubled. A longer silence was a real
+    /// outage and changes nothing.
+    fn extend_timeout_if_only_slow(&mut self, dead_timeout: Duration) {
+        let now = Instant::now();
+        let silence = now.saturating_duration_since(self.last_contact).saturating_sub(self.local_stall);
+        if silence <= dead_timeout * MAX_TIMEOUT_FACTOR {
+            self.extended_timeout = Some(((self.timeout_factor(now) * 2).min(MAX_TIMEOUT_FACTOR), now));
+        }
+    }
+
+    fn mark_dead(&mut self) {
+        self.liveness = PeerLiveness::Dead;
+        self.session += 1;
+    }
+
+    fn health(&self, now: Instant) -> PeerHealth {
+        PeerHealth {
+            liveness: self.liveness,
+            hello: self.hello.clone(),
+            connected: self.open_links > 0,
+            silence: now.saturating_duration_since(self.last_contact),
+            process_count: self.process_count,
+            link_count: self.link_count,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::{BrokerId, FailureDetector, Hello, PeerLiveness};
+
+    fn hello(process: u64) -> Arc<Hello> {
+        let mut hello = crate::raft::peer::handshake::tests::hello();
+        hello.process_id = process;
+        Arc::new(hello)
+    }
+
+    const PEER: BrokerId = BrokerId(3);
+
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const TIMEOUT: Duration = Duration::from_millis(700);
+
+    /// Sweeps after each `gap` until the peer is dead, and returns the number of sweeps.
+    async fn sweeps_until_dead(detector: &FailureDetector, gap: Duration) -> u32 {
+        for sweeps in 1..1_000 {
+            tokio::time::advance(gap).await;
+            detector.sweep();
+            if detector.liveness(PEER) == PeerLiveness::Dead {
+                return sweeps;
+            }
+        }
+        panic!("the peer is never declared dead");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_peer_becomes_suspect_and_then_dead() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+        for _ in 0..4 {
+            tokio::time::advance(INTERVAL).await;
+            detector.sweep();
+        }
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
+        assert!(detector.record_contact(PEER, session));
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn local_stall_does_not_count_as_silence_of_the_peer() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        tokio::time::advance(10 * TIMEOUT).await;
+        detector.sweep();
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+        assert!(detector.record_contact(PEER, session), "the connection stays open");
+        assert_eq!(sweeps_until_dead(&detector, 10 * TIMEOUT).await, 7, "a real failure is still detected");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn false_positive_extends_the_timeout_temporarily() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        for expected in [7, 14, 28, 28] {
+            detector.record_handshake(&hello(1), None).unwrap();
+            assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, expected);
+        }
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        tokio::time::advance(super::EXTENDED_TIMEOUT_PERIOD).await;
+        detector.sweep();
+        assert!(detector.record_contact(PEER, session));
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restart_or_long_outage_does_not_extend_the_timeout() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.record_handshake(&hello(1), None).unwrap();
+        sweeps_until_dead(&detector, INTERVAL).await;
+        detector.record_handshake(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
+        for _ in 0..50 {
+            sweeps_until_dead(&detector, INTERVAL).await;
+        }
+        detector.record_handshake(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
+    }
+
+    #[test]
+    fn dead_peer_is_revived_only_by_a_new_handshake() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let old = detector.record_handshake(&hello(1), None).unwrap();
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        assert!(!detector.record_contact(PEER, old), "bytes from an old session do not count as contact");
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        let new = detector.record_handshake(&hello(2), None).unwrap();
+        assert!(detector.record_contact(PEER, new));
+        assert_eq!(detector.health()[&PEER].process_count, 2);
+    }
+
+    #[test]
+    fn broker_id_is_reserved_until_its_holder_is_dead_or_replaced() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        let error = detector.record_handshake(&hello(2), None).unwrap_err();
+        assert_eq!(error.peer_addr, "c:3", "the error names the current holder of the ID");
+        assert!(
+            detector.record_handshake(&hello(2), Some("d:4")).is_err(),
+            "the live process is at a different address"
+        );
+        assert!(detector.record_contact(PEER, session), "the live process is unaffected");
+        assert_eq!(
+            (detector.hello(PEER).unwrap().process_id, detector.health()[&PEER].process_count),
+            (1, 1)
+        );
+
+        let restarted = detector.record_handshake(&hello(2), Some("c:3")).unwrap();
+        assert!(!detector.record_contact(PEER, session) && detector.record_contact(PEER, restarted));
+        detector.on_connection_refused(PEER);
+        assert!(detector.record_handshake(&hello(3), None).is_ok(), "the ID is free again");
+    }
+
+    #[test]
+    fn refused_connection_is_ignored_for_linked_or_unseen_peers() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.monitor(PEER);
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
+        detector.record_handshake(&hello(1), None).unwrap();
+        detector.on_link_opened(PEER);
+        detector.on_connection_refused(PEER);
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
+    }
+
+    #[test]
+    fn peer_is_connected_until_its_last_link_closes() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.record_handshake(&hello(1), None).unwrap();
+        let is_connected = || detector.health().iter().any(|(_, health)| health.connected);
+        (0..2).for_each(|_| detector.on_link_opened(PEER));
+        detector.on_link_closed(PEER);
+        assert!(is_connected(), "one of the two links is still open");
+        detector.on_link_closed(PEER);
+        assert!(!is_connected());
+    }
+}

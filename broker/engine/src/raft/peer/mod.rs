@@ -1,0 +1,193 @@
+//! The interface to other brokers that higher layers use: addresses, handshakes, liveness and RPCs.
+
+pub(crate) mod acceptor;
+pub(crate) mod advertised_listeners;
+pub(crate) mod failure_detector;
+pub(crate) mod handshake;
+pub(crate) mod incarnation_check;
+pub(crate) mod links;
+pub(crate) mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use wire::ids::BrokerId;
+
+use super::clock::cluster_time::ClusterTime;
+use super::clock::persisted_time;
+use super::error::PeerError;
+use super::transport::connection::TrafficClass;
+use super::transport::frame::{Frame, FrameKind};
+use failure_detector::{PeerHealth, PeerLiveness};
+use handshake::Hello;
+use incarnation_check::KnownIncarnations;
+use links::{MAX_RPC_BYTES, PeerLinks, PeerService};
+use state::PeerAddress;
+
+/// Backoff between attempts to reach a seed.
+const SEED_RETRY_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A handle for communicating with the other brokers. Cheap to clone.
+#[derive(Clone)]
+pub struct Peers(pub(crate) Arc<PeerLinks>);
+
+impl Peers {
+    /// Sets the addresses of the cluster's brokers, from the metadata image. Closes links to brokers that
+    /// left.
+    pub fn set_brokers(&self, brokers: BTreeMap<BrokerId, PeerAddress>) {
+        self.0.set_brokers(brokers);
+    }
+
+    /// Raises the cluster's feature level. Brokers that do not support it are rejected from then on.
+    pub fn set_feature_level(&self, level: u32) {
+        self.0.set_feature_level(level);
+    }
+
+    /// Sets whether this broker has just restarted and may have missed metadata changes that affect its
+    /// partitions. While this is set, up to a timeout, its partition replicas do not start elections.
+    pub fn set_awaiting_metadata(&self, awaiting: bool) {
+        self.0.set_awaiting_metadata(awaiting);
+    }
+
+    /// Sends an RPC to a service on another broker of the cluster. Fails immediately if the link is down.
+    ///
+    /// # Errors
+    /// Any [`PeerError`]. Only [`PeerError::Timeout`] leaves it unknown whether the request was processed.
+    pub async fn call(
+        &self,
+        broker: BrokerId,
+        service: u8,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let frame = call_frame(service, body)?;
+        self.0.link(broker).call(TrafficClass::Control, frame, timeout).await
+    }
+
+    /// Like [`Peers::call`], but for large or slow requests. Uses the bulk connection, so that votes and
+    /// heartbeats are never queued behind them.
+    ///
+    /// # Errors
+    /// Same as [`Peers::call`].
+    pub async fn call_bulk(
+        &self,
+        broker: BrokerId,
+        service: u8,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let frame = call_frame(service, body)?;
+        self.0.link(broker).call(TrafficClass::Bulk, frame, timeout).await
+    }
+
+    /// Sends an RPC to a service on the broker at `host:port`, such as a seed. Connects first if necessary.
+    ///
+    /// # Errors
+    /// Same as [`Peers::call`].
+    pub async fn call_addr(
+        &self,
+        addr: &str,
+        service: u8,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let expires_at = Instant::now() + timeout;
+        let frame = call_frame(service, body)?;
+        loop {
+            let remaining = expires_at.saturating_duration_since(Instant::now());
+            match self.0.seed_link(addr).call(TrafficClass::Control, frame.clone(), remaining).await {
+                Err(PeerError::Unreachable(_)) if remaining > SEED_RETRY_BACKOFF => {
+                    tokio::time::sleep(SEED_RETRY_BACKOFF).await
+                }
+                Err(PeerError::Unreachable(reason)) => {
+                    // Report a rejected handshake as a rejection, because the caller may have to stop
+                    // retrying.
+                    let rejection = self.0.seed_link(addr).rejection();
+                    return Err(rejection.map_or(PeerError::Unreachable(reason), PeerError::Rejected));
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Registers the handler for a service number, replacing any previous handler.
+    pub fn register_service(&self, service: u8, handler: Arc<dyn PeerService>) {
+        self.0.register_service(service, handler);
+    }
+
+    /// Returns the liveness of a broker. The local broker is always `Alive`.
+    #[must_use]
+    pub fn liveness(&self, broker: BrokerId) -> PeerLiveness {
+        if broker == self.0.local_id() {
+            PeerLiveness::Alive
+        } else {
+            self.0.failure_detector.liveness(broker)
+        }
+    }
+
+    /// Returns the brokers of other clusters that keep connecting to this broker as if it were a member of
+    /// their cluster.
+    #[must_use]
+    pub fn foreign_peers(&self) -> BTreeSet<BrokerId> {
+        self.0.foreign_peers()
+    }
+
+    /// Returns the health of every peer.
+    #[must_use]
+    pub fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
+        self.0.failure_detector.health()
+    }
+
+    /// Returns the cluster time.
+    #[must_use]
+    pub fn time(&self) -> ClusterTime {
+        self.0.time.clone()
+    }
+
+    /// Starts persisting the cluster time in the data directory periodically. `last` is the previously
+    /// persisted time, or `None` if the directory is new.
+    pub fn start_persisting_time(&self, root: PathBuf, last: Option<i64>) {
+        last.into_iter().for_each(|last| self.0.time.restore(last));
+        let (tasks, time) = (&self.0.tasks, self.0.time.clone());
+        tasks.spawn(
+            "last-time",
+            0,
+            persisted_time::persist_periodically(time, self.0.env.clone(), root, tasks.token()),
+        );
+    }
+
+    /// Returns the latest handshake message of a broker.
+    #[must_use]
+    pub fn hello(&self, broker: BrokerId) -> Option<Arc<Hello>> {
+        self.0.failure_detector.hello(broker)
+    }
+
+    /// Subscribes to a counter that increases whenever a peer's liveness, process or links change.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
+        self.0.failure_detector.subscribe()
+    }
+
+    /// Returns this broker's own handshake message.
+    #[must_use]
+    pub fn local_hello(&self) -> Hello {
+        self.0.hello_to(None)
+    }
+
+    /// Returns the known incarnations, which are used to detect outdated data directories.
+    pub(crate) fn incarnations(&self) -> &KnownIncarnations {
+        &self.0.incarnations
+    }
+}
+
+fn call_frame(service: u8, body: Bytes) -> Result<Frame, PeerError> {
+    if body.len() > MAX_RPC_BYTES {
+        return Err(PeerError::Unreachable(format!("request of {} bytes is too large", body.len())));
+    }
+    Ok(Frame::new(FrameKind::Call, u64::from(service), vec![body]))
+}

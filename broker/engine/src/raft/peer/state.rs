@@ -1,0 +1,353 @@
+//! Shared peer state: the local identity, the addresses of the peers, and the checks that decide which peers
+//! are accepted.
+
+mod rejections;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use disk::locked;
+use tokio::sync::watch;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+use uuid::Uuid;
+use wire::ids::BrokerId;
+
+use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness};
+use super::handshake::{Hello, LocalIdentity};
+use super::incarnation_check::{KnownIncarnations, OutdatedData};
+use crate::raft::clock::cluster_time::ClusterTime;
+use crate::runtime::{Env, Tasks};
+use rejections::RejectedPeers;
+
+/// Maximum time for which a restarted broker delays partition elections while it waits for current metadata.
+/// The wait is bounded because no metadata arrives while the metadata group has no quorum.
+const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Session number of a broker's link to itself, which the failure detector never ends.
+const LOOPBACK_SESSION: u64 = 0;
+
+/// Timing of heartbeats and failure detection between brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerConfig {
+    /// Interval between heartbeats (`peer.beat_ms`).
+    pub heartbeat_interval: Duration,
+    /// A peer that is silent for this long is declared dead (`peer.dead_ms`).
+    pub dead_timeout: Duration,
+}
+
+impl Default for PeerConfig {
+    fn default() -> Self {
+        Self { heartbeat_interval: Duration::from_millis(100), dead_timeout: Duration::from_millis(700) }
+    }
+}
+
+/// The address of a broker of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerAddress {
+    /// `host:port` of the broker's peer listener.
+    pub addr: String,
+    /// ID of the broker's data directory.
+    pub directory_id: Uuid,
+}
+
+/// A broker does not support the cluster's feature level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster is at feature level {required}, but broker {broker} supports only up to level \
+         {supported}: upgrade it to a newer version"
+)]
+pub(crate) struct UnsupportedFeatureLevel {
+    pub(crate) broker: BrokerId,
+    /// Highest feature level that the broker supports.
+    pub(crate) supported: u32,
+    /// The cluster's feature level.
+    pub(crate) required: u32,
+}
+
+/// A broker and its data directory were permanently removed from the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "broker {0} was removed from the cluster permanently; it can rejoin as a new broker with an empty \
+         data directory"
+)]
+pub(crate) struct BrokerRemoved(pub(crate) BrokerId);
+
+/// State shared by the outbound links, the inbound sessions and the election scheduler.
+pub(crate) struct PeerState {
+    pub(crate) env: Env,
+    pub(crate) tasks: Tasks,
+    config: PeerConfig,
+    identity: watch::Receiver<Arc<LocalIdentity>>,
+    process_id: u64,
+    started_at: Instant,
+    pub(crate) failure_detector: FailureDetector,
+    pub(crate) time: ClusterTime,
+    pub(crate) incarnations: KnownIncarnations,
+    /// The cluster's feature level, as far as this broker knows it.
+    feature_level: AtomicU32,
+    /// True while this broker may have missed metadata changes that affect its partitions.
+    awaiting_metadata: AtomicBool,
+    addresses: Mutex<AddressBook>,
+    rejections: RejectedPeers,
+}
+
+#[derive(Default)]
+struct AddressBook {
+    /// Addresses from the metadata image.
+    from_image: BTreeMap<BrokerId, PeerAddress>,
+    /// Addresses from handshakes, used for brokers that are not in the metadata image yet.
+    from_handshake: BTreeMap<BrokerId, String>,
+}
+
+impl PeerState {
+    pub(crate) fn new(env: Env, identity: watch::Receiver<Arc<LocalIdentity>>, config: PeerConfig) -> Self {
+        Self {
+            tasks: env.tasks.child("raft"),
+            process_id: env.random.nonzero_u64(),
+            started_at: Instant::now(),
+            failure_detector: FailureDetector::new(config.dead_timeout, config.heartbeat_interval),
+            time: ClusterTime::new(env.clock.clone()),
+            env,
+            config,
+            identity,
+            incarnations: KnownIncarnations::default(),
+            feature_level: AtomicU32::default(),
+            awaiting_metadata: AtomicBool::new(false),
+            addresses: Mutex::default(),
+            rejections: RejectedPeers::default(),
+        }
+    }
+
+    pub(crate) fn identity(&self) -> watch::Receiver<Arc<LocalIdentity>> {
+        self.identity.clone()
+    }
+
+    pub(crate) fn local_id(&self) -> BrokerId {
+        self.identity.borrow().broker_id
+    }
+
+    /// Builds this broker's handshake message. If the receiver's data directory is known, the message
+    /// includes that directory's last registered incarnation.
+    pub(crate) fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
+        let identity = self.identity.borrow().as_ref().clone();
+        let receiver_incarnation = directory
+            .and_then(|(broker, directory_id)| self.incarnations.last_incarnation(broker, directory_id));
+        Hello { identity, process_id: self.process_id, receiver_incarnation }
+    }
+
+    /// Returns the broker's ID paired with its data directory ID from the metadata image.
+    pub(crate) fn directory_of(&self, broker: BrokerId) -> Option<(BrokerId, Uuid)> {
+        locked(&self.addresses).from_image.get(&broker).map(|peer| (broker, peer.directory_id))
+    }
+
+    /// Raises the cluster's feature level. Brokers that do not support it are rejected from then on.
+    pub(crate) fn set_feature_level(&self, feature_level: u32) {
+        self.feature_level.fetch_max(feature_level, Ordering::Relaxed);
+    }
+
+    /// Sets whether this broker may have missed metadata changes that affect its partitions.
+    pub(crate) fn set_awaiting_metadata(&self, awaiting: bool) {
+        self.awaiting_metadata.store(awaiting, Ordering::Relaxed);
+    }
+
+    /// Returns true while local partition replicas must not start elections, because they may have been
+    /// fenced.
+    pub(crate) fn is_awaiting_metadata(&self) -> bool {
+        self.awaiting_metadata.load(Ordering::Relaxed) && self.started_at.elapsed() < METADATA_WAIT_TIMEOUT
+    }
+
+    /// Checks whether a peer is accepted. `dialed_addr` is the address that this broker connected to, or
+    /// `None` for an inbound connection.
+    pub(crate) fn validate_peer(&self, remote: &Hello, dialed_addr: Option<&str>) -> Result<(), String> {
+        self.validate_identity(remote, dialed_addr)?;
+        self.validate_directory(remote, dialed_addr).map_err(|error| error.to_string())
+    }
+
+    /// Checks that a peer belongs to this cluster, supports its feature level and has a unique broker ID.
+    pub(crate) fn validate_identity(&self, remote: &Hello, dialed_addr: Option<&str>) -> Result<(), String> {
+        let local = self.identity.borrow();
+        if self.incarnations.is_removed(remote.directory_id) {
+            return Err(BrokerRemoved(remote.broker_id).to_string());
+        }
+        match (local.cluster_id, remote.cluster_id) {
+            (Some(local), Some(remote)) if local != remote => {
+                return Err(format!(
+                    "wrong cluster: this broker belongs to cluster {local}, but the peer belongs to \
+                         cluster {remote}"
+                ));
+            }
+            // Matching cluster IDs are sufficient, so that a cluster can be renamed one broker at a time.
+            (Some(_), Some(_)) => {}
+            _ if remote.cluster_name.is_empty() || remote.cluster_name == local.cluster_name => {}
+            _ => {
+                return Err(format!(
+                    "wrong cluster: cluster.name is {:?} on broker {} but {:?} on broker {}",
+                    local.cluster_name, local.broker_id, remote.cluster_name, remote.broker_id
+                ));
+            }
+        }
+        let required = self.feature_level.load(Ordering::Relaxed);
+        if remote.feature_level < required {
+            return Err(UnsupportedFeatureLevel {
+                broker: remote.broker_id,
+                supported: remote.feature_level,
+                required,
+            }
+            .to_string());
+        }
+        // A copy of this data directory that runs elsewhere also counts as another process.
+        if local.broker_id == remote.broker_id && self.process_id != remote.process_id {
+            return Err(
+                BrokerIdInUse { broker: local.broker_id, peer_addr: local.peer_addr.clone() }.to_string()
+            );
+        }
+        if local.broker_id == remote.broker_id {
+            return Ok(());
+        }
+        self.failure_detector.check_broker_id(remote, dialed_addr).map_err(|error| error.to_string())
+    }
+
+    /// Logs that a peer was rejected, unless the same rejection was logged recently.
+    pub(crate) fn log_rejection(&self, remote: &Hello, reason: &str) {
+        if self.rejections.record(remote, reason) {
+            tracing::warn!(broker = %remote.broker_id, reason = reason, "rejected peer");
+        }
+    }
+
+    /// Returns the brokers of other clusters that keep connecting to this broker.
+    pub(crate) fn foreign_peers(&self) -> BTreeSet<BrokerId> {
+        self.identity
+            .borrow()
+            .cluster_id
+            .map(|cluster_id| self.rejections.foreign_peers(cluster_id))
+            .unwrap_or_default()
+    }
+
+    /// Checks that neither this broker nor the peer runs on an outdated data directory.
+    pub(crate) fn validate_directory(
+        &self,
+        remote: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), OutdatedData> {
+        let local = self.identity.borrow();
+        if local.broker_id == remote.broker_id {
+            Ok(())
+        } else {
+            self.incarnations.validate(&local, remote, dialed_addr)
+        }
+    }
+
+    /// Accepts a peer's handshake and returns its session number. Nothing in `hello` may take effect before
+    /// this call. `dialed_addr` is `None` for an inbound connection.
+    ///
+    /// # Errors
+    /// Returns the reason if the handshake is rejected.
+    pub(crate) fn record_handshake(
+        &self,
+        hello: &Arc<Hello>,
+        dialed_addr: Option<&str>,
+    ) -> Result<u64, String> {
+        if hello.broker_id == self.local_id() {
+            return Ok(LOOPBACK_SESSION);
+        }
+        self.failure_detector.record_handshake(hello, dialed_addr).map_err(|error| error.to_string())
+    }
+
+    /// Records contact from a peer, like [`FailureDetector::record_contact`]. A broker can have a link to
+    /// itself, because one of its seeds may be its own address under another name.
+    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64) -> bool {
+        broker == self.local_id() || self.failure_detector.record_contact(broker, session)
+    }
+
+    /// Records a peer's clock. Ignores this broker's own clock on a link to itself, which would otherwise
+    /// count twice.
+    pub(crate) fn observe_clock(&self, broker: BrokerId, payload: &[u8]) {
+        if broker != self.local_id() {
+            self.time.observe(broker, payload);
+        }
+    }
+
+    /// Like [`FailureDetector::is_session_current`], but always true for a link to this broker itself.
+    pub(crate) fn is_session_current(&self, broker: BrokerId, session: u64) -> bool {
+        broker == self.local_id() || self.failure_detector.is_session_current(broker, session)
+    }
+
+    /// Revalidates an accepted peer against its latest handshake message, which may be newer than the link.
+    pub(crate) fn revalidate_peer(&self, peer: BrokerId) -> Result<(), String> {
+        self.failure_detector.hello(peer).map_or(Ok(()), |hello| self.validate_peer(&hello, None))
+    }
+
+    /// Like [`PeerState::revalidate_peer`], but only if the known incarnations have changed since
+    /// `validated_version` was last updated.
+    pub(crate) fn revalidate_if_changed(
+        &self,
+        peer: BrokerId,
+        validated_version: &AtomicU64,
+    ) -> Result<(), String> {
+        let version = self.incarnations.version();
+        let changed = validated_version.swap(version, Ordering::Relaxed) != version;
+        if changed { self.revalidate_peer(peer) } else { Ok(()) }
+    }
+
+    /// Records the address that a peer advertises, which the metadata image may not have yet. Returns false
+    /// if `hello` is from this broker itself or has no address.
+    pub(crate) fn learn_address(&self, hello: &Hello) -> bool {
+        if hello.broker_id == self.local_id() || hello.peer_addr.is_empty() {
+            return false;
+        }
+        locked(&self.addresses).from_handshake.insert(hello.broker_id, hello.peer_addr.clone());
+        true
+    }
+
+    /// Sets the addresses of the cluster's brokers. Returns the brokers that left.
+    pub(crate) fn set_addresses(&self, brokers: BTreeMap<BrokerId, PeerAddress>) -> Vec<BrokerId> {
+        let mut addresses = locked(&self.addresses);
+        let previous = std::mem::replace(&mut addresses.from_image, brokers);
+        let removed: Vec<BrokerId> =
+            previous.into_keys().filter(|broker| !addresses.from_image.contains_key(broker)).collect();
+        for broker in &removed {
+            addresses.from_handshake.remove(broker);
+        }
+        removed
+    }
+
+    pub(crate) fn address(&self, broker: BrokerId) -> Option<String> {
+        let addresses = locked(&self.addresses);
+        let from_image = addresses.from_image.get(&broker).map(|peer| peer.addr.clone());
+        from_image.or_else(|| addresses.from_handshake.get(&broker).cloned())
+    }
+
+    pub(crate) fn is_dead(&self, broker: BrokerId) -> bool {
+        broker != self.local_id() && self.failure_detector.liveness(broker) == PeerLiveness::Dead
+    }
+
+    pub(crate) fn is_alive(&self, broker: BrokerId) -> bool {
+        broker == self.local_id() || self.failure_detector.liveness(broker) == PeerLiveness::Alive
+    }
+
+    /// Returns the heartbeat timer, whose first tick comes within one interval. All links of a broker tick
+    /// together, so that an idle broker wakes up once per interval rather than once per link.
+    pub(crate) fn heartbeat_timer(&self) -> Interval {
+        let period = self.config.heartbeat_interval;
+        let phase = self.started_at.elapsed().as_nanos().checked_rem(period.as_nanos()).unwrap_or_default();
+        let remaining = period.saturating_sub(Duration::from_nanos(u64::try_from(phase).unwrap_or_default()));
+        let mut timer = tokio::time::interval_at(Instant::now() + remaining, period);
+        // Skip late ticks, so that the links stay synchronized.
+        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        timer
+    }
+
+    /// Runs the failure detector until the task scope is cancelled.
+    pub(crate) async fn run_failure_detector(self: Arc<Self>) {
+        let stop = self.tasks.token();
+        let mut timer = self.heartbeat_timer();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = timer.tick() => self.failure_detector.sweep(),
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Tracks peers whose handshake was rejected. Such peers keep reconnecting, so this module rate-limits the
+//! log messages about them. It also detects when brokers of another cluster are connecting to this broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use disk::locked;
+use tokio::time::Instant;
+use uuid::Uuid;
+use wire::ids::BrokerId;
+
+use crate::raft::peer::handshake::Hello;
+
+/// Minimum interval between log messages about the same rejection.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// A peer that has not reconnected for this long is assumed to have stopped trying. Links retry about once
+/// per second or faster.
+const RECONNECT_WINDOW: Duration = Duration::from_secs(10);
+/// Maximum number of rejected peers that are tracked.
+const MAX_TRACKED_PEERS: usize = 1_000;
+
+/// The rejected peers, by data directory ID.
+#[derive(Debug, Default)]
+pub(super) struct RejectedPeers(Mutex<BTreeMap<Uuid, RejectedPeer>>);
+
+#[derive(Debug)]
+struct RejectedPeer {
+    broker: BrokerId,
+    cluster: Option<Uuid>,
+    reason: String,
+    logged_at: Instant,
+    last_attempt: Instant,
+}
+
+impl RejectedPeers {
+    /// Records a rejection. Returns true if it should be logged.
+    pub(super) fn record(&self, hello: &Hello, reason: &str) -> bool {
+        let now = Instant::now();
+        let mut peers = locked(&self.0);
+        if let Some(peer) = peers.get_mut(&hello.directory_id)
+            && peer.reason == reason
+            && peer.logged_at + LOG_INTERVAL > now
+        {
+            peer.last_attempt = now;
+            return false;
+        }
+        peers.retain(|_, peer| peer.logged_at + LOG_INTERVAL > now);
+        if peers.len() >= MAX_TRACKED_PEERS {
+            peers.pop_first();
+        }
+        let (broker, cluster, reason) = (hello.broker_id, hello.cluster_id, reason.to_owned());
+        peers.insert(
+            hello.directory_id,
+            RejectedPeer { broker, cluster, reason, logged_at: now, last_attempt: now },
+        );
+        true
+    }
+
+    /// Returns the brokers of other clusters that tried to connect recently.
+    pub(super) fn foreign_peers(&self, local_cluster: Uuid) -> BTreeSet<BrokerId> {
+        let peers = locked(&self.0);
+        let recent = peers.values().filter(|peer| peer.last_attempt.elapsed() < RECONNECT_WINDOW);
+        recent
+            .filter(|peer| peer.cluster.is_some_and(|cluster| cluster != local_cluster))
+            .map(|peer| peer.broker)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn rejection_is_logged_immediately_and_then_rate_limited() {
+        let (rejections, hello) = (RejectedPeers::default(), crate::raft::hello());
+        let [local_cluster, other_cluster] = [hello.cluster_id.unwrap(), Uuid::nil()];
+        let mut logged = 0;
+        for _ in 0..3_600 {
+            logged += u32::from(rejections.record(&hello, "wrong cluster"));
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(logged, 6);
+        assert!(rejections.record(&hello, "another reason"));
+        assert_eq!(rejections.foreign_peers(other_cluster), [hello.broker_id].into());
+        assert_eq!(
+            rejections.foreign_peers(local_cluster),
+            [].into(),
+            "a rejected member of the same cluster is not foreign"
+        );
+        tokio::time::advance(RECONNECT_WINDOW).await;
+        assert_eq!(rejections.foreign_peers(other_cluster), [].into(), "the peer has stopped connecting");
+    }
+}

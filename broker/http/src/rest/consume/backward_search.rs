@@ -1,0 +1,322 @@
+//! Searches a topic backwards, one page per request. The client sees the progress and can stop when it has
+//! found enough.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use api::{BrokerState, PartitionDescription, RequestContext};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{BrokerId, TopicPartition};
+use wire::place::Place;
+
+use super::cursor::Cursor;
+use super::read::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
+use super::read_options::{
+    CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,
+};
+use super::reader::{ReadEvent, Reader, StartPosition, unavailable_partitions};
+use crate::problem::Problem;
+use crate::rest::framework::lookup;
+use crate::rest::framework::operation::{JsonResponse, RestRequest, operations};
+use crate::rest::framework::query::Parameter;
+use crate::rest::record::{Record, RecordDocument, TopicIdPrefix};
+
+/// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
+const PAGE_TIME_BUDGET: Duration = Duration::from_millis(700);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Factor by which the scan window grows in each round until the page is full.
+const WINDOW_GROWTH_FACTOR: u64 = 4;
+/// How long to wait for records when the rest of a range may contain only offsets that readers cannot see.
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
+
+const PARAMETERS: &[Parameter] = &[
+    Parameter::text(
+        "from",
+        "The oldest position to search, in the same syntax as for reading (default: the start of the log)",
+    ),
+    Parameter::text(
+        "to",
+        "The position to search backwards from, in the same syntax, or the `next` value of the \
+             previous response (default: the end of the log)",
+    ),
+    Parameter::number("limit", (1, 1_000), "Maximum number of records (default: 100)"),
+    PARTITION,
+    KEY,
+    HEADER,
+    CONTAINS,
+    TEXT,
+    FILTER,
+];
+
+operations! {
+    "GET /api/v1/topics/{topic}/search"
+        "Search records, newest first; repeat the request until `next` is null"
+        => new(search), parameters(PARAMETERS);
+}
+
+/// One page of search results.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Found")]
+struct SearchPage {
+    /// The matching records, newest first. The order is exact within a partition and approximate across
+    /// partitions.
+    messages: Vec<RecordDocument>,
+    /// Number of records scanned.
+    searched: u64,
+    /// Number of records that remain to be scanned.
+    left: u64,
+    /// All records since this time (Unix time in milliseconds) have been scanned. Null if the search is
+    /// complete or scanned no records.
+    back_to_ms: Option<i64>,
+    /// The `to` value for the next page, or null if the search is complete.
+    next: Option<String>,
+    /// Partitions that were skipped because they are currently unavailable.
+    unread: Vec<UnavailablePartition>,
+}
+
+/// A partition that is currently unavailable.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Unread")]
+struct UnavailablePartition {
+    /// The partition index.
+    partition: u32,
+    /// Why the partition is unavailable.
+    reason: String,
+}
+
+/// The offset ranges that remain to be searched.
+struct RemainingRanges {
+    ranges: BTreeMap<TopicPartition, Range<u64>>,
+    /// The timestamp of the oldest record scanned in each partition.
+    oldest_timestamps: BTreeMap<TopicPartition, i64>,
+}
+
+/// Collects the newest matching records of a scan, up to a limit.
+struct NewestMatches<'a> {
+    filter: &'a RecordFilter,
+    capacity: usize,
+    /// The highest timestamp seen so far in each partition. Sorting by it preserves offset order even if
+    /// timestamps are out of order.
+    max_timestamps: BTreeMap<u32, i64>,
+    kept: Vec<(i64, Record)>,
+    /// The offset and timestamp of the newest match in each partition that did not fit.
+    dropped: BTreeMap<u32, (u64, i64)>,
+}
+
+async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, Problem> {
+    let context = req.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+    let filter = RecordFilter::from_query(&req.query)?;
+    let limit = req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE);
+    let (mut remaining, mut cursor, id_prefix, unavailable) = plan_search(&req, &context).await?;
+    let total = remaining.size();
+    let (mut messages, mut bytes, mut window) = (Vec::new(), 0, limit as u64);
+    // Start the budget only now, so that the scan makes progress however long the setup took.
+    let scan_deadline = Instant::now() + PAGE_TIME_BUDGET;
+    while remaining.size() > 0
+        && messages.len() < limit
+        && bytes < MAX_PAGE_BYTES
+        && Instant::now() < scan_deadline
+    {
+        let mut newest = NewestMatches::with_capacity(limit - messages.len(), &filter);
+        remaining.scan(&req, &context, window, &mut newest).await?;
+        bytes += newest.kept.iter().map(|(_, record)| record.estimated_size()).sum::<usize>();
+        messages.extend(newest.kept.iter().map(|(_, record)| RecordDocument::from(record)));
+        window = window.saturating_mul(WINDOW_GROWTH_FACTOR);
+    }
+    for (tp, range) in &remaining.ranges {
+        cursor.set(tp.clone(), id_prefix, range.end);
+    }
+    let unfinished = remaining.ranges.iter().filter(|(_, range)| !range.is_empty());
+    let back_to_ms = unfinished.filter_map(|(tp, _)| remaining.oldest_timestamps.get(tp).copied()).max();
+    let (searched, remaining) = (total - remaining.size(), remaining.size());
+    let next = (remaining > 0).then(|| cursor.to_string());
+    Ok(SearchPage { messages, searched, left: remaining, back_to_ms, next, unread: unavailable }.into())
+}
+
+/// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the
+/// unavailable partitions.
+async fn plan_search(
+    req: &RestRequest,
+    context: &RequestContext,
+) -> Result<(RemainingRanges, Cursor, Option<TopicIdPrefix>, Vec<UnavailablePartition>), Problem> {
+    let (api, query) = (&req.api, &req.query);
+    let mut topic = lookup::find_topic(api, context, &req.path_param("topic")).await?;
+    api.authorize_fetch(context, &topic.name)?;
+    retain_requested_partitions(&mut topic, query)?;
+    let id_prefix = topic.id.map(TopicIdPrefix::from);
+    let (cursor, to): (Cursor, Place) = match query.text("to") {
+        Some(text) if Cursor::is_cursor(text) => (text.parse()?, Place::Latest),
+        Some(text) => (Cursor::default(), lookup::parse_position(text)?),
+        None => (Cursor::default(), Place::Latest),
+    };
+    let from = query.text("from").map_or(Ok(Place::Earliest), lookup::parse_position)?;
+    // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
+    // elected.
+    let fenced: Vec<BrokerId> = api.list_brokers(context).map_or_else(
+        |_| Vec::new(),
+        |brokers| {
+            brokers
+                .iter()
+                .filter(|broker| broker.state == BrokerState::Fenced)
+                .map(|broker| broker.id)
+                .collect()
+        },
+    );
+    let unavailable_reason = |partition: &PartitionDescription| match partition.leader {
+        None => Some("the partition has no leader".to_owned()),
+        Some(leader) => {
+            fenced.contains(&leader).then(|| format!("the partition leader (broker {leader}) is down"))
+        }
+    };
+    let as_unavailable = |partition: &PartitionDescription| {
+        Some(UnavailablePartition { partition: partition.index.0, reason: unavailable_reason(partition)? })
+    };
+    let mut unavailable: Vec<UnavailablePartition> =
+        topic.partitions.iter().filter_map(as_unavailable).collect();
+    topic.partitions.retain(|partition| unavailable_reason(partition).is_none());
+    let mut partitions = partitions_of(&topic)?;
+    let mut reader = Reader::new(api.clone(), context.clone());
+    if !partitions.is_empty() && reader.add(&partitions, &StartPosition::At(from), Some(to)).await.is_err() {
+        for (tp, error) in unavailable_partitions(api, context, &partitions).await? {
+            partitions.retain(|other| *other != tp);
+            unavailable.push(UnavailablePartition { partition: tp.partition.0, reason: error.message });
+        }
+        if !partitions.is_empty() {
+            reader.add(&partitions, &StartPosition::At(from), Some(to)).await?;
+        }
+    }
+    let mut ranges = reader.remaining_ranges();
+    for (tp, range) in &mut ranges {
+        range.end =
+            cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
+    }
+    Ok((RemainingRanges { ranges, oldest_timestamps: BTreeMap::new() }, cursor, id_prefix, unavailable))
+}
+
+impl RemainingRanges {
+    fn size(&self) -> u64 {
+        self.ranges.values().map(|range| range.end - range.start).sum()
+    }
+
+    /// Scans about `window` of the newest remaining records. It scans at least `newest.capacity` per
+    /// partition, so that the newest records overall are among them.
+    async fn scan(
+        &mut self,
+        req: &RestRequest,
+        context: &RequestContext,
+        window: u64,
+        newest: &mut NewestMatches<'_>,
+    ) -> Result<(), ApiError> {
+        let (total, capacity) = (self.size().max(1), newest.capacity as u64);
+        let mut reader = Reader::new(req.api.clone(), context.clone());
+        let mut starts = BTreeMap::new();
+        for (tp, range) in self.ranges.iter().filter(|(_, range)| !range.is_empty()) {
+            let size = range.end - range.start;
+            // Split the window in proportion to the range sizes, so that all partitions are exhausted at the
+            // same time.
+            let share = u128::from(window) * u128::from(size) / u128::from(total);
+            let start = range.end - u64::try_from(share).unwrap_or(size).max(capacity).min(size);
+            reader.add_range(tp.clone(), start..range.end);
+            starts.insert(tp.clone(), start);
+        }
+        let mut oldest = BTreeMap::new();
+        loop {
+            match reader.next(Instant::now() + POLL_TIMEOUT).await? {
+                ReadEvent::Records(records) => {
+                    for record in &records {
+                        oldest.entry(record.partition).or_insert(record.record.timestamp_ms);
+                    }
+                    newest.add(records);
+                }
+                ReadEvent::Done => break,
+                ReadEvent::MissedRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
+                    if context.deadline <= Instant::now() {
+                        return Err(ApiError::new(ErrorCode::Timeout, "search timed out"));
+                    }
+                }
+            }
+        }
+        newest.trim();
+        for (tp, start) in starts {
+            let dropped = newest.dropped.get(&tp.partition.0).copied();
+            let oldest = oldest.get(&tp.partition.0).copied();
+            if let Some(time) = dropped.map(|(_, time)| time).or(oldest) {
+                self.oldest_timestamps.insert(tp.clone(), time);
+            }
+            if let Some(range) = self.ranges.get_mut(&tp) {
+                range.end = dropped.map_or(start, |(offset, _)| offset + 1).max(range.start);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'a> NewestMatches<'a> {
+    fn with_capacity(capacity: usize, filter: &'a RecordFilter) -> Self {
+        Self { filter, capacity, max_timestamps: BTreeMap::new(), kept: Vec::new(), dropped: BTreeMap::new() }
+    }
+
+    fn add(&mut self, records: Vec<Record>) {
+        for record in records {
+            let max_timestamp = self.max_timestamps.entry(record.partition).or_insert(i64::MIN);
+            *max_timestamp = record.record.timestamp_ms.max(*max_timestamp);
+            if self.filter.matches(&record) {
+                self.kept.push((*max_timestamp, record));
+            }
+        }
+        self.trim();
+    }
+
+    /// Sorts the matches newest first and drops the oldest ones beyond the record and byte limits.
+    fn trim(&mut self) {
+        self.kept
+            .sort_by_key(|(time, record)| (Reverse(*time), record.partition, Reverse(record.record.offset)));
+        let mut bytes = 0;
+        let fits = |(index, (_, record)): (usize, &(i64, Record))| {
+            let has_room = index == 0 || index < self.capacity && bytes < MAX_PAGE_BYTES;
+            bytes += record.estimated_size();
+            has_room
+        };
+        let fitting = self.kept.iter().enumerate().map(fits).take_while(|fits| *fits).count();
+        for (_, record) in self.kept.drain(fitting..) {
+            let (offset, time) = (record.record.offset.0, record.record.timestamp_ms);
+            let newest = self.dropped.entry(record.partition).or_insert((offset, time));
+            *newest = (*newest).max((offset, time));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::ids::Offset;
+    use wire::record::OwnedRecord;
+
+    use super::*;
+
+    #[test]
+    fn newest_matches_are_kept_and_resume_offsets_recorded() {
+        let record = |partition, offset, timestamp_ms| {
+            let (key, value, headers) = (None, None, Vec::new());
+            let record = OwnedRecord { offset: Offset(offset), timestamp_ms, key, value, headers };
+            Record { topic: "t".into(), id_prefix: None, partition, record }
+        };
+        let filter = RecordFilter::default();
+        let mut newest = NewestMatches::with_capacity(3, &filter);
+        // The second record of partition 0 has an earlier timestamp than the first.
+        newest.add([record(0, 5, 20), record(0, 6, 10), record(1, 1, 15), record(1, 2, 30)].into());
+        newest.add([record(0, 7, 25)].into());
+        let kept: Vec<_> = newest
+            .kept
+            .iter()
+            .map(|(_, kept_record)| (kept_record.partition, kept_record.record.offset.0))
+            .collect();
+        assert_eq!(kept, [(1, 2), (0, 7), (0, 6)]);
+        assert_eq!(newest.dropped, [(0, (5, 20)), (1, (1, 15))].into());
+    }
+}

@@ -1,0 +1,558 @@
+//! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
+//! records. [`frames`](frames) defines the messages.
+//!
+//! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
+
+pub(crate) mod frames;
+pub(crate) mod group_member;
+pub(crate) mod producer;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::{Api, RequestContext, RequestedSubscription, TopicDescription, TopicWatcher, parse_filter};
+use engine::runtime::BoxStream;
+use futures::FutureExt as _;
+use http::{HeaderValue, StatusCode, header};
+use serde_json::Value;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
+use tokio_util::sync::CancellationToken;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{MemberEpoch, TopicPartition};
+use wire::place::Place;
+use wire::topic_pattern::TopicPattern;
+
+use super::consume::cursor::{Cursor, CursorTracker};
+use super::consume::filtered_offsets::FilteredOffsets;
+use super::consume::read_options;
+use super::consume::reader::{ReadEvent, Reader, StartPosition};
+use super::framework::operation::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
+use super::framework::query::Parameter;
+use super::framework::{body, lookup};
+use super::record::Record;
+use crate::problem::Problem;
+use crate::response::HttpResponse;
+use frames::{ClientMessage, ClientMessageId, ServerMessage, ServerSocket, parse_ack};
+use group_member::{Membership, PendingAcks};
+use producer::SocketProducer;
+
+const PROTOCOL: &str = "altair.v1";
+/// How often to check for new topics and partitions.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the client is pinged. It is disconnected after `CLIENT_IDLE_TIMEOUT` of silence, which is long
+/// because a client that is processing records does not read pings.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Limit on the cursor size. A client without a group resumes by passing a cursor with every partition in the
+/// URL, and a request head is limited to 64 KiB.
+const MAX_CURSOR_BYTES: usize = 40 << 10;
+/// Time allowed for finishing the client's pending writes when the socket closes.
+const WRITE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+const PARAMETERS: &[Parameter] = &[
+    Parameter::text("topic", "A topic to read; can be repeated").repeated(),
+    Parameter::text(
+        "pattern",
+        "Read all topics that match this pattern, including ones created later: `orders.*`, `orders.>`",
+    ),
+    Parameter::text(
+        "group",
+        "Read as a member of this consumer group, which distributes the partitions and commits \
+             acknowledged offsets",
+    ),
+    Parameter::text(
+        "from",
+        "Start position, in the same syntax as for reading records (default: `latest`). In a group, it \
+             applies only to partitions without a committed offset (default: `earliest`)",
+    ),
+    Parameter::text(
+        "filter",
+        "Deliver only records that match this filter, such as `header.type = created`. In a group, the \
+             other records count as acknowledged",
+    ),
+    Parameter::text("last_event_id", "Resume after the record with this `id`. Overrides `from`"),
+];
+const HEADERS: &[Parameter] = &[Parameter::text("Last-Event-ID", "Same as the last_event_id parameter")];
+
+operations! {
+    "GET /ws/v1/consume" "Open a WebSocket to consume, acknowledge and produce records"
+        => raw(consume), parameters(PARAMETERS), headers(HEADERS),
+        responds_with(StatusCode::SWITCHING_PROTOCOLS, BodySchema::json::<ServerMessage>());
+}
+
+/// The subscription and state of one WebSocket connection.
+struct SocketSession {
+    api: Api,
+    context: RequestContext,
+    topics: Vec<String>,
+    pattern: Option<TopicPattern>,
+    start: StartPosition,
+    membership: Option<Membership>,
+    reader: Reader,
+    changes: TopicWatcher,
+    /// Set while a scan for new partitions is due or must be retried.
+    needs_partition_scan: bool,
+    /// The position after the last record sent. Used only for clients without a group.
+    cursor_tracker: CursorTracker,
+    /// The partitions that the member owns, each with the epoch in which it was assigned.
+    owned: BTreeMap<TopicPartition, MemberEpoch>,
+    filtered_offsets: FilteredOffsets,
+    /// Errors from committing the client's acknowledgements.
+    commit_errors: mpsc::Receiver<ApiError>,
+    producer: SocketProducer,
+}
+
+/// The supported WebSocket protocol version (RFC 6455).
+const WEBSOCKET_VERSION: &str = "13";
+
+async fn consume(req: RestRequest) -> Result<HttpResponse, Problem> {
+    let session = SocketSession::open(&req).await?;
+    let headers = &req.http_request.head.headers;
+    let is_supported_version =
+        headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == WEBSOCKET_VERSION);
+    let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_supported_version);
+    let accept = key.map(|key| derive_accept_key(key.as_bytes()));
+    let protocols = req.header(header::SEC_WEBSOCKET_PROTOCOL.as_str()).unwrap_or_default();
+    let offers_our_protocol = protocols.split(',').any(|protocol| protocol.trim() == PROTOCOL);
+    let Some(accept) = accept.and_then(|accept| HeaderValue::from_str(&accept).ok()) else {
+        let problem = Problem::invalid(
+            "this endpoint requires a WebSocket upgrade",
+            "connect with a WebSocket client (protocol version 13)",
+        );
+        let mut response = problem.with_status(StatusCode::UPGRADE_REQUIRED).to_response();
+        response
+            .headers_mut()
+            .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(WEBSOCKET_VERSION));
+        return Ok(response);
+    };
+    let mut response =
+        req.http_request.upgrade("websocket", |stream, stop| run_socket(session, stream, stop).boxed());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let headers = response.headers_mut();
+        headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+        if offers_our_protocol {
+            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
+        }
+    }
+    Ok(response)
+}
+
+/// Serves a WebSocket until either side closes it.
+async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: CancellationToken) {
+    let mut socket = ServerSocket::new(stream).await;
+    let (member_tx, mut member_rx) = watch::channel(None);
+    let membership = session.membership.clone();
+    // Heartbeats continue while the client is slow to read its records.
+    let membership_task = async {
+        match &membership {
+            Some(membership) => membership.run(&member_tx).await,
+            None => std::future::pending().await,
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = session.serve(&mut socket, &mut member_rx) => outcome,
+        error = membership_task => socket.report_error(Err(error.into())).await,
+        () = stop.cancelled() => Ok(()),
+    };
+    // Ignore the error, because it can no longer be reported to the client.
+    drop(session.skip_filtered());
+    let identity = member_rx
+        .borrow()
+        .as_ref()
+        .map(|member_state: &group_member::MemberState| member_state.identity.clone());
+    // Finish the writes and commits that the client sent before the socket closed.
+    let writing = async {
+        while let Some(results) = session.producer.next().await {
+            drop(socket.send_produce_results(results).await);
+        }
+    };
+    let leaving = async {
+        let Some(membership) = &membership else { return };
+        if let Some(identity) = identity {
+            membership.commit(&identity).await;
+        }
+        membership.leave().await;
+    };
+    let (_, ()) = tokio::join!(tokio::time::timeout(WRITE_DRAIN_TIMEOUT, writing), leaving);
+    socket.close(&outcome).await;
+}
+
+impl SocketSession {
+    async fn open(req: &RestRequest) -> Result<Self, Problem> {
+        let (query, api, context) = (&req.query, req.api.clone(), req.context.clone());
+        let topics: Vec<String> = query.all("topic").map(str::to_owned).collect();
+        let pattern = query.text("pattern").map(TopicPattern::parse).transpose()?;
+        if topics.is_empty() && pattern.is_none() {
+            return Err(Problem::invalid(
+                "no topic or pattern specified",
+                "add ?topic=orders or ?pattern=orders.* to the URL",
+            ));
+        }
+        let (acks, commit_errors) = PendingAcks::new();
+        let membership = query.text("group").map(|group| Membership {
+            api: api.clone(),
+            context: context.clone(),
+            group: group.to_owned(),
+            id: api.new_member_id().to_string(),
+            subscription: RequestedSubscription {
+                topics: topics.clone(),
+                patterns: pattern.iter().map(ToString::to_string).collect(),
+            },
+            acks,
+        });
+        let default_position = if membership.is_some() { Place::Earliest } else { Place::Latest };
+        let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
+        let start = read_options::parse_start(last_event_id, query.text("from"), default_position)?;
+        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.watch_topics());
+        reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
+        let producer = SocketProducer::request(api.clone(), context.clone());
+        let mut session = Self {
+            api,
+            context,
+            topics,
+            pattern,
+            start,
+            membership,
+            reader,
+            changes,
+            needs_partition_scan: false,
+            cursor_tracker: CursorTracker::new(Cursor::default()),
+            owned: BTreeMap::new(),
+            filtered_offsets: FilteredOffsets::default(),
+            commit_errors,
+            producer,
+        };
+        for topic in &session.topics {
+            lookup::find_topic(&session.api, &session.context, topic).await?;
+        }
+        if session.membership.is_none() {
+            let start = session.start.clone();
+            session.add_new_partitions(&start).await?;
+            session.cursor_tracker = CursorTracker::new(session.reader.cursor());
+        }
+        Ok(session)
+    }
+
+    /// Starts reading the subscribed partitions that are not being read yet.
+    async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), Problem> {
+        let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+        let topics = match &self.pattern {
+            Some(_) => self.api.describe_topics(&context, &[])?,
+            None => self.api.describe_topics(&context, &self.topics)?,
+        };
+        let is_subscribed = |topic: &TopicDescription| {
+            self.topics.contains(&topic.name)
+                || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(&topic.name))
+                    && self.api.may_read(&context, &topic.name)
+        };
+        let topics: Vec<TopicDescription> =
+            topics.into_iter().filter_map(|named| named.result.ok()).filter(is_subscribed).collect();
+        if estimate_cursor_bytes(&topics) > MAX_CURSOR_BYTES {
+            let message = format!("too many topics ({}) to read without a consumer group", topics.len());
+            return Err(Problem::invalid(
+                message,
+                "subscribe to fewer topics, or open the socket with ?group=…",
+            ));
+        }
+        let mut new_partitions = Vec::new();
+        for topic in &topics {
+            new_partitions.extend(
+                read_options::partitions_of(topic)?.into_iter().filter(|tp| !self.reader.contains(tp)),
+            );
+        }
+        if !new_partitions.is_empty() {
+            self.reader.follow(&new_partitions, start).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts reading new partitions, and retries a member's partitions whose start offset could not be
+    /// resolved before.
+    async fn refresh_partitions(
+        &mut self,
+        member_state: Option<group_member::MemberState>,
+    ) -> Result<(), Problem> {
+        self.skip_filtered()?;
+        if self.membership.is_some() {
+            return self.apply_assignment(member_state).await;
+        }
+        self.needs_partition_scan |= self.changes.next().now_or_never().is_some();
+        if self.needs_partition_scan {
+            // Partitions created after the socket opened are read from their first record.
+            self.add_new_partitions(&StartPosition::At(Place::Earliest)).await?;
+            self.needs_partition_scan = false;
+        }
+        Ok(())
+    }
+
+    async fn serve(
+        &mut self,
+        socket: &mut ServerSocket,
+        member_rx: &mut watch::Receiver<Option<group_member::MemberState>>,
+    ) -> Result<(), SocketError> {
+        let (mut pings, mut last_received) = (tokio::time::interval(PING_INTERVAL), Instant::now());
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut next_refresh, mut is_reader_done) = (Instant::now() + REFRESH_INTERVAL, false);
+        loop {
+            tokio::select! {
+                incoming = socket.next(), if self.producer.has_capacity() => match incoming {
+                    None | Some(Ok(Message::Close(_))) => return Err(SocketError::ConnectionClosed),
+                    Some(Err(error)) => return Err(error),
+                    Some(Ok(message)) => {
+                        last_received = Instant::now();
+                        if let Some(failed) = self.handle_message(&message) {
+                            socket.send(&failed).await?;
+                        }
+                    }
+                },
+                Some(results) = self.producer.next() => socket.send_produce_results(results).await?,
+                Some(error) = self.commit_errors.recv() => socket.report_error(Err(error.into())).await?,
+                Ok(()) = member_rx.changed(), if self.membership.is_some() => {
+                    let member_state = member_rx.borrow_and_update().clone();
+                    socket.report_error(self.apply_assignment(member_state).await).await?;
+                }
+                _ = pings.tick() => {
+                    if last_received.elapsed() > CLIENT_IDLE_TIMEOUT {
+                        return Err(SocketError::ConnectionClosed);
+                    }
+                    socket.ping().await?;
+                }
+                () = tokio::time::sleep_until(next_refresh) => {
+                    let member_state = member_rx.borrow().clone();
+                    socket.report_error(self.refresh_partitions(member_state).await).await?;
+                    next_refresh = Instant::now() + REFRESH_INTERVAL;
+                }
+                event = self.reader.next(Instant::now() + REFRESH_INTERVAL), if !is_reader_done => {
+                    let started = Instant::now();
+                    // The broker is stopping. Keep handling client messages until the socket is closed, which
+                    // notifies the client.
+                    is_reader_done = matches!(event, Ok(ReadEvent::Done));
+                    self.deliver(socket, event).await?;
+                    // The socket was not read during delivery, so that time does not count as client silence.
+                    last_received += started.elapsed();
+                }
+            }
+        }
+    }
+
+    /// Acknowledges filtered-out records on the client's behalf.
+    fn skip_filtered(&mut self) -> Result<(), Problem> {
+        if self.reader.filter.is_none() {
+            return Ok(());
+        }
+        let Some(membership) = &self.membership else {
+            self.cursor_tracker.advance_to(self.reader.cursor());
+            return Ok(());
+        };
+        for (tp, next) in self.filtered_offsets.take_committable(self.reader.positions()) {
+            membership.acks.add(tp, next)?;
+        }
+        Ok(())
+    }
+
+    async fn deliver(
+        &mut self,
+        socket: &mut ServerSocket,
+        event: Result<ReadEvent, ApiError>,
+    ) -> Result<(), SocketError> {
+        if let Ok(ReadEvent::Records(records)) = &event {
+            // Mark all records as sent before sending the first, so that none counts as filtered out if the
+            // socket closes in between.
+            for record in records.iter().filter(|_| self.reader.filter.is_some()) {
+                let (topic, partition) = (record.topic.to_string(), record.partition.into());
+                self.filtered_offsets
+                    .record_sent(TopicPartition { topic, partition }, record.record.offset.0 + 1);
+            }
+        }
+        self.send_event(socket, event).await?;
+        socket.report_error(self.skip_filtered()).await
+    }
+
+    async fn send_event(
+        &mut self,
+        socket: &mut ServerSocket,
+        event: Result<ReadEvent, ApiError>,
+    ) -> Result<(), SocketError> {
+        match event {
+            Ok(ReadEvent::Records(records)) => {
+                for record in records {
+                    socket.feed(&self.delivery(&record)).await?;
+                }
+                socket.flush().await
+            }
+            Ok(ReadEvent::MissedRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
+            Ok(ReadEvent::CaughtUp) => {
+                let id = self.membership.is_none().then(|| self.cursor_tracker.emit(Instant::now()));
+                socket.send(&ServerMessage::CaughtUp { caught_up: true, id }).await
+            }
+            Ok(ReadEvent::Idle | ReadEvent::Done) => Ok(()),
+            Err(error) => {
+                let is_deleted = error.code == ErrorCode::UnknownTopic && self.pattern.is_some();
+                // Deleting a topic that was matched only by the pattern is not an error.
+                let is_expected = is_deleted && self.missing_topic().is_none();
+                socket.report_error(if is_expected { Ok(()) } else { Err(error.into()) }).await
+            }
+        }
+    }
+
+    /// Returns an `UnknownTopic` error if a topic that the client subscribed to by name no longer exists.
+    fn missing_topic(&self) -> Option<ApiError> {
+        if self.topics.is_empty() {
+            return None;
+        }
+        let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
+        let named = self.api.describe_topics(&context, &self.topics).ok()?;
+        let mut missing = named.into_iter().filter_map(|named| named.result.err());
+        missing.find(|error| error.code == ErrorCode::UnknownTopic)
+    }
+
+    fn delivery(&mut self, record: &Record) -> ServerMessage {
+        let ack = format!("{}/{}@{}", record.topic, record.partition, record.record.offset);
+        let id = if self.membership.is_none() {
+            self.cursor_tracker.advance_past(record);
+            self.cursor_tracker.emit_if_due(Instant::now())
+        } else {
+            None
+        };
+        ServerMessage::Delivery { message: Box::new(record.into()), ack, id }
+    }
+
+    /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
+    fn handle_message(&mut self, message: &Message) -> Option<ServerMessage> {
+        let text: &[u8] = match message {
+            Message::Text(text) => text.as_bytes(),
+            Message::Binary(bytes) => bytes,
+            _ => return None,
+        };
+        let problem = self.handle_request(text).err()?;
+        let id = serde_json::from_slice(text).map_or(Value::Null, |ClientMessageId { id }| id);
+        Some(ServerMessage::failed(&problem, id))
+    }
+
+    /// Parses and executes an `ack` or `produce` request.
+    fn handle_request(&mut self, text: &[u8]) -> Result<(), Problem> {
+        let request: ClientMessage = body::parse(text)?;
+        if request.ack.is_none() && request.produce.is_none() {
+            return Err(Problem::invalid(
+                "the message contains neither ack nor produce",
+                r#"send {"ack": "orders/3@4711"} or {"produce": {…}}"#,
+            ));
+        }
+        if let Some(ack) = &request.ack {
+            let (tp, offset) = parse_ack(ack)?;
+            let Some(membership) = &self.membership else {
+                return Err(Problem::invalid(
+                    "acknowledgements require a consumer group",
+                    "open the socket with ?group=…",
+                ));
+            };
+            if self.reader.is_beyond_end(&tp, offset) {
+                let message = format!(
+                    "cannot acknowledge offset {offset}: it is beyond the end of {}/{}",
+                    tp.topic, tp.partition
+                );
+                return Err(Problem::invalid(message, "send the ack value exactly as delivered"));
+            }
+            self.filtered_offsets.record_ack(&tp, offset.saturating_add(1));
+            membership.acks.add(tp, offset.saturating_add(1))?;
+        }
+        if let Some(new_record) = request.produce {
+            self.producer.push(new_record, request.id, text.len())?;
+        }
+        Ok(())
+    }
+
+    /// Updates the reader so that it reads exactly the partitions that the group assigned.
+    async fn apply_assignment(
+        &mut self,
+        member_state: Option<group_member::MemberState>,
+    ) -> Result<(), Problem> {
+        let assignment = member_state.map(|member_state| member_state.assignment).unwrap_or_default();
+        let assigned = if assignment.paused { Vec::new() } else { assignment.partitions };
+        let kept: BTreeMap<&TopicPartition, MemberEpoch> =
+            assigned.iter().map(|partition| (&partition.topic_partition, partition.assigned_epoch)).collect();
+        let revoked: Vec<TopicPartition> = self
+            .owned
+            .iter()
+            .filter(|(tp, since)| kept.get(tp) != Some(since))
+            .map(|(tp, _)| tp.clone())
+            .collect();
+        let mut stopped_reading = false;
+        for tp in revoked {
+            self.owned.remove(&tp);
+            // If the reader has already dropped the partition, it has also reported the deleted topic.
+            stopped_reading |= self.reader.contains(&tp);
+            self.reader.remove(&tp);
+            self.filtered_offsets.forget(&tp);
+        }
+        let mut new_partitions = Vec::new();
+        for partition in assigned {
+            if self.owned.contains_key(&partition.topic_partition) {
+                continue;
+            }
+            let reads_from_start =
+                partition.is_new_partition || matches!(self.start, StartPosition::At(Place::Earliest));
+            if partition.committed.is_none() && !reads_from_start {
+                new_partitions.push(partition);
+                continue;
+            }
+            // If the log starts at a later offset, the reader finds it. This way no leader has to respond
+            // before the other partitions are read.
+            self.reader
+                .add_from_offset(partition.topic_partition.clone(), partition.committed.map(|next| next.0));
+            self.owned.insert(partition.topic_partition, partition.assigned_epoch);
+        }
+        if !new_partitions.is_empty() {
+            let tps: Vec<TopicPartition> =
+                new_partitions.iter().map(|partition| partition.topic_partition.clone()).collect();
+            self.reader.follow(&tps, &self.start).await?;
+            self.owned.extend(
+                new_partitions
+                    .into_iter()
+                    .map(|partition| (partition.topic_partition, partition.assigned_epoch)),
+            );
+        }
+        let missing = if stopped_reading { self.missing_topic() } else { None };
+        missing.map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+/// Estimates the length of the cursor (a record's `id`) when all of `topics` are read.
+fn estimate_cursor_bytes(topics: &[TopicDescription]) -> usize {
+    const BYTES_PER_TOPIC: usize = 20;
+    const BYTES_PER_PARTITION: usize = 17;
+    topics
+        .iter()
+        .map(|topic| topic.name.len() + BYTES_PER_TOPIC + topic.partitions.len() * BYTES_PER_PARTITION)
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::PartitionDescription;
+
+    use super::super::record::TopicIdPrefix;
+    use super::*;
+
+    #[test]
+    fn largest_cursor_fits_in_a_request_url() {
+        let (mut topics, mut cursor) = (Vec::new(), Cursor::default());
+        while estimate_cursor_bytes(&topics) < MAX_CURSOR_BYTES {
+            let name = format!("orders.of.customer.{}", topics.len());
+            for partition in 0..12_u32 {
+                let tp = TopicPartition { topic: name.clone(), partition: partition.into() };
+                cursor.set(tp, Some(TopicIdPrefix(u32::MAX)), 9_999_999_999);
+            }
+            let partitions = vec![PartitionDescription::default(); 12];
+            topics.push(TopicDescription { name, partitions, ..Default::default() });
+        }
+        assert!(topics.len() > 100, "{}", topics.len());
+        // Percent-encode the cursor as a browser would.
+        let id = cursor.to_string().replace(':', "%3A").replace(',', "%2C").replace('~', "%7E");
+        assert!(id.len() < 44 << 10, "{}", id.len());
+    }
+}
